@@ -12,15 +12,15 @@ from pathlib import Path
 
 from benchmarks.federations import cpu_seconds
 from benchmarks.report import Figure, milliseconds
-from bootstrap.home import Home as HomeFiles
-from bootstrap.identity import Member, load_standing
-from bootstrap.keyfiles import queen, read_key
+from bootstrap.home.home import Home as HomeFiles
+from bootstrap.home.keyfiles import queen, read_key
+from bootstrap.identity.identity import Member, load_standing
 from consensus import checkpoint
 from consensus.blocks import BallotTx, GovernTx, ProposalTx, block_hash, encode_tx, sign_core
 from consensus.chain import Chain
 from consensus.governance.proposals import BallotBody, Choice, seal_ballot, seal_proposal
-from mesh.protocol.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.runtime import clock
 from mesh.storage.store import Store
 from tests.support.council import proposal_body

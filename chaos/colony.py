@@ -18,11 +18,11 @@ from consensus.blocks import GovernTx, block_hash, encode_tx, join_tx, promote_t
 from consensus.certificates import YEAR_MS, Backup, make_member_cert
 from consensus.chain import Chain
 from consensus.genesis import Params, make_genesis
-from mesh.protocol.compaction import CHAIN_FILE
 from mesh.protocol.config import ProfileName
-from mesh.protocol.context import Identity
+from mesh.protocol.core.context import Identity
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.compaction import CHAIN_FILE
 from mesh.storage.journal import Record
 from mesh.storage.store import Recovered
 from wire import cbor

@@ -36,9 +36,9 @@ from chaos.trace import Kind
 from chaos.ways import MILLISECOND, WAYS, restore, sides
 from chaos.workers import POOL
 from chaos.world import World
-from mesh.protocol.agent_operations import MoveAgent, TaskSubmit
 from mesh.protocol.commands import MemoryPut, MemoryRemove
-from mesh.protocol.lending import Lending, Working
+from mesh.protocol.work.commands import MoveAgent, TaskSubmit
+from mesh.protocol.work.lending import Lending, Working
 
 _USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *AFFAIRS)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # of an operator who waits for an agent to work

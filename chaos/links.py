@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from chaos.host import Host
 from chaos.trace import Kind, type_name
 from mesh.protocol.events import AddressesChanged, DialFailed, MessageReceived, PeerDown, PeerUp
-from mesh.protocol.relaying import carrier_of
+from mesh.protocol.peers.relaying import carrier_of
 from wire.frame import code_of
 from wire.ids import PeerId
 from wire.rng import Rng

@@ -19,7 +19,6 @@ from chaos.workers import POOL, Workers
 from consensus.bft.desk import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
-from mesh.protocol.assembly import Recovered, assemble
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
 from mesh.protocol.effects import (
@@ -38,7 +37,8 @@ from mesh.protocol.effects import (
     Trust,
 )
 from mesh.protocol.events import AddressesChanged, InEvent, PeerFound, WallClock
-from mesh.protocol.node import Node
+from mesh.protocol.node.assembly import Recovered, assemble
+from mesh.protocol.node.node import Node
 from mesh.storage.store import Doubt, Record, Store
 from wire.errors import StoreError
 

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar, Protocol
 
 from chaos.deceits import Deceiver
-from mesh.protocol.commits import Commit, commits
 from mesh.protocol.effects import Effect
+from mesh.protocol.group_commit import Commit, commits
 from mesh.storage.store import Recovered
 from wire.ids import sha256
 from wire.rng import Rng

@@ -27,9 +27,9 @@ from chaos.rules import Rules
 from chaos.scenario import Scenario
 from chaos.trace import Kind, Trace
 from mesh.protocol.commands import Operation
+from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.effects import Effect, Persist
 from mesh.protocol.events import Command, InEvent
-from mesh.protocol.verifier import MemoVerifier
 from mesh.storage.store import Store
 from wire import keys
 from wire.errors import StoreError

@@ -50,7 +50,7 @@ def release(
 
 
 def _show_agents(result: Result) -> None:
-    from bootstrap.console import say, table
+    from bootstrap.cli.console import say, table
 
     if result["agents"]:
         rows = [
@@ -85,7 +85,7 @@ def _free(offer: Result) -> str:
 
 
 def _show_leases(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     if not result["leases"] and not result["lent"]:
         say("none: `zenmesh request TYPE` holds an agent")
@@ -97,7 +97,7 @@ def _show_leases(result: Result) -> None:
 
 
 def _show_held(rows: list[dict[str, Any]]) -> None:
-    from bootstrap.console import table
+    from bootstrap.cli.console import table
 
     now_ms = time.time() * 1000
     table(
@@ -116,6 +116,6 @@ def _show_held(rows: list[dict[str, Any]]) -> None:
 
 
 def _show_released(row: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"{row['agent']} is back with {row['swarm']}")

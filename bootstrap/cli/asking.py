@@ -18,7 +18,7 @@ from wire.errors import NotRunning, UsageError
 from wire.text import dump_json, saved_text
 
 if TYPE_CHECKING:
-    from bootstrap.home import Home
+    from bootstrap.home.home import Home
 
 Result = Mapping[str, Any]
 
@@ -27,7 +27,7 @@ class _NodeClient(Client):
     """A client that tells a node that starts from one that does not run."""
 
     def __init__(self, home: Path) -> None:
-        from bootstrap.socket_place import find_socket
+        from bootstrap.home.socket_path import find_socket
 
         self._home = home
         with self._explained():
@@ -40,7 +40,7 @@ class _NodeClient(Client):
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
-        from bootstrap.home_format import holder_of
+        from bootstrap.home.format import holder_of
 
         try:
             yield
@@ -54,14 +54,14 @@ class _NodeClient(Client):
 
 def home_of(option: str | None) -> Home:
     """The home that the command line means, checked to be one. Raises ConfigError."""
-    from bootstrap.home import Home
+    from bootstrap.home.home import Home
 
     return Home.open(Home.locate(option))
 
 
 def client_of(home: Home) -> Client:
     """A client of the node of `home`. Raises NotRunning when none has ever listened."""
-    from bootstrap.socket_place import find_socket
+    from bootstrap.home.socket_path import find_socket
 
     return Client(find_socket(home.path))
 
@@ -73,7 +73,7 @@ def client_to(option: str | None) -> Client:
         ConfigError: this is no home.
         NotRunning: no node has ever listened there, or one starts.
     """
-    from bootstrap.home_format import check_format, locate
+    from bootstrap.home.format import check_format, locate
 
     home = locate(option).resolve()
     check_format(home)

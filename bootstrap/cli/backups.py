@@ -32,8 +32,8 @@ def add(
     as_json: JsonOption = False,
 ) -> None:
     """Name a backup of this swarm's queen. Returns once the federation has ordered it."""
-    from bootstrap.backup_request import read_request
-    from bootstrap.backups import named
+    from bootstrap.identity.backup_request import read_request
+    from bootstrap.identity.backups import named
     from mesh.runtime import clock
 
     asked = read_request(request)
@@ -48,7 +48,7 @@ def remove(
     as_json: JsonOption = False,
 ) -> None:
     """Take a backup back. Returns once the federation has ordered it."""
-    from bootstrap.backups import without
+    from bootstrap.identity.backups import without
 
     _change(home, root_key, as_json, lambda row, fed: without(row, peer))
 
@@ -70,7 +70,7 @@ def _change(
 
 
 def _show(result: Result) -> None:
-    from bootstrap.console import facts, say, table
+    from bootstrap.cli.console import facts, say, table
 
     facts({"swarm": result["swarm"], "queen": f"{result['queen']}, in term {result['term']}"})
     say("")

@@ -31,7 +31,7 @@ def renew(
     as_json: JsonOption = False,
 ) -> None:
     """Replace this swarm's certificate by one that ends later. Before or after its end; its backups stay."""
-    from bootstrap.backups import backups_of
+    from bootstrap.identity.backups import backups_of
     from mesh.runtime import clock
 
     until_ms = clock.wall_ms() + int(between("--expires", expires, "1m", "365d") * 1000)
@@ -48,7 +48,7 @@ def reissue(
 ) -> Result:
     """Sign a certificate with these backups and have it ordered: the row of this swarm afterwards. Without `until_ms`
     it holds for a year, and it never ends earlier than the one that it replaces."""
-    from bootstrap.backups import certified, root_key
+    from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock
 
     row, federation = own_row(home)
@@ -69,7 +69,7 @@ def own_row(home: str | None) -> tuple[Result, str]:
 
 
 def _show(result: Result, until_ms: int) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     until = time.strftime("%Y-%m-%d", time.gmtime(result["expires_ms"] / 1000))
     say(f"The certificate of {result['swarm']} in term {result['term']} holds until {until}.")

@@ -54,7 +54,7 @@ def list_(as_json: JsonOption = False) -> None:
 
 
 def _show_list(result: Result) -> None:
-    from bootstrap.console import table
+    from bootstrap.cli.console import table
 
     table(["name", "swarms", "what"], [[row["name"], row["swarms"], row["what"]] for row in result["scenarios"]])
 
@@ -159,7 +159,7 @@ def sentence(violation: Result) -> str:
 
 
 def _show_run(result: Result) -> None:
-    from bootstrap.console import facts
+    from bootstrap.cli.console import facts
 
     settled = None if result["violations"] else result["settled_s"]
     facts(
@@ -239,7 +239,7 @@ def minimize(
 
 
 def _show_minimize(result: Result) -> None:
-    from bootstrap.console import facts
+    from bootstrap.cli.console import facts
 
     facts(
         {

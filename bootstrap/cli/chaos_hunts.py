@@ -107,7 +107,7 @@ def _failure(plan: Plan, verdict: Verdict, out: Path) -> dict[str, Any]:
 
 
 def _show_fuzz(result: Result) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     last = result["from"] + result["seeds"] - 1
     hours = result["virtual_s"] / 3600
@@ -154,7 +154,7 @@ def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
 
 
 def _show_canaries(result: Result) -> None:
-    from bootstrap.console import say, table
+    from bootstrap.cli.console import say, table
 
     rows = [
         [row["name"], row["seeds"] if row["caught"] else "survived", row["checker"], row["what"]]

@@ -131,7 +131,7 @@ def _result(plan: Plan, verdict: Verdict) -> dict[str, Any]:
 
 
 def _show(result: Result) -> None:
-    from bootstrap.console import facts, say, table
+    from bootstrap.cli.console import facts, say, table
 
     say("")
     table(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 
-from bootstrap.console import clean, on_terminal, rich_console, say
+from bootstrap.cli.console import clean, on_terminal, rich_console, say
 
 Show = Callable[[float, str], None]
 

@@ -72,7 +72,7 @@ def _as_dict(found: Found) -> dict[str, Any]:
 
 
 def _show(result: Result) -> None:
-    from bootstrap.console import facts, table
+    from bootstrap.cli.console import facts, table
 
     rows = [
         [row["queen"], row["schedules"], row["states"], row["violation"]["checker"] if row["violation"] else "held"]

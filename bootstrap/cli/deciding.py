@@ -80,7 +80,7 @@ def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
 
 
 def _show(result: Result, names: Names) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     if result["status"] == OPEN:
         say(f"proposed {result['proposal']}: `zenmesh proposals` shows how it stands")

@@ -16,7 +16,7 @@ def demo(
     as_json: JsonOption = False,
 ) -> None:
     """Play the whole story on this machine. Swarms found a federation and write; one crashes, and comes back."""
-    from bootstrap.demo import run_demo
+    from bootstrap.live.demo import run_demo
 
     ended = run_demo(swarms, keep, aloud=not as_json)
     if as_json:

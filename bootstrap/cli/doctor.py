@@ -11,8 +11,8 @@ _MARKS = {"ok": "ok  ", "warning": "note", "failed": "FAIL"}
 
 def doctor(home: HomeOption = None, as_json: JsonOption = False) -> int:
     """Check config, keys, clock, ports, mDNS and disk. Says what to do; exit 1 when something must be mended."""
-    from bootstrap.doctor import examine
-    from bootstrap.home import Home
+    from bootstrap.cli.doctor_checks import examine
+    from bootstrap.home.home import Home
 
     checks = [check.as_dict() for check in examine(Home.locate(home).expanduser().resolve())]
     hand_over({"checks": checks}, as_json, _show)
@@ -21,7 +21,7 @@ def doctor(home: HomeOption = None, as_json: JsonOption = False) -> int:
 
 
 def _show(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     for check in result["checks"]:
         say(f"{_MARKS[check['state']]} {check['name']}: {check['found']}")

@@ -14,7 +14,7 @@ from bootstrap.cli.options import HomeOption, JsonOption, between
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
 
 if TYPE_CHECKING:
-    from bootstrap.home import Home
+    from bootstrap.home.home import Home
     from mesh.api.client import Client
     from mesh.protocol.commands import Join
 
@@ -38,7 +38,7 @@ def create(
     as_json: JsonOption = False,
 ) -> None:
     """Found a federation with this swarm as its first member."""
-    from bootstrap.founding import found_federation
+    from bootstrap.identity.founding import found_federation
     from mesh.runtime import clock
 
     found = home_of(home)
@@ -54,7 +54,7 @@ def create(
 
 
 def _show_create(result: Result) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     facts({"federation": result["federation_name"], "id": result["federation_id"], "admission": result["admission"]})
     say("")
@@ -82,7 +82,7 @@ def genesis(
     as_json: JsonOption = False,
 ) -> None:
     """Hand out the genesis: what the federation is. For anyone to check; nothing in it is secret."""
-    from bootstrap.founding import genesis_of
+    from bootstrap.identity.founding import genesis_of
 
     found = home_of(home)
     parsed = genesis_of(found)
@@ -140,7 +140,7 @@ def join(
     as_json: JsonOption = False,
 ) -> None:
     """Ask to be admitted. At once if the node runs, else when it starts."""
-    from bootstrap.founding import check_join, keep_join
+    from bootstrap.identity.founding import check_join, keep_join
     from mesh.runtime import clock
 
     operation = _operation(ticket, peer, lan, federation)
@@ -156,7 +156,7 @@ def join(
 
 def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str | None) -> Join:
     """The join that the command line means. Raises UsageError."""
-    from bootstrap.multiaddrs import parse_typed
+    from bootstrap.home.multiaddrs import parse_typed
     from consensus.tickets import parse_ticket
     from mesh.protocol.commands import Join
 
@@ -206,7 +206,7 @@ def _word(client: Client) -> dict[str, Any] | None:
 
 
 def _show_join(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"{result['state']}: {result['reason']}")
     if result["state"] == "kept":
@@ -220,7 +220,7 @@ def discover(
     """Who is on this LAN: federations, swarms, addresses. Needs no home and no node."""
     import trio
 
-    from bootstrap.lan_discover import discover as look
+    from bootstrap.client.lan_discover import discover as look
 
     found = trio.run(look, between("--for", patience, "100ms", "10m"))
     rows = [
@@ -239,7 +239,7 @@ def discover(
 
 
 def _show_found(result: Result) -> None:
-    from bootstrap.console import say, table
+    from bootstrap.cli.console import say, table
 
     if not result["found"]:
         say("nobody answered: no node announces itself on this LAN, or multicast does not get through")

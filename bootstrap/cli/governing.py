@@ -53,7 +53,7 @@ def proposals(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _show_proposals(result: Result, names: Names) -> None:
-    from bootstrap.console import on_terminal, say, table
+    from bootstrap.cli.console import on_terminal, say, table
 
     if not result["proposals"]:
         say("nothing is open")
@@ -119,7 +119,7 @@ def decisions(
 
 def _write(document: Result, path: Path) -> dict[str, Any]:
     """Write a decision file; what is told about it instead. Raises UsageError when something is there."""
-    from bootstrap.verifying import spelled
+    from bootstrap.client.verify import spelled
 
     try:
         with path.open("x", encoding="utf-8") as file:
@@ -130,7 +130,7 @@ def _write(document: Result, path: Path) -> dict[str, Any]:
 
 
 def _show_decisions(result: Result, names: Names) -> None:
-    from bootstrap.console import on_terminal, say, table
+    from bootstrap.cli.console import on_terminal, say, table
 
     if not result["decisions"]:
         say("nothing was decided" + (f" from height {result['since']} on" if result["since"] else ""))
@@ -167,7 +167,7 @@ def _show_decisions(result: Result, names: Names) -> None:
 
 
 def _show_decision(result: Result, names: Names) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     facts(decision_facts(result, names))
     if "file" in result:
@@ -183,8 +183,8 @@ def verify(
     as_json: JsonOption = False,
 ) -> None:
     """Check a decision, on any machine. It takes no home, no node and no network."""
-    from bootstrap.home import read_genesis
-    from bootstrap.verifying import NotProven, verify
+    from bootstrap.client.verify import NotProven, verify
+    from bootstrap.home.home import read_genesis
 
     raw = read_genesis(genesis.resolve())
     try:
@@ -205,7 +205,7 @@ def verify(
 
 
 def _show_verified(result: Result, names: Names) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     say(f"{result['decision']} holds.")
     say("")

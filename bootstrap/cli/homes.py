@@ -33,10 +33,10 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Make a home, with the keys and the state of one swarm. With --backup-of, of a backup of its queen."""
-    from bootstrap.backups import found_backup
-    from bootstrap.founding import found_home
-    from bootstrap.home import Home
-    from bootstrap.keyfiles import NODE, ROOT, read_key
+    from bootstrap.home.home import Home
+    from bootstrap.home.keyfiles import NODE, ROOT, read_key
+    from bootstrap.identity.backups import found_backup
+    from bootstrap.identity.founding import found_home
     from wire.ids import peer_id_of, swarm_id_of
 
     if backup_of is not None:
@@ -68,7 +68,7 @@ def init(
 
 
 def _show_backup(result: Result) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     facts({"home": result["home"], "backup of": result["swarm"], "node": result["peer_id"]})
     say("")
@@ -78,7 +78,7 @@ def _show_backup(result: Result) -> None:
 
 
 def _show_init(result: Result) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     facts({"home": result["home"], "swarm": result["swarm"], "node": result["peer_id"]})
     say("")
@@ -104,7 +104,7 @@ def recover(
         raise UsageError(
             "recovering takes --new-term: the swarm gets a new queen key, the old one is shut out for ever"
         )
-    from bootstrap.founding import begin_new_term
+    from bootstrap.identity.founding import begin_new_term
     from mesh.runtime import clock
 
     found = home_of(home)
@@ -114,7 +114,7 @@ def recover(
 
 
 def _show_recover(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     term = f"term {result['term']} of {result['swarm']}"
     if result["ordered"]:
@@ -137,7 +137,7 @@ def export(
     as_json: JsonOption = False,
 ) -> None:
     """Write the whole home into one file. It holds keys: keep it like one."""
-    from bootstrap.archive import export_home
+    from bootstrap.home.archive import export_home
 
     found = home_of(home)
     names = export_home(found, file, with_root_key=with_root_key)
@@ -146,7 +146,7 @@ def export(
 
 
 def _show_export(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"{result['files']} files of {result['home']} are in {result['file']}. It holds keys: keep it like one.")
     if not result["with_root_key"]:
@@ -159,15 +159,15 @@ def restore(
     as_json: JsonOption = False,
 ) -> None:
     """Make a home from an archive. It starts in a new term, for an archive is the past."""
-    from bootstrap.archive import restore_home
-    from bootstrap.home import Home
+    from bootstrap.home.archive import restore_home
+    from bootstrap.home.home import Home
 
     result = {"home": str(restore_home(file, Home.locate(home)).path), "file": str(file), "restored": True}
     hand_over(result, as_json, _show_restore)
 
 
 def _show_restore(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"{result['home']} is restored from {result['file']}.")
     say("Make sure that the node it was taken from never runs again. Next: `zenmesh recover --new-term`.")
@@ -177,7 +177,7 @@ def version(as_json: JsonOption = False) -> None:
     """Which zenmesh this is."""
     from platform import python_version
 
-    from bootstrap.home_format import FORMAT
+    from bootstrap.home.format import FORMAT
     from bootstrap.version import VERSION
     from wire.types import Channel
 

@@ -28,7 +28,7 @@ def members(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _show_members(result: Result) -> None:
-    from bootstrap.console import facts, on_terminal, say, table
+    from bootstrap.cli.console import facts, on_terminal, say, table
 
     short = on_terminal()
     governor = "its queens" if result["governed_by"] == "queens" else "its creator"
@@ -114,7 +114,7 @@ def leave(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _show_leave(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"{result['swarm']} has left the federation, at height {result['height']}.")
     if result["others_know"]:

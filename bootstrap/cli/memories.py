@@ -186,12 +186,12 @@ def _show_removed(result: Result) -> None:
 
 
 def _show_keys(result: Result) -> None:
-    from bootstrap.console import table
+    from bootstrap.cli.console import table
 
     table(["swarm", "key"], [[swarm, key] for swarm, keys in result["keys"].items() for key in keys])
 
 
 def _show_shared(result: Result) -> None:
-    from bootstrap.console import table
+    from bootstrap.cli.console import table
 
     table(["kind", "key"], [[kind, key] for kind, keys in result["keys"].items() for key in keys])

@@ -87,7 +87,7 @@ def drain(
 
 
 def _show_started(row: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     if row["state"] == "MOVING":
         say(f"{row['agent']} moves to {row['to']}: `zenmesh migration show {row['id'][:8]}`")
@@ -96,7 +96,7 @@ def _show_started(row: Result) -> None:
 
 
 def _show_one(row: Result) -> None:
-    from bootstrap.console import facts
+    from bootstrap.cli.console import facts
 
     facts(
         {
@@ -111,7 +111,7 @@ def _show_one(row: Result) -> None:
 
 
 def _show_list(result: Result) -> None:
-    from bootstrap.console import say, table
+    from bootstrap.cli.console import say, table
 
     rows: list[dict[str, Any]] = result["migrations"]
     if not rows:
@@ -124,7 +124,7 @@ def _show_list(result: Result) -> None:
 
 
 def _show_drained(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     if not result["draining"]:
         say("this node takes work again")

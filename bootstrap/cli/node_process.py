@@ -19,7 +19,7 @@ import msgspec
 
 from bootstrap.cli import failures
 from bootstrap.cli.start_screen import StartScreen
-from bootstrap.options import LogFormat, RunOptions
+from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.streams import keep_open, write_out
 from mesh.protocol.commands import FailureKind
 from wire.errors import ZenmeshError
@@ -81,8 +81,8 @@ def _run(order: Order) -> None:
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()  # before anything that libp2p would share with us is there for real
-    from bootstrap.daemon import run_daemon
-    from bootstrap.home import Home
+    from bootstrap.daemon.daemon import run_daemon
+    from bootstrap.home.home import Home
     from mesh.runtime.loop import Halted
 
     home = Home.open(Path(order.home))

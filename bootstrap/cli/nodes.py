@@ -11,7 +11,7 @@ import typer
 from bootstrap.cli.asking import Result, ask, hand_over, home_of
 from bootstrap.cli.health_text import duration_text, health_text, quorum_facts
 from bootstrap.cli.options import HomeOption, JsonOption
-from bootstrap.options import LogFormat, RunOptions
+from bootstrap.run_options import LogFormat, RunOptions
 
 
 def run(
@@ -60,7 +60,7 @@ def peers(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 def show_status(status: Result) -> None:
     """The node for people."""
-    from bootstrap.console import facts, say, table
+    from bootstrap.cli.console import facts, say, table
 
     facts(_facts_of(status))
     if status["members"]:
@@ -149,7 +149,7 @@ def _government(status: Result) -> str | None:
 
 def show_peers(rows: list[dict[str, Any]]) -> None:
     """Links and dials for people."""
-    from bootstrap.console import on_terminal, say, table
+    from bootstrap.cli.console import on_terminal, say, table
 
     if not rows:
         say("nobody: no link, and no address of anyone")

@@ -21,14 +21,14 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from bootstrap.cli.asking import Result, client_of, print_json
-from bootstrap.console import clean, on_terminal, rich_console
+from bootstrap.cli.console import clean, on_terminal, rich_console
 from wire.errors import ZenmeshError
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from bootstrap.home import Home
-    from bootstrap.options import LogFormat
+    from bootstrap.home.home import Home
+    from bootstrap.run_options import LogFormat
 
 READY = "OPERATIONAL"
 _STARTING_S = 0.25  # between two looks while the node starts

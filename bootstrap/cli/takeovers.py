@@ -19,7 +19,7 @@ Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="W
 
 def request(output: Output = None, home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Write what root keys have to sign. With enough of them the members govern without their creator."""
-    from bootstrap.takeovers import request_of, write_request
+    from bootstrap.identity.takeovers import request_of, write_request
 
     drafted = ask(home, "takeover/request")
     path = output or Path("takeover.request")
@@ -30,7 +30,7 @@ def request(output: Output = None, home: HomeOption = None, as_json: JsonOption 
 
 
 def _show(result: Result) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     facts({**_what(result), "out of reach": ", ".join(result["out_of_reach"])})
     say("")
@@ -47,9 +47,9 @@ def sign(
     as_json: JsonOption = False,
 ) -> None:
     """Sign a takeover with this swarm's root key, offline. That the members govern without their creator."""
-    from bootstrap import takeovers
-    from bootstrap.backups import root_key as find
-    from bootstrap.keyfiles import ROOT, read_key_file
+    from bootstrap.home.keyfiles import ROOT, read_key_file
+    from bootstrap.identity import takeovers
+    from bootstrap.identity.backups import root_key as find
 
     asked = takeovers.read_request(request)
     root = find(home_of(home), None) if root_key is None else read_key_file(root_key, ROOT)
@@ -72,7 +72,7 @@ def sign(
 
 
 def _show_signed(result: Result) -> None:
-    from bootstrap.console import facts, say
+    from bootstrap.cli.console import facts, say
 
     facts(_what(result))
     say("")
@@ -102,7 +102,7 @@ def submit(
     as_json: JsonOption = False,
 ) -> None:
     """Have the members govern without their creator. Once more than two thirds of them have signed."""
-    from bootstrap.takeovers import read_signatures
+    from bootstrap.identity.takeovers import read_signatures
 
     found = read_signatures(signed)
     rows = [(one.swarm + one.signature).hex() for one in found]
@@ -111,6 +111,6 @@ def submit(
 
 
 def _show_done(result: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"The queens of {', '.join(result['voters'])} govern, from height {result['height']} on.")

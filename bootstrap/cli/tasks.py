@@ -89,7 +89,7 @@ def submit(
         fields["deadline_s"] = round(between("--deadline", deadline, "1s", "30d"))
     client = client_to(home)
     if directory is not None:
-        from bootstrap.directories import upload
+        from bootstrap.client.directories import upload
 
         with _bytes_bar(f"sending {directory}") as move:
             fields["files"] = upload(client, directory, move).hex()
@@ -135,7 +135,7 @@ def cancel(task: TaskArgument, home: HomeOption = None, as_json: JsonOption = Fa
 def _check_out(out: Path | None, wait: bool) -> None:
     """Say now what would be said after hours of work. Raises DirectoryError, UsageError."""
     if out is not None:
-        from bootstrap.directories import check_out
+        from bootstrap.client.directories import check_out
 
         if not wait:
             raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
@@ -156,7 +156,7 @@ def _finish(client: Client, task: dict[str, Any], out: Path | None, as_json: boo
         raise
     done = task["state"] == "DONE"
     if out is not None and task["files"]:
-        from bootstrap.directories import download
+        from bootstrap.client.directories import download
 
         with _bytes_bar(f"writing {out}") as move_bytes:
             download(client, bytes.fromhex(task["files"]), out, move_bytes)
@@ -167,7 +167,7 @@ def _finish(client: Client, task: dict[str, Any], out: Path | None, as_json: boo
     elif done:
         _print_result(task["result"])
     else:
-        from bootstrap.console import clean
+        from bootstrap.cli.console import clean
 
         what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {clean(task['error'])}"
         hint = f"; `zenmesh task logs {task['id'][:8]}` shows what the agent wrote" if task["agent"] else ""
@@ -225,7 +225,7 @@ def _bytes_bar(what: str) -> Iterator[Callable[[int, int], None]]:
 
 
 def _where(task: Result) -> str:
-    from bootstrap.console import clean
+    from bootstrap.cli.console import clean
 
     if task["state"] == "QUEUED":
         return clean(f"{task['type']}: waiting ({task['reason'] or 'for an agent'})")
@@ -236,7 +236,7 @@ def _where(task: Result) -> str:
 def _print_result(value: object) -> None:
     """A text as it is, but for what would steer the terminal; anything else as JSON."""
     if isinstance(value, str):
-        from bootstrap.console import show_text
+        from bootstrap.cli.console import show_text
 
         show_text(value)
     else:
@@ -244,14 +244,14 @@ def _print_result(value: object) -> None:
 
 
 def _show_submitted(task: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     short = task["id"][:8]
     say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
 
 
 def _show_task(task: Result) -> None:
-    from bootstrap.console import facts
+    from bootstrap.cli.console import facts
 
     where = f"{task['agent']} of {task['swarm']}" if task["agent"] else None
     progress = f"{task['progress']:.0%} {task['note']}".strip() if task["state"] == "RUNNING" else None
@@ -272,7 +272,7 @@ def _show_task(task: Result) -> None:
 
 
 def _show_tasks(result: Result) -> None:
-    from bootstrap.console import say, table
+    from bootstrap.cli.console import say, table
 
     if not result["tasks"]:
         say("no tasks: `zenmesh task submit --type TYPE --wait` runs one")
@@ -296,7 +296,7 @@ def _brief(task: Result) -> str | None:
 
 
 def _show_log(result: Result) -> None:
-    from bootstrap.console import show_text
+    from bootstrap.cli.console import show_text
 
     if result["log"]:
         show_text(result["log"])
@@ -305,6 +305,6 @@ def _show_log(result: Result) -> None:
 
 
 def _show_cancelled(task: Result) -> None:
-    from bootstrap.console import say
+    from bootstrap.cli.console import say
 
     say(f"task {task['id'][:8]} is cancelled")

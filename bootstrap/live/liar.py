@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bootstrap.home import Home
-from bootstrap.options import RunOptions
+from bootstrap.home.home import Home
+from bootstrap.run_options import RunOptions
 from chaos.rules import Rules
 from wire.rng import Rng
 
@@ -91,7 +91,7 @@ def main(arguments: Sequence[str]) -> None:
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()  # before anything that libp2p would share with us is there for real
-    from bootstrap.daemon import run_daemon
+    from bootstrap.daemon.daemon import run_daemon
 
     rng = Rng(os.urandom(32))
     run_daemon(Home.open(told.home), options, between=lambda network: CrookedTongue(network, rng))

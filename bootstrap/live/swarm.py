@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bootstrap.home import Home
+from bootstrap.home.home import Home
+from bootstrap.home.socket_path import find_socket
 from bootstrap.live.worker import DONE
-from bootstrap.socket_place import find_socket
 from mesh.api.client import CallFailed, Client
 from wire.errors import NotRunning, Unavailable
 

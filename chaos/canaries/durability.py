@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from chaos.rules import Rules
-from mesh.protocol.commits import Commit
 from mesh.protocol.effects import Effect
+from mesh.protocol.group_commit import Commit
 from mesh.storage.store import Doubt, Recovered
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from chaos.rules import Rules
-from mesh.protocol.borrowing import Borrowing
-from mesh.protocol.lending import Lending
-from mesh.protocol.tasks import Tasks, TaskState
+from mesh.protocol.work.borrowing import Borrowing
+from mesh.protocol.work.lending import Lending
+from mesh.protocol.work.tasks import Tasks, TaskState
 
 if TYPE_CHECKING:
     from chaos.process import Process

@@ -8,8 +8,8 @@ from chaos.rules import Rules
 
 if TYPE_CHECKING:
     from chaos.process import Process
-    from mesh.protocol.links import Link
     from mesh.protocol.messages import Ping
+    from mesh.protocol.peers.links import Link
     from wire.time import Instant
 
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 from chaos.canaries.voting import Hasty
 from chaos.rules import Rules
 from chaos.shelf import Shelf
-from mesh.protocol.arrivals import Arrivals
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.move_messages import MoveHandoff
+from mesh.protocol.work.migration_messages import MoveHandoff
+from mesh.protocol.work.migration_target import Arrivals
 from mesh.storage.chunks import MissingChunk
 from mesh.storage.store import Recovered
 from wire.manifest import Entry

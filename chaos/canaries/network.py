@@ -10,10 +10,10 @@ from crdt.ops import Author
 from crdt.owner_log import Limits
 from crdt.sync.shares import Shares
 from crdt.sync.staging import Staging
-from mesh.protocol.deciding import Deciding
-from mesh.protocol.dialer import Contact, Dialer
+from mesh.protocol.governance.replica_driver import Deciding
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.relaying import carrier_of, through
+from mesh.protocol.peers.dialer import Contact, Dialer
+from mesh.protocol.peers.relaying import carrier_of, through
 from wire.errors import ProtocolViolation
 from wire.ids import PeerId, SwarmId
 from wire.types import Channel, MessageType

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from chaos.rules import Rules
 from consensus.blocks import BallotTx, decode_tx
 from consensus.governance.proposals import peek_ballot
-from mesh.protocol.deciding import Deciding
+from mesh.protocol.governance.replica_driver import Deciding
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.startup import Startup
+from mesh.protocol.replication.own_log_check import Startup
 from wire.errors import ProtocolViolation
 from wire.time import Instant
 

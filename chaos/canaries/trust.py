@@ -13,7 +13,7 @@ from crdt.sync.session import SyncEvent, SyncSession, _Heard
 
 if TYPE_CHECKING:
     from chaos.process import Process
-    from mesh.protocol.syncing import _Active
+    from mesh.protocol.replication.anti_entropy import _Active
     from wire.ids import PeerId
     from wire.time import Instant
 

@@ -20,8 +20,8 @@ from consensus.quorum import QuorumRule
 from consensus.reader import Reader
 from consensus.takeover import certifiers
 from consensus.validators import ValidatorSet
-from mesh.protocol.commits import Commit
 from mesh.protocol.effects import Effect, RecordKind
+from mesh.protocol.group_commit import Commit
 from wire.ids import Digest, SwarmId
 from wire.time import Instant
 

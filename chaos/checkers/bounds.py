@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.process import MAX_INBOX
-from mesh.protocol.announcing import MAX_HELD
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.doubts import MAX_ROOTS
+from mesh.protocol.discovery.announcing import MAX_HELD
 from mesh.protocol.events import InEvent
-from mesh.protocol.links import CLOCK_SAMPLES
+from mesh.protocol.peers.links import CLOCK_SAMPLES
+from mesh.protocol.replication.sync_scheduler import MAX_ROOTS
 
 if TYPE_CHECKING:
     from chaos.process import Process

@@ -19,8 +19,8 @@ from crdt.ops import Author
 from crdt.sync.messages import Batches, Hello, Snapshot, VectorRow
 from mesh.protocol.commands import MemoryPut, MemoryRemove, Operation, Success
 from mesh.protocol.effects import Effect, Persist, Publish, RecordKind, Reply, Send, Subscribe
-from mesh.protocol.memory import COLLECTION
 from mesh.protocol.messages import Heartbeat
+from mesh.protocol.replication.memory import COLLECTION
 from wire import cbor, cose
 from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, MessageType

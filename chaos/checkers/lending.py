@@ -14,7 +14,7 @@ from mesh.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Instruct, Reply
 from mesh.protocol.events import InEvent, Notice
-from mesh.protocol.tasks import ENDED, Tasks, TaskState
+from mesh.protocol.work.tasks import ENDED, Tasks, TaskState
 from wire.ids import PeerId
 
 if TYPE_CHECKING:

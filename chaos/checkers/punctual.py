@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from chaos.checkers.base import Checker
 from crdt.batch import parse
 from crdt.ops import Author
-from mesh.protocol.context import FUTURE_MS
+from mesh.protocol.core.context import FUTURE_MS
 from mesh.protocol.effects import Persist, RecordKind
 from wire.time import hlc_wall_ms
 

@@ -4,7 +4,8 @@
     POST /v1/files/put       a chunk                →  its name
     POST /v1/files/get       a name                 →  the chunk
 
-The command line reads and writes directories itself (`bootstrap.directories`): the node may run as another user.
+The command line reads and writes directories itself (`bootstrap.client.directories`): the node may run as another
+user.
 """
 
 from __future__ import annotations

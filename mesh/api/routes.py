@@ -45,7 +45,7 @@ from mesh.protocol.commands import (
     TakeOver,
     Vote,
 )
-from mesh.protocol.services import make_services  # noqa: F401  the modules of all services name their operations
+from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
 from wire.types import KIB
 
 PREFIX = "/v1/"

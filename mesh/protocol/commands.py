@@ -179,8 +179,8 @@ class TakeOver:
 
 
 class ServiceOperation:
-    """An operation that a service of the node answers (`mesh.protocol.service`). A frozen dataclass of this base gets
-    its place in the control API by `@operation`; fields, checks and the answer's form are as with all others."""
+    """An operation that a service of the node answers (`mesh.protocol.core.service`). A frozen dataclass of this base
+    gets its place in the control API by `@operation`; fields, checks and the answer's form are as with all others."""
 
     __slots__ = ()
 

@@ -103,7 +103,7 @@ class Trust(msgspec.Struct, frozen=True, kw_only=True):
 
 class Reply(msgspec.Struct, frozen=True, kw_only=True):
     """The answer to the command `request_id`. After `until`, on the node's clock, it is not to be given: who stood
-    still for so long may have been replaced (`mesh.protocol.fence`)."""
+    still for so long may have been replaced (`mesh.protocol.replication.quorum_contact`)."""
 
     request_id: int
     outcome: Outcome

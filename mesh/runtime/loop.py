@@ -23,7 +23,6 @@ import msgspec
 import trio
 
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
-from mesh.protocol.commits import commits
 from mesh.protocol.effects import (
     Compact,
     Conclude,
@@ -46,6 +45,7 @@ from mesh.protocol.effects import (
     Trust,
 )
 from mesh.protocol.events import AddressesChanged, Command, InEvent, NetworkEvent, PeerDown, PeerUp, WallClock
+from mesh.protocol.group_commit import commits
 from mesh.protocol.machine import Machine
 from mesh.protocol.trace import TraceRecord
 from mesh.runtime import clock

@@ -35,7 +35,7 @@ from mesh.protocol.events import (
     PeerUp,
     StreamOffence,
 )
-from mesh.protocol.relaying import carrier_of
+from mesh.protocol.peers.relaying import carrier_of
 from mesh.runtime.dialling import STAGGER_S, dial_cause, first, overlapping, resolved, who_answers
 from mesh.runtime.hardening.yamux import hurry
 from mesh.runtime.host import Host, open_host

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from libp2p.abc import INotifee
 
-from mesh.protocol.relaying import carrier_of
+from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId
 
 _TRANSLATED = "/ip6/64:ff9b::"  # with the prefix that most gateways use (RFC 6052)

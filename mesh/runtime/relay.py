@@ -1,4 +1,4 @@
-"""Connections through a third member (`mesh.protocol.relaying` says for whom, and how many).
+"""Connections through a third member (`mesh.protocol.peers.relaying` says for whom, and how many).
 
     asker ──target's peer id──► carrier ──target's peer id──► target
     asker ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", why not
@@ -25,7 +25,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
-from mesh.protocol.relaying import Pipes, through
+from mesh.protocol.peers.relaying import Pipes, through
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
 from wire.ids import PeerId

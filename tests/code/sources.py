@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos")
+PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos", "zenmesh")
 PURE = ("wire", "crdt", "consensus", "mesh/protocol")
 
 # Made by tools, or someone else's interface: nothing of style to judge there.

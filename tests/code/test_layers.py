@@ -12,7 +12,7 @@ import pytest
 from tests.code.sources import PACKAGES, PURE, ROOT, modules
 
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-INTERPRETERS = ("mesh.runtime", "mesh.agents", "mesh.api", "bootstrap")
+INTERPRETERS = ("mesh.runtime", "mesh.agents", "mesh.api", "bootstrap", "zenmesh")
 
 
 def test_every_package_has_its_floor() -> None:

@@ -23,7 +23,7 @@ EXACT = (
 )
 SEAM = tuple(f"mesh.protocol.{name}" for name in ("events", "effects", "agent_io", "chunk_io"))  # passed on in memory
 
-KEPT = ("mesh.protocol.tasks",)  # what its node changes in memory, and writes to its own disk alone
+KEPT = ("mesh.protocol.work.tasks",)  # what its node changes in memory, and writes to its own disk alone
 
 
 def parts(value: Any) -> Iterator[inspect.Type]:

@@ -7,7 +7,7 @@ import re
 import sys
 from pathlib import Path
 
-from bootstrap.config import POOL_FIELDS
+from bootstrap.home.config import POOL_FIELDS
 from mesh.agents import lines, log, place
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support.agents import working

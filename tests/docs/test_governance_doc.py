@@ -8,12 +8,12 @@ import tomllib
 
 import pytest
 
-from bootstrap.config import FIELDS, check_config
+from bootstrap.home.config import FIELDS, check_config
 from consensus.governance.actions import ACTIONS
 from consensus.governance.standing import MAX_OPEN, MAX_OPEN_OF_ONE, MAX_OUTCOMES
 from consensus.membership import VOTING, MemberState
-from mesh.protocol.detector import Health
-from mesh.protocol.reach import QuorumState
+from mesh.protocol.core.reachability import QuorumState
+from mesh.protocol.failover.detector import Health
 from mesh.runtime.hook import HookConfig
 from tests.support.documents import ROOT
 from tests.support.governed import put_to_vote, town_of

@@ -10,11 +10,11 @@ from consensus.history import SPACING
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
 from crdt.sync import server, session
-from mesh.protocol.announcing import FUTURE_TOLERANCE_MS
-from mesh.protocol.borrowing import LEASE_LOST
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.context import FUTURE_MS
-from mesh.protocol.lending import LEASE_TTL, OWNER_GRACE
+from mesh.protocol.core.context import FUTURE_MS
+from mesh.protocol.discovery.announcing import FUTURE_TOLERANCE_MS
+from mesh.protocol.work.borrowing import LEASE_LOST
+from mesh.protocol.work.lending import LEASE_TTL, OWNER_GRACE
 from tests.support.protocol_doc import CHAPTERS
 from tests.support.protocol_tables import size_text
 from wire import cbor

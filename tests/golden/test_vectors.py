@@ -25,7 +25,9 @@ from consensus.bft import messages as bft
 from consensus.bft import replica
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
-from mesh.protocol import agent_messages, messages, move_messages
+from mesh.protocol import messages
+from mesh.protocol.work import messages as work_messages
+from mesh.protocol.work import migration_messages
 from mesh.runtime.mdns import codec
 from tests.support.plain_trie import trie_nodes, trie_root
 from tests.support.vectors import DIRECTORY, FILES
@@ -62,29 +64,29 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.PROBE_REPORT: messages.ProbeReport,
     MessageType.JOIN_REQUEST: JoinRequest,
     MessageType.JOIN_RESPONSE: JoinResponse,
-    MessageType.AGENT_OFFERS: agent_messages.AgentOffers,
-    MessageType.LEASE_REQUEST: agent_messages.LeaseRequest,
-    MessageType.LEASE_GRANT: agent_messages.LeaseGrant,
-    MessageType.LEASE_REFUSAL: agent_messages.LeaseRefusal,
-    MessageType.LEASE_RENEW: agent_messages.LeaseRenew,
-    MessageType.LEASE_STATE: agent_messages.LeaseState,
-    MessageType.LEASE_RELEASE: agent_messages.LeaseRelease,
+    MessageType.AGENT_OFFERS: work_messages.AgentOffers,
+    MessageType.LEASE_REQUEST: work_messages.LeaseRequest,
+    MessageType.LEASE_GRANT: work_messages.LeaseGrant,
+    MessageType.LEASE_REFUSAL: work_messages.LeaseRefusal,
+    MessageType.LEASE_RENEW: work_messages.LeaseRenew,
+    MessageType.LEASE_STATE: work_messages.LeaseState,
+    MessageType.LEASE_RELEASE: work_messages.LeaseRelease,
     MessageType.CHUNK_REQUEST: messages.ChunkRequest,
     MessageType.CHUNK: messages.Chunk,
-    MessageType.TASK: agent_messages.TaskOrder,
-    MessageType.TASK_PROGRESS: agent_messages.TaskProgress,
-    MessageType.TASK_RESULT: agent_messages.TaskResult,
-    MessageType.TASK_ACK: agent_messages.TaskAck,
-    MessageType.TASK_CANCEL: agent_messages.TaskCancel,
-    MessageType.EFFECT: agent_messages.EffectRequest,
-    MessageType.EFFECT_ANSWER: agent_messages.EffectAnswer,
-    MessageType.MOVE_REQUEST: move_messages.MoveRequest,
-    MessageType.MOVE_ANSWER: move_messages.MoveAnswer,
-    MessageType.MOVE_COPY: move_messages.MoveCopy,
-    MessageType.MOVE_COPIED: move_messages.MoveCopied,
-    MessageType.MOVE_HANDOFF: move_messages.MoveHandoff,
-    MessageType.MOVE_ACTIVE: move_messages.MoveActive,
-    MessageType.MOVE_ABORT: move_messages.MoveAbort,
+    MessageType.TASK: work_messages.TaskOrder,
+    MessageType.TASK_PROGRESS: work_messages.TaskProgress,
+    MessageType.TASK_RESULT: work_messages.TaskResult,
+    MessageType.TASK_ACK: work_messages.TaskAck,
+    MessageType.TASK_CANCEL: work_messages.TaskCancel,
+    MessageType.EFFECT: work_messages.EffectRequest,
+    MessageType.EFFECT_ANSWER: work_messages.EffectAnswer,
+    MessageType.MOVE_REQUEST: migration_messages.MoveRequest,
+    MessageType.MOVE_ANSWER: migration_messages.MoveAnswer,
+    MessageType.MOVE_COPY: migration_messages.MoveCopy,
+    MessageType.MOVE_COPIED: migration_messages.MoveCopied,
+    MessageType.MOVE_HANDOFF: migration_messages.MoveHandoff,
+    MessageType.MOVE_ACTIVE: migration_messages.MoveActive,
+    MessageType.MOVE_ABORT: migration_messages.MoveAbort,
 }
 
 

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from consensus.chain import Chain
 from consensus.membership import MemberState
-from mesh.protocol.assembly import Recovered, load_chain
-from mesh.protocol.compaction import CHAIN_FILE
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.assembly import Recovered, load_chain
+from mesh.protocol.node.compaction import CHAIN_FILE
 from tests.support.realm import CREATOR, Realm, queen, swarm
 from wire import cbor
 from wire.errors import RemoteError

@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumSetting
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.dialer import Dialer
 from mesh.protocol.effects import Dial
-from mesh.protocol.links import Link, Links
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.dialer import Dialer
+from mesh.protocol.peers.links import Link, Links
 from tests.support.realm import Realm, swarm
 from wire.errors import RemoteError
 from wire.ids import PeerId, SwarmId

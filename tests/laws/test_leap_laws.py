@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from consensus import image
 from consensus.chain import Chain
 from consensus.history import Record
-from mesh.protocol.assembly import Recovered, load_chain
-from mesh.protocol.compaction import CHAIN_FILE
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.assembly import Recovered, load_chain
+from mesh.protocol.node.compaction import CHAIN_FILE
 from tests.laws.test_consensus_replicas import GUESTS, Realm, live
 from tests.support.leaps import Story, caught_up, told
 from tests.support.realm import CREATOR

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from mesh.protocol.effects import Send
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.syncing import Syncing
+from mesh.protocol.replication.anti_entropy import Syncing
 from tests.support.small_swarms import Town
 from wire.frame import unpack_message
 from wire.time import SECOND

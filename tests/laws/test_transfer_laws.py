@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.protocol.transfers import PATIENCE
+from mesh.protocol.work.transfers import PATIENCE
 from tests.support.transfer_pair import Nodes
 from wire.time import SECOND
 

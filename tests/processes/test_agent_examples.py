@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from bootstrap.config import check_config
-from bootstrap.home import Home
-from bootstrap.pools import pools_of
+from bootstrap.daemon.pools import pools_of
+from bootstrap.home.config import check_config
+from bootstrap.home.home import Home
 from mesh.agents.directories import pack, unpack
 from mesh.agents.sandbox import Sandbox
 from tests.support.agents import Desk, working

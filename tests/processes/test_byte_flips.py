@@ -13,11 +13,11 @@ from random import Random
 
 import pytest
 
-from bootstrap.daemon import Daemon
-from bootstrap.home import Home
-from mesh.protocol.memory import COLLECTION
-from mesh.protocol.node import Node
-from mesh.protocol.startup import Verdict
+from bootstrap.daemon.daemon import Daemon
+from bootstrap.home.home import Home
+from mesh.protocol.node.node import Node
+from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.own_log_check import Verdict
 from mesh.runtime import clock
 from mesh.runtime.reporting import Reporting
 from mesh.storage.store import Store

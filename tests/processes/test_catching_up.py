@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.home import read_genesis
-from bootstrap.verifying import verify
+from bootstrap.client.verify import verify
+from bootstrap.home.home import read_genesis
 from mesh.protocol.config import NodeConfig
 from tests.support.processes import Federation, Home, agree
 

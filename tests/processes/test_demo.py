@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from bootstrap import demo
+from bootstrap.live import demo
 from tests.support.commands import command, conforms
 
 pytestmark = pytest.mark.processes

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from bootstrap.home import read_genesis
-from bootstrap.verifying import NotProven, verify
+from bootstrap.client.verify import NotProven, verify
+from bootstrap.home.home import read_genesis
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import conforms
 from tests.support.processes import Federation, Home, Ran, Status, agree, patiently, zenmesh

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from bootstrap.home import read_genesis
-from bootstrap.keyfiles import queen, read_key
+from bootstrap.home.home import read_genesis
+from bootstrap.home.keyfiles import queen, read_key
 from consensus import evidence
 from consensus.blocks import Block, QuarantineTx, decode_tx
 from consensus.genesis import parse_genesis

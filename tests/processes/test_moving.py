@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from bootstrap.demo_agent import index
-from bootstrap.directories import upload
+from bootstrap.client.directories import upload
+from bootstrap.live.demo_agent import index
 from bootstrap.live.relays import NODE_HOST, Relays, free_port
 from bootstrap.live.ways import CLEAR, CUT, Network, Way
 from mesh.api.client import Client
-from mesh.protocol.moves import Step
+from mesh.protocol.work.migration_source import Step
 from tests.support import indexing_agent
 from tests.support.processes import SOCKET_NAME, Federation, Home, Launch, agree, patiently
 

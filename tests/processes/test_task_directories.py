@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.directories import download, upload
+from bootstrap.client.directories import download, upload
 from mesh.api.client import Client
 from tests.support.processes import SOCKET_NAME, Federation
 from wire.types import MIB

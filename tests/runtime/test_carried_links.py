@@ -6,7 +6,7 @@ import trio
 import trio.testing
 
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
-from mesh.protocol.relaying import through
+from mesh.protocol.peers.relaying import through
 from tests.support.bare_libp2p import within
 from tests.support.station import Station, open_station, peers
 from wire.ids import PeerId

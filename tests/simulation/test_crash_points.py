@@ -18,8 +18,8 @@ from chaos.process import Process
 from chaos.rules import Rules
 from chaos.runner import run
 from chaos.scenario import Scenario
-from mesh.protocol.commits import Commit
 from mesh.protocol.effects import Effect
+from mesh.protocol.group_commit import Commit
 from tests.support.write_ahead import ROWS
 from wire.rng import Rng
 

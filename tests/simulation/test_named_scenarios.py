@@ -11,7 +11,7 @@ from chaos.named import NAMED, again, named
 from chaos.runner import run
 from chaos.scenario import Scenario
 from chaos.trace import Kind
-from mesh.protocol.writer import Writer
+from mesh.protocol.replication.writer import Writer
 from wire.errors import UsageError
 
 # With how many swarms, beside the number that a scenario has by itself, for how long.

@@ -21,8 +21,8 @@ from typing import Any
 import jsonschema
 
 from bootstrap.cli.main import GROUPS, main
-from bootstrap.founding import found_home
-from bootstrap.home import Home
+from bootstrap.home.home import Home
+from bootstrap.identity.founding import found_home
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import GetStatus, Operation, Outcome, Success
 from tests.support.fakecontrol import serving_in_thread

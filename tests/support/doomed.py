@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
 
-from bootstrap.home import Home
+from bootstrap.home.home import Home
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.storage.files import PosixFileSystem
 from mesh.storage.store import Record, Store

@@ -13,7 +13,7 @@ from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, GetDecisions, GetProposals, Outcome, Propose, Success
 from mesh.protocol.config import NodeConfig, VotingPolicy
-from mesh.protocol.node import Node
+from mesh.protocol.node.node import Node
 from tests.support.small_swarms import Town
 from wire import cbor, cose
 from wire.ids import sha256

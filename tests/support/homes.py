@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bootstrap.home import Home
-from bootstrap.keyfiles import NODE, ROOT, KeyName, queen
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import NODE, ROOT, KeyName, queen
 from mesh.storage.store import Record, Store
 from wire.keys import SigningKey
 

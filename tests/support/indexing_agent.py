@@ -1,4 +1,5 @@
-"""The indexer of the demo (`bootstrap.demo_agent`), which books each file that it has read: an effect, once for each.
+"""The indexer of the demo (`bootstrap.live.demo_agent`), which books each file that it has read: an effect, once for
+each.
 
     python indexing_agent.py DIRECTORY
 
@@ -14,7 +15,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from bootstrap.demo_agent import index
+from bootstrap.live.demo_agent import index
 
 
 def say(**message: object) -> None:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from bootstrap.home import Home
-from bootstrap.keyfiles import queen, read_key
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import queen, read_key
 from bootstrap.live.liar import CrookedTongue
 from chaos.deceits import changed_ballot, heavy, opposite
 from consensus.bft.messages import CONTENT, Phase, PrePrepare
@@ -28,7 +28,7 @@ from wire.rng import Rng
 from wire.types import MessageType
 
 if TYPE_CHECKING:
-    from bootstrap.daemon import Between
+    from bootstrap.daemon.daemon import Between
     from mesh.runtime.loop import Network
     from wire.ids import PeerId
     from wire.types import Channel

@@ -12,8 +12,8 @@ from __future__ import annotations
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.events import Command
-from mesh.protocol.intent import JoinIntent
-from mesh.protocol.node import Node
+from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.node.node import Node
 from mesh.protocol.trace import TraceKind
 from tests.support.small_swarms import Town
 from wire.time import SECOND

@@ -31,7 +31,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any
 
-from bootstrap.config import render_config
+from bootstrap.home.config import render_config
 from bootstrap.live.relays import free_port
 from bootstrap.live.swarm import INVITES
 from mesh.api.client import CallFailed, Client

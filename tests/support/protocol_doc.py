@@ -40,7 +40,9 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from mesh.protocol import agent_messages, messages, move_messages
+from mesh.protocol import messages
+from mesh.protocol.work import messages as work_messages
+from mesh.protocol.work import migration_messages
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES
@@ -54,7 +56,7 @@ EXAMPLE = CHAPTERS / "example.json"
 TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details}
 
 _SPOKEN = (
-    *(messages, agent_messages, move_messages, manifest, sync, admission, blocks, certificates, genesis),
+    *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
     *(image, tickets, batch, ops, bft, proposals, accusations),
 )
 _CALLED: dict[type, str] = {  # what has no name of its own

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from mesh.protocol import config as node_config
-from mesh.protocol import relaying, scores
+from mesh.protocol.peers import relaying, scores
 from mesh.runtime import lanes, relay
 from mesh.runtime import network as links
 from mesh.runtime import reader as readers

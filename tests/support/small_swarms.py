@@ -16,16 +16,16 @@ from consensus.membership import Member, MemberState
 from consensus.tickets import Anchor, parse_ticket
 from crdt.owner_log import Limits
 from mesh.protocol.agent_io import Pool
-from mesh.protocol.applicant import Applicant
-from mesh.protocol.assembly import Recovered, assemble
 from mesh.protocol.commands import Invite, Renew, Success
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.context import Identity, WallReading
+from mesh.protocol.core.context import Identity, WallReading
 from mesh.protocol.effects import Effect, Joined
-from mesh.protocol.intent import JoinIntent
-from mesh.protocol.joiner import Joiner
 from mesh.protocol.machine import Machine
-from mesh.protocol.node import Node
+from mesh.protocol.members.applicant import Applicant
+from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.members.joiner import Joiner
+from mesh.protocol.node.assembly import Recovered, assemble
+from mesh.protocol.node.node import Node
 from tests.support import images
 from tests.support.small_world import WALL_START_MS, Disk, Host, World
 from wire.ids import FederationId, PeerId, peer_id_of, swarm_id_of

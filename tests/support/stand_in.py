@@ -17,12 +17,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bootstrap.home import Home
-from bootstrap.options import RunOptions
+from bootstrap.home.home import Home
+from bootstrap.run_options import RunOptions
 from tests.support.processes import QUICK, Launch, Process
 
 if TYPE_CHECKING:
-    from bootstrap.daemon import Between
+    from bootstrap.daemon.daemon import Between
 
 Change = Callable[[str, Home], "Between | None"]
 
@@ -49,7 +49,7 @@ def stand_in(arguments: list[str], change: Change) -> None:
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()  # before anything that libp2p would share with us is there for real
-    from bootstrap.daemon import run_daemon
+    from bootstrap.daemon.daemon import run_daemon
 
     home = Home.open(told.home)
     options = RunOptions(listen=tuple(told.listen), mdns=told.mdns)

@@ -19,11 +19,11 @@ from typing import Any
 import msgspec
 import trio
 
+from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Effect, Trust
 from mesh.protocol.events import InEvent, MessageReceived, Notice, PeerDown, PeerUp
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.timers import Timers
-from mesh.protocol.transfers import Transfers
+from mesh.protocol.work.transfers import Transfers
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.runtime.loop import NodeLoop
 from mesh.runtime.network import Libp2pNetwork, NetworkConfig, open_network

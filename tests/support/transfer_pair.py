@@ -19,11 +19,11 @@ from typing import Any
 
 from chaos.disk import SimulatedDisk
 from mesh.protocol.chunk_io import StoreChunk
+from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Instruct, Send
 from mesh.protocol.messages import Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.timers import Timers
-from mesh.protocol.transfers import Transfers
+from mesh.protocol.work.transfers import Transfers
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.storage.chunks import ChunkStore, missing
 from wire import cbor

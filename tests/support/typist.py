@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 
+from bootstrap.home.socket_path import find_socket
 from bootstrap.live.netns import Lan
-from bootstrap.socket_place import find_socket
 from mesh.api.client import CallFailed, Client
 from tests.support.documents import Command
 from wire.errors import NotRunning

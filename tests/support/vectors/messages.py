@@ -16,24 +16,6 @@ from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
 from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
-from mesh.protocol.agent_messages import (
-    AgentOffers,
-    EffectAnswer,
-    EffectRequest,
-    Lease,
-    LeaseGrant,
-    LeaseRefusal,
-    LeaseRelease,
-    LeaseRenew,
-    LeaseRequest,
-    LeaseState,
-    Offer,
-    TaskAck,
-    TaskCancel,
-    TaskOrder,
-    TaskProgress,
-    TaskResult,
-)
 from mesh.protocol.messages import (
     BlockRecord,
     Capabilities,
@@ -55,7 +37,25 @@ from mesh.protocol.messages import (
     Seek,
     Sought,
 )
-from mesh.protocol.move_messages import (
+from mesh.protocol.work.messages import (
+    AgentOffers,
+    EffectAnswer,
+    EffectRequest,
+    Lease,
+    LeaseGrant,
+    LeaseRefusal,
+    LeaseRelease,
+    LeaseRenew,
+    LeaseRequest,
+    LeaseState,
+    Offer,
+    TaskAck,
+    TaskCancel,
+    TaskOrder,
+    TaskProgress,
+    TaskResult,
+)
+from mesh.protocol.work.migration_messages import (
     MoveAbort,
     MoveActive,
     MoveAnswer,

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from bootstrap.counters import HOOK, NETWORK, NODE
+from bootstrap.daemon.counters import HOOK, NETWORK, NODE
 from mesh.api.metrics import Metrics, render
 
 names = st.from_regex(r"[a-z][a-z0-9_]{0,20}[a-z0-9]", fullmatch=True).filter(lambda n: not n.endswith("_total"))

@@ -12,13 +12,13 @@ from chaos.process import MAX_INBOX
 from crdt.batch import parse
 from crdt.owner_log import Flag
 from crdt.sync import messages as sync
-from mesh.protocol.announcing import MAX_HELD
 from mesh.protocol.commands import Failure, FailureKind, MemoryGet, MemoryPut, MemoryRemove, Success
-from mesh.protocol.doubts import MAX_ROOTS
+from mesh.protocol.discovery.announcing import MAX_HELD
 from mesh.protocol.effects import Effect, Publish, RecordKind, Reply, Send
 from mesh.protocol.lifecycle import Lifecycle
-from mesh.protocol.links import CLOCK_SAMPLES
 from mesh.protocol.messages import Heartbeat
+from mesh.protocol.peers.links import CLOCK_SAMPLES
+from mesh.protocol.replication.sync_scheduler import MAX_ROOTS
 from tests.support.hand_made import (
     CAP,
     HOMES,

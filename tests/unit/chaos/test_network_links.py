@@ -10,7 +10,7 @@ from chaos.links import MAX_WAITING, Conditions
 from chaos.trace import Kind
 from chaos.world import SECOND, World
 from mesh.protocol.events import AddressesChanged, DialFailed, PeerUp
-from mesh.protocol.relaying import through
+from mesh.protocol.peers.relaying import through
 from tests.support.quiet_world import arrivals, awake, ear, heard, losses, meet, quiet, say
 from wire.types import Channel
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from bootstrap.cli.failures import DEBUG, complaint_of
-from bootstrap.home import HomeInUse
+from bootstrap.home.home import HomeInUse
 from mesh.api.client import CallFailed
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, MemoryPut
 from tests.support.commands import Machine, command, conforms, machine

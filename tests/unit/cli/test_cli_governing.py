@@ -17,7 +17,7 @@ from bootstrap.cli.decision_text import details_text
 from bootstrap.cli.governing import ACTIONS
 from bootstrap.cli.members import _show_leave, _show_members
 from bootstrap.cli.nodes import show_status
-from bootstrap.keyfiles import ROOT, write_key
+from bootstrap.home.keyfiles import ROOT, write_key
 from consensus.governance import actions
 from consensus.governance.proposals import Choice
 from mesh.api.client import CallFailed, Client
@@ -159,7 +159,7 @@ def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
 ) -> None:
     long = alpha.json("expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
     proposal = weigh(town, alpha)
-    monkeypatch.setattr("bootstrap.console.on_terminal", lambda: True)
+    monkeypatch.setattr("bootstrap.cli.console.on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", "300")
     for command, shown in (("proposals", proposal), ("decisions", long)):
         told = alpha(command).out

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.home import Home, read_genesis
-from bootstrap.keyfiles import NODE, ROOT, queen, read_key
+from bootstrap.home.home import Home, read_genesis
+from bootstrap.home.keyfiles import NODE, ROOT, queen, read_key
 from consensus.genesis import parse_genesis
 from tests.support.commands import Machine, command, conforms, machine
 from wire.ids import swarm_id_of

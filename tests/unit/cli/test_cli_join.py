@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.identity import Outsider, load_intent, load_standing
-from bootstrap.keyfiles import NODE, ROOT, read_key
+from bootstrap.home.keyfiles import NODE, ROOT, read_key
+from bootstrap.identity.identity import Outsider, load_intent, load_standing
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Join, Success
@@ -63,7 +63,7 @@ def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
     ran = beta("join", "--peer", f"/ip4/192.0.2.1/tcp/4150/p2p/{own}")
     assert (ran.code, "make its home with `zenmesh init`" in ran.err) == (2, True)
     inviter = parse_ticket(ticket).addresses[0].rpartition("/p2p/")[2]
-    monkeypatch.setattr("bootstrap.founding.peer_id_of", lambda _: inviter)
+    monkeypatch.setattr("bootstrap.identity.founding.peer_id_of", lambda _: inviter)
     ran = beta("join", ticket)
     assert (ran.code, "is a copy of the home that it would join" in ran.err) == (2, True)
     assert beta.home.pending_join() is None

@@ -134,7 +134,13 @@ def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
     assert "pydantic" not in done.stdout.split()
     ours = {name for name in done.stdout.split() if name.partition(".")[0] in {"bootstrap", "consensus", "mesh"}}
     assert "bootstrap.cli.main" in ours
-    assert not ours & {"bootstrap.home", "bootstrap.config", "bootstrap.cli.chaos", "consensus", "mesh.storage.store"}
+    assert not ours & {
+        "bootstrap.home.home",
+        "bootstrap.home.config",
+        "bootstrap.cli.chaos",
+        "consensus",
+        "mesh.storage.store",
+    }
 
 
 def test_the_version_is_that_of_the_package() -> None:

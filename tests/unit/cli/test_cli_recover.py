@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.archive import export_home, restore_home
-from bootstrap.certifying import certify
-from bootstrap.founding import begin_new_term, found_federation
-from bootstrap.home import Home
-from bootstrap.identity import Member, load_standing
-from bootstrap.keyfiles import ROOT, queen, queen_terms, read_key, write_key
-from bootstrap.stored import chain_on_disk
+from bootstrap.home.archive import export_home, restore_home
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import ROOT, queen, queen_terms, read_key, write_key
+from bootstrap.home.stored import chain_on_disk
+from bootstrap.identity.certificates import certify
+from bootstrap.identity.founding import begin_new_term, found_federation
+from bootstrap.identity.identity import Member, load_standing
 from consensus.blocks import join_tx, term_bump_tx
 from consensus.certificates import parse_member_cert
 from consensus.chain import Chain

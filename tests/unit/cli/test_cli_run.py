@@ -18,8 +18,8 @@ import trio
 
 from bootstrap.cli import node_process
 from bootstrap.cli.node_process import Order
-from bootstrap.home import Home
-from bootstrap.options import LogFormat, RunOptions
+from bootstrap.home.home import Home
+from bootstrap.run_options import LogFormat, RunOptions
 from mesh.runtime.loop import Halted
 from tests.support.commands import Machine, command, conforms, machine
 from wire.errors import ConfigError, CorruptLog
@@ -47,7 +47,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Home, RunOptions]]:
     """The nodes that were run; each ended at once."""
     made: list[tuple[Home, RunOptions]] = []
     monkeypatch.setattr("mesh.runtime.stubs.import_libp2p_lean", lambda: None)
-    monkeypatch.setattr("bootstrap.daemon.run_daemon", lambda home, options: made.append((home, options)))
+    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", lambda home, options: made.append((home, options)))
     return made
 
 
@@ -140,7 +140,7 @@ def test_every_end_has_an_exit_code_and_a_sentence(
         raise error
 
     order = order_of(alpha, *(["--json"] if as_json else []))
-    monkeypatch.setattr("bootstrap.daemon.run_daemon", fail)
+    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
     assert node_process.main(order) == code
     told = capsys.readouterr()
     assert says in (told.out if as_json else told.err)
@@ -159,7 +159,7 @@ def test_a_mistake_of_ours_is_kept_and_not_shown(
         raise ExceptionGroup("tasks", [KeyError("seq")])
 
     order = order_of(alpha)
-    monkeypatch.setattr("bootstrap.daemon.run_daemon", fail)
+    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
     assert node_process.main(order) == 1
     crash = alpha.home.path / "crash.txt"
     assert "KeyError: 'seq'" in crash.read_text()
@@ -179,7 +179,7 @@ def test_a_mistake_of_ours_that_cannot_be_kept_is_shown(
         raise KeyError("seq")
 
     order = order_of(alpha, "--json")
-    monkeypatch.setattr("bootstrap.daemon.run_daemon", fail)
+    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
     (alpha.home.path / "crash.txt").mkdir()
     assert node_process.main(order) == 1
     told = capsys.readouterr()
@@ -195,7 +195,7 @@ def test_a_terminal_without_unicode_gets_the_story(
     written = io.BytesIO()
     monkeypatch.setattr("sys.stdout", io.TextIOWrapper(written, encoding="latin-1"))
     monkeypatch.setattr("mesh.runtime.stubs.import_libp2p_lean", lambda: None)
-    monkeypatch.setattr("bootstrap.daemon.run_daemon", lambda *_: sys.stdout.write("acme (3729…)"))
+    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", lambda *_: sys.stdout.write("acme (3729…)"))
     assert node_process.main(order) == 0
     assert b"(3729\\u2026)" in written.getvalue()
 
@@ -207,7 +207,7 @@ def test_ctrl_c_before_the_node_listens(
         raise KeyboardInterrupt
 
     order = order_of(alpha)
-    monkeypatch.setattr("bootstrap.daemon.run_daemon", interrupted)
+    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", interrupted)
     assert node_process.main(order) == 130
 
 

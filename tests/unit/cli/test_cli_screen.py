@@ -13,7 +13,7 @@ import pytest
 from rich.console import Console
 
 from bootstrap.cli.start_screen import Lines, Live, OneObject, StartScreen, Story, progress_percent
-from bootstrap.options import LogFormat
+from bootstrap.run_options import LogFormat
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from tests.support.commands import conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread

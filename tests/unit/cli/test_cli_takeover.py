@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap import armour
-from bootstrap.keyfiles import ROOT, write_key
-from bootstrap.takeovers import SIGNED
+from bootstrap.home import checksummed_file
+from bootstrap.home.keyfiles import ROOT, write_key
+from bootstrap.identity.takeovers import SIGNED
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import Machine, command, serving_town
 from tests.support.lost_creator import of_before, start
@@ -150,6 +150,6 @@ def test_a_file_that_another_program_wrote_is_refused(
 ) -> None:
     file = tmp_path / "signed"
     signed(requested(machines[0], tmp_path), roots["beta"], str(file))
-    armour.write(file, SIGNED, {**armour.read(file, SIGNED, ""), **changes})
+    checksummed_file.write(file, SIGNED, {**checksummed_file.read(file, SIGNED, ""), **changes})
     ran = machines[0]("takeover", "submit", str(file))
     assert (ran.code, "it is no whole signed takeover; take a file that" in ran.err) == (FailureKind.USAGE, True)

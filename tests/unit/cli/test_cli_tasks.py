@@ -10,8 +10,8 @@ import pytest
 
 from bootstrap.cli import tasks
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
-from mesh.protocol.agent_operations import PRIORITIES
 from mesh.protocol.events import Notice
+from mesh.protocol.work.commands import PRIORITIES
 from tests.support.commands import Machine, serving_town
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town

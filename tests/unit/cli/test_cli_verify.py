@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from bootstrap.home import Home, read_genesis
-from bootstrap.verifying import NotProven, spelled, verify
+from bootstrap.client.verify import NotProven, spelled, verify
+from bootstrap.home.home import Home, read_genesis
 from mesh.protocol.commands import GetDecisions, Leave
 from tests.support.commands import command, conforms, machine
 from tests.support.governed import propose, result, swarm_hex, town_of

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.directories import check_out, download, upload
+from bootstrap.client.directories import check_out, download, upload
 from mesh.agents.directories import DirectoryError
 from mesh.api.client import CallFailed, Client
 from mesh.protocol.commands import FailureKind

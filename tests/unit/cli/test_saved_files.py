@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from bootstrap.cli.asking import typed_text
-from bootstrap.home import read_genesis
-from bootstrap.verifying import verify
+from bootstrap.client.verify import verify
+from bootstrap.home.home import read_genesis
 from chaos.named import named
 from chaos.scenario import dump
 from tests.support.commands import command, machine

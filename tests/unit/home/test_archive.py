@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.archive import export_home, restore_home
-from bootstrap.home import Home, HomeInUse, copy_home
-from bootstrap.keyfiles import NODE, ROOT, read_key
+from bootstrap.home.archive import export_home, restore_home
+from bootstrap.home.home import Home, HomeInUse, copy_home
+from bootstrap.home.keyfiles import NODE, ROOT, read_key
 from tests.support.homes import KEYS, make_home
 from wire.errors import ConfigError, StoreError
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bootstrap import armour
+from bootstrap.home import checksummed_file
 from tests.support.store import flip
 from wire.errors import ConfigError
 
@@ -19,34 +19,34 @@ FIELDS = {"public": "4f1c", "secret": "hush"}
 
 @given(names, st.dictionaries(names, line, max_size=4))
 def test_armour_round_trips(kind: str, fields: dict[str, str]) -> None:
-    assert armour.parse(kind, armour.render(kind, fields)) == fields
+    assert checksummed_file.parse(kind, checksummed_file.render(kind, fields)) == fields
 
 
 def test_every_flip_of_every_byte_is_seen() -> None:
-    raw = armour.render("node key", FIELDS)
+    raw = checksummed_file.render("node key", FIELDS)
     for place in range(len(raw)):
         for mask in (1, 2, 4, 8, 16, 32, 64, 128, 255):
             with pytest.raises(ValueError, match=r"not text|checksum") as caught:
-                armour.parse("node key", flip(raw, place, mask))
+                checksummed_file.parse("node key", flip(raw, place, mask))
             assert "hush" not in str(caught.value)
 
 
 def test_every_truncation_and_every_extra_byte_is_seen() -> None:
-    raw = armour.render("node key", FIELDS)
+    raw = checksummed_file.render("node key", FIELDS)
     for changed in [raw[:end] for end in range(len(raw))] + [raw + b"\n", raw + b" ", b"\n" + raw]:
         with pytest.raises(ValueError, match="checksum"):
-            armour.parse("node key", changed)
+            checksummed_file.parse("node key", changed)
 
 
 @given(st.binary(max_size=200))
 def test_noise_is_a_value_error(noise: bytes) -> None:
     with pytest.raises(ValueError, match=r"not text|checksum"):
-        armour.parse("node key", noise)
+        checksummed_file.parse("node key", noise)
 
 
 def test_another_kind_is_named() -> None:
     with pytest.raises(ValueError, match="'root key' file where a 'node key'"):
-        armour.parse("node key", armour.render("root key", FIELDS))
+        checksummed_file.parse("node key", checksummed_file.render("root key", FIELDS))
 
 
 @pytest.mark.parametrize("state", ["missing", "damaged", "unreadable"])
@@ -57,21 +57,21 @@ def test_reading_says_which_file_and_what_to_do(tmp_path: Path, state: str) -> N
     if state == "unreadable":
         path.mkdir()
     with pytest.raises(ConfigError, match=f"{path} = '{state}': .*do this") as caught:
-        armour.read(path, "node key", "do this")
+        checksummed_file.read(path, "node key", "do this")
     assert caught.value.field == str(path)
 
 
 def test_files_are_private(tmp_path: Path) -> None:
-    armour.write(tmp_path / "file", "node key", FIELDS)
+    checksummed_file.write(tmp_path / "file", "node key", FIELDS)
     assert (tmp_path / "file").stat().st_mode & 0o777 == 0o600
-    assert armour.read(tmp_path / "file", "node key", "") == FIELDS
+    assert checksummed_file.read(tmp_path / "file", "node key", "") == FIELDS
 
 
 @given(st.binary(max_size=50))
 def test_bytes_as_a_field(data: bytes) -> None:
-    assert armour.to_bytes(armour.to_text(data)) == data
+    assert checksummed_file.to_bytes(checksummed_file.to_text(data)) == data
 
 
 def test_a_field_that_is_no_base64() -> None:
     with pytest.raises(ValueError, match="base64"):
-        armour.to_bytes("?")
+        checksummed_file.to_bytes("?")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.certifying import certify
-from bootstrap.home import Home
-from bootstrap.keyfiles import NODE, ROOT, queen, queen_terms, read_key
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import NODE, ROOT, queen, queen_terms, read_key
+from bootstrap.identity.certificates import certify
 from consensus.certificates import YEAR_MS, Backup, MemberCert, parse_member_cert
 from consensus.membership import Member, MemberState, Term
 from tests.support.commands import machine

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.config import Config, Hook, check_config, load_config, override, render_config
+from bootstrap.home.config import Config, Hook, check_config, load_config, override, render_config
 from consensus.governance.proposals import Choice
 from mesh.protocol.agent_io import Mode, Pool
 from mesh.protocol.config import VotingPolicy

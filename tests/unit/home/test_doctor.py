@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from bootstrap import doctor
-from bootstrap.doctor import Check, State, examine
-from bootstrap.founding import found_home
+from bootstrap.cli import doctor_checks
+from bootstrap.cli.doctor_checks import Check, State, examine
+from bootstrap.identity.founding import found_home
 from mesh.api.client import CallFailed
 from mesh.protocol.commands import FailureKind
 
@@ -31,7 +31,7 @@ def home(tmp_path: Path) -> Path:
 
 
 def found(home: Path, name: str, monkeypatch: pytest.MonkeyPatch, **changes: object) -> Check:
-    monkeypatch.setattr(doctor, "_status", lambda _: {**STATUS, **changes})
+    monkeypatch.setattr(doctor_checks, "_status", lambda _: {**STATUS, **changes})
     return next(check for check in examine(home) if check.name == name)
 
 
@@ -91,7 +91,7 @@ def test_a_node_that_does_not_answer_is_not_called_stopped(home: Path, monkeypat
     def silent(_: object) -> None:
         raise CallFailed(FailureKind.BUSY, "the node is suspended")
 
-    monkeypatch.setattr(doctor, "_status", silent)
+    monkeypatch.setattr(doctor_checks, "_status", silent)
     checks = {check.name: check for check in examine(home)}
     assert (checks["node"].state, checks["node"].found) == (State.FAILED, "the node is suspended")
     assert "ports" not in checks, "they are its own"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap import armour
+from bootstrap.home import checksummed_file
 from consensus.tickets import Anchor
 from tests.support.homes import make_home
 from tests.support.store import flip_file
@@ -35,6 +35,6 @@ def test_a_damaged_anchor_names_the_file_and_what_to_do(tmp_path: Path) -> None:
 
 def test_an_anchor_that_is_none_is_damage(tmp_path: Path) -> None:
     home = make_home(tmp_path / "home")
-    armour.write(home.anchor_file, "anchor", {"data": armour.to_text(b"\x80")})
+    checksummed_file.write(home.anchor_file, "anchor", {"data": checksummed_file.to_text(b"\x80")})
     with pytest.raises(ConfigError, match=r"anchor = 'damaged': not an? Anchor"):
         home.anchor()

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap import home as homes
-from bootstrap.home import FORMAT, Home, HomeInUse
+from bootstrap.home import home as homes
+from bootstrap.home.home import FORMAT, Home, HomeInUse
 from tests.support.commands import Machine
 from tests.support.homes import make_home
 from wire.errors import ConfigError

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap import armour
-from bootstrap.keyfiles import (
+from bootstrap.home import checksummed_file
+from bootstrap.home.keyfiles import (
     NODE,
     ROOT,
     KeyName,
@@ -133,7 +133,7 @@ def test_a_key_in_anothers_place_is_refused(tmp_path: Path, written: KeyName, re
     ids=["empty", "no secret", "no hex", "short", "halves differ", "no public"],
 )
 def test_a_whole_file_that_holds_no_key_is_refused(tmp_path: Path, fields: dict[str, str]) -> None:
-    armour.write(tmp_path / "node.key", "node key", fields)
+    checksummed_file.write(tmp_path / "node.key", "node key", fields)
     with pytest.raises(ConfigError, match=r"no key|do not match"):
         read_key(tmp_path, NODE)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.founding import found_home
-from bootstrap.home import FORMAT, Home, HomeInUse
+from bootstrap.home.home import FORMAT, Home, HomeInUse
+from bootstrap.identity.founding import found_home
 from mesh.storage.files import PosixFileSystem
 from wire.errors import ConfigError, DiskFull
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bootstrap.multiaddrs import TypedAddress, parse_typed
+from bootstrap.home.multiaddrs import TypedAddress, parse_typed
 from wire.ids import peer_id_of
 from wire.keys import SigningKey
 

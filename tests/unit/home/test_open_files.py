@@ -6,8 +6,8 @@ import resource
 
 import pytest
 
-from bootstrap.config import check_config
-from bootstrap.open_files import allow_open_files
+from bootstrap.daemon.open_files import allow_open_files
+from bootstrap.home.config import check_config
 from tests.support.homes import SETTINGS
 
 CONFIG = check_config({**SETTINGS, "limits": {"max_links": 1000}, "agents": [{"type": "x", "command": ["cat"]}]})

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.archive import export_home, restore_home
-from bootstrap.doctor import State, examine
-from bootstrap.home import Home, copy_home
-from bootstrap.keyfiles import queen, write_key
-from bootstrap.ownership import give_to_neighbours, hand_to_owner
+from bootstrap.cli.doctor_checks import State, examine
+from bootstrap.home.archive import export_home, restore_home
+from bootstrap.home.home import Home, copy_home
+from bootstrap.home.keyfiles import queen, write_key
+from bootstrap.home.ownership import give_to_neighbours, hand_to_owner
 from tests.support.homes import KEYS, SETTINGS, make_home
 from wire.keys import SigningKey
 
@@ -61,7 +61,7 @@ def test_root_without_the_right_to_give_files_away_keeps_them(
     monkeypatch.setattr(os, "chown", refuse)
     monkeypatch.setattr(os, "fchown", refuse)
     theirs = os.stat_result((0o40700, 0, 0, 2, USER, USER, 0, 0, 0, 0))
-    monkeypatch.setattr("bootstrap.ownership.Path.stat", lambda path, **_: theirs)
+    monkeypatch.setattr("bootstrap.home.ownership.Path.stat", lambda path, **_: theirs)
     give_to_neighbours(tmp_path)
     hand_to_owner(tmp_path)
 

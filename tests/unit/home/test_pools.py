@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.config import check_config
-from bootstrap.home import Home
-from bootstrap.pools import pools_of
+from bootstrap.daemon.pools import pools_of
+from bootstrap.home.config import check_config
+from bootstrap.home.home import Home
 from mesh.agents.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool
 from wire.errors import ConfigError

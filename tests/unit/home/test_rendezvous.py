@@ -6,8 +6,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from bootstrap import rendezvous
-from bootstrap.rendezvous import feed_bootstrap
+from bootstrap.daemon import bootstrap_peers
+from bootstrap.daemon.bootstrap_peers import feed_bootstrap
 from mesh.runtime.names import Unresolved
 
 PEER = "12D3KooWLq4zKSX7X4StVNsV6Maz7E2DDeYmj6dXvg8Wh5GB9Yk1"
@@ -26,7 +26,7 @@ async def test_a_name_that_does_not_resolve_is_tried_again_soon(
             raise Unresolved("there is no network yet")
         return [f"{PLACE}/p2p/{PEER}"]
 
-    monkeypatch.setattr(rendezvous, "resolve_dnsaddr", resolve)
+    monkeypatch.setattr(bootstrap_peers, "resolve_dnsaddr", resolve)
     heard: list[tuple[float, str, tuple[str, ...]]] = []
     with trio.move_on_after(250):
         await feed_bootstrap(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bootstrap.certifying import certify
-from bootstrap.keyfiles import NODE, ROOT, queen, read_key
-from bootstrap.renewing import renewal_of
+from bootstrap.daemon.renewal import renewal_of
+from bootstrap.home.keyfiles import NODE, ROOT, queen, read_key
+from bootstrap.identity.certificates import certify
 from consensus.certificates import YEAR_MS, parse_member_cert
 from mesh.protocol.commands import Failure, FailureKind, Success
 from tests.support.commands import Machine, machine

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.trace_file import open_trace
+from bootstrap.daemon.trace_file import open_trace
 
 
 def test_records_are_appended_also_after_the_file_was_moved(tmp_path: Path) -> None:

@@ -6,8 +6,8 @@ import pytest
 
 from consensus.accusations import Accusation, open_accusation, seal_accusation
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.detector import Detector, Health
 from mesh.protocol.effects import Publish, RecordKind, Send
+from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.outbox import Outbox
 from tests.support.governed import propose, result, town_of
 from wire import cbor, keys

@@ -10,7 +10,7 @@ from consensus.tickets import parse_ticket
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import RecordKind, Send
-from mesh.protocol.intent import JoinIntent
+from mesh.protocol.members.intent import JoinIntent
 from tests.support.governed import URGENT, decisions, proposals, propose, put_to_vote, refused, result, town_of
 from tests.support.small_swarms import Swarm, Town
 from tests.support.small_world import Host

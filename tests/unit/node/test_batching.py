@@ -8,9 +8,9 @@ from crdt.ops import Op, OpKind
 from mesh.protocol.commands import Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Persist, Reply
-from mesh.protocol.memory import COLLECTION
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.writer import Write, Writer
+from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.writer import Write, Writer
 from tests.support.small_swarms import Town
 
 KEY = "k%05d"  # 6 bytes

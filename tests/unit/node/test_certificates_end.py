@@ -6,10 +6,10 @@ from typing import Any
 
 from consensus.certificates import YEAR_MS, make_member_cert
 from consensus.membership import MemberState
-from mesh.protocol import expiry
 from mesh.protocol.commands import GetMembers, GetStatus, Renew
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.expiry import DAY_MS
+from mesh.protocol.governance import expiry
+from mesh.protocol.governance.expiry import DAY_MS
 from tests.support.governed import propose, result, town_of, voting
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import WALL_START_MS

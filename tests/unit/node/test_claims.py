@@ -11,7 +11,7 @@ from mesh.protocol.commands import GetStatus, MemoryPut, Success
 from mesh.protocol.effects import Send
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import pack
-from mesh.protocol.startup import FORGOTTEN_FILE, save_doubt
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import Town
 from tests.support.small_world import Host

@@ -11,7 +11,6 @@ import pytest
 from consensus.chain import Chain
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
-from mesh.protocol import proofs
 from mesh.protocol.commands import (
     Failure,
     FailureKind,
@@ -25,6 +24,7 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import Send
+from mesh.protocol.governance import proofs
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
 from mesh.protocol.outbox import Outbox, pack
 from tests.support.governed import (

@@ -10,8 +10,8 @@ from consensus.accusations import Accusation, seal_accusation
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind, Propose, Success
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.detector import Detector, Health
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import NAMES, propose, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town

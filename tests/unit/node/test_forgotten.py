@@ -10,7 +10,7 @@ from crdt.ops import Author
 from mesh.protocol.commands import MemoryPut
 from mesh.protocol.events import WallClock
 from mesh.protocol.messages import HeldRow
-from mesh.protocol.startup import FORGOTTEN_FILE, Doubt, Told, load_doubt, save_doubt
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Doubt, Told, load_doubt, save_doubt
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import Town
 from wire.time import SECOND

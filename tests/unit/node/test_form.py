@@ -21,11 +21,11 @@ from mesh.protocol.commands import (
     Success,
 )
 from mesh.protocol.config import NodeConfig
+from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.events import PeerFound
-from mesh.protocol.intent import JoinIntent
-from mesh.protocol.joiner import Joiner
 from mesh.protocol.lifecycle import Lifecycle
-from mesh.protocol.reach import in_reach
+from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.members.joiner import Joiner
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import Host
 from wire.time import SECOND

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from bootstrap.readings import gauges_of
+from bootstrap.daemon.gauges import gauges_of
 from consensus.blocks import Core, QuarantineTx, encode_tx
 from consensus.membership import MemberState
 from mesh.protocol.commands import GetMembers, GetStatus
-from mesh.protocol.detector import Health
-from mesh.protocol.health import HealthBook
+from mesh.protocol.core.reachability import CARRY, MEND, Power, QuorumState, Reach
+from mesh.protocol.failover.detector import Health
+from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.reach import CARRY, MEND, Power, QuorumState, Reach
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import WALL_START_MS

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from mesh.protocol.announcing import Announcing
 from mesh.protocol.commands import MemoryPut
+from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.effects import Publish
 from mesh.protocol.events import AddressesChanged
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.startup import FORGOTTEN_FILE, save_doubt
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
 from tests.support.small_swarms import Town
 from wire.frame import unpack_message
 from wire.time import SECOND

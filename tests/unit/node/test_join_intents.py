@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.armour import parse, render
-from bootstrap.identity import intent_fields
+from bootstrap.home.checksummed_file import parse, render
+from bootstrap.identity.identity import intent_fields
 from mesh.protocol.commands import Join
-from mesh.protocol.intent import parse_intent
+from mesh.protocol.members.intent import parse_intent
 from tests.support.realm import Realm, peer
 from wire.errors import UsageError
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from bootstrap.verifying import NotProven, spelled, verify
+from bootstrap.client.verify import NotProven, spelled, verify
 from consensus.chain import Chain
 from consensus.governance.proposals import Choice
 from consensus.history import Record
@@ -15,11 +15,11 @@ from consensus.image import encode
 from consensus.membership import MemberState
 from consensus.state import State
 from consensus.tickets import parse_ticket
-from mesh.protocol import proofs
 from mesh.protocol.commands import GetDecisions, GetMembers
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.events import DamageFound, MessageReceived
-from mesh.protocol.intent import JoinIntent
+from mesh.protocol.governance import proofs
+from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
 from tests.support.governed import propose, refused, result, voting
 from tests.support.small_swarms import Town

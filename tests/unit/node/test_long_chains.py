@@ -6,10 +6,10 @@ import pytest
 
 from consensus import checkpoint
 from consensus.chain import Chain
-from mesh.protocol.assembly import Recovered, load_chain
-from mesh.protocol.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.assembly import Recovered, load_chain
+from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from tests.support.leaps import told
 from wire import cbor, keys
 

@@ -13,10 +13,10 @@ from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import GossipReceived, MessageReceived
 from mesh.protocol.messages import Chunk, JoinOutcome
-from mesh.protocol.node import Node
-from mesh.protocol.scores import PENALTY
+from mesh.protocol.node.node import Node
+from mesh.protocol.peers.scores import PENALTY
 from mesh.protocol.topics import state_topic
-from mesh.protocol.transfers import PATIENCE
+from mesh.protocol.work.transfers import PATIENCE
 from tests.support.small_swarms import Town
 from wire import cbor
 from wire.errors import BadSignature, Offence, RemoteError

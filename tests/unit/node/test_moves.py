@@ -8,7 +8,10 @@ from typing import Any
 import pytest
 
 from mesh.protocol.agent_io import Mode, Pool, RunCopied, RunEnded
-from mesh.protocol.agent_operations import (
+from mesh.protocol.chunk_io import FindMissing
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.events import Notice
+from mesh.protocol.work.commands import (
     CancelMove,
     Drain,
     GetAgents,
@@ -18,12 +21,9 @@ from mesh.protocol.agent_operations import (
     TaskShow,
     TaskWait,
 )
-from mesh.protocol.arrivals import Arrivals
-from mesh.protocol.chunk_io import FindMissing
-from mesh.protocol.direct import Direct
-from mesh.protocol.events import Notice
-from mesh.protocol.moves import Moves, Step
-from mesh.protocol.transfers import Transfers
+from mesh.protocol.work.migration_source import Moves, Step
+from mesh.protocol.work.migration_target import Arrivals
+from mesh.protocol.work.transfers import Transfers
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
 from tests.unit.node.test_tasks import ask, refused, submit, town_of
@@ -124,7 +124,7 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
         return send(self, peer, kind, *rest)
 
     monkeypatch.setattr(Direct, "send", loses_the_first)
-    monkeypatch.setattr("mesh.protocol.moves.ANSWER", SECOND)
+    monkeypatch.setattr("mesh.protocol.work.migration_source.ANSWER", SECOND)
     town, _, task = busy_town("beta", "gamma", "delta")
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     assert town[str(finished(town, task)["swarm"])].peer == asked[1]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh.protocol.effects import Send
-from mesh.protocol.paces import LEAST, WINDOW, Paces
+from mesh.protocol.replication.slow_peers import LEAST, WINDOW, Paces
 from tests.support.newcomers import Arrival
 from tests.support.small_world import Host
 from wire.frame import code_of

@@ -9,9 +9,9 @@ from mesh.protocol.commands import Failure, FailureKind, MemoryPut
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Publish, Reply
 from mesh.protocol.events import Command
-from mesh.protocol.memory import COLLECTION
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.writer import Write, Writer
+from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.writer import Write, Writer
 from tests.support.small_swarms import Town
 from wire.time import SECOND
 

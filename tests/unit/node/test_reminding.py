@@ -11,7 +11,7 @@ from mesh.protocol.commands import GetStatus, Vote
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
 from mesh.protocol.events import MessageReceived, PeerDown, PeerUp
-from mesh.protocol.startup import FORGOTTEN
+from mesh.protocol.replication.own_log_check import FORGOTTEN
 from tests.support.governed import put_to_vote, result, town_of
 from tests.support.small_swarms import Town
 from wire import cbor, cose

@@ -9,8 +9,8 @@ import pytest
 from consensus.governance.standing import RESTORED_MEMBERS
 from mesh.protocol.commands import GetStatus, Join, MemoryGet, MemoryPut
 from mesh.protocol.events import PeerFound
-from mesh.protocol.intent import parse_intent
-from mesh.protocol.node import Node
+from mesh.protocol.members.intent import parse_intent
+from mesh.protocol.node.node import Node
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import Disk

@@ -6,9 +6,9 @@ import pytest
 
 from mesh.protocol.effects import Dial, Send
 from mesh.protocol.events import PeerDown
-from mesh.protocol.links import Link
 from mesh.protocol.messages import MAX_SOUGHT, Seek, Sought
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
 from tests.support.small_swarms import Town
 from wire import cbor
 from wire.frame import unpack_message

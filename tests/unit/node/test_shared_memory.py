@@ -11,7 +11,7 @@ import pytest
 from crdt.owner_log import Limits
 from mesh.protocol.commands import Failure, FailureKind, Leave, Operation, Success
 from mesh.protocol.events import Command
-from mesh.protocol.shared import (
+from mesh.protocol.replication.shared import (
     SharedAdd,
     SharedDiscard,
     SharedGet,
@@ -20,7 +20,7 @@ from mesh.protocol.shared import (
     SharedPut,
     SharedRemove,
 )
-from mesh.protocol.writer import TIDY_PAUSE
+from mesh.protocol.replication.writer import TIDY_PAUSE
 from tests.support.governed import refused, result
 from tests.support.small_swarms import Town
 from wire.rng import Rng

@@ -8,7 +8,7 @@ from mesh.protocol.commands import MemoryGet, MemoryPut, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Trace
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.syncing import Syncing
+from mesh.protocol.replication.anti_entropy import Syncing
 from mesh.protocol.trace import TraceKind
 from tests.support.small_swarms import Town
 from wire.time import SECOND

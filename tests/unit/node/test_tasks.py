@@ -9,7 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import AgentGone, Pool
-from mesh.protocol.agent_operations import (
+from mesh.protocol.chunk_io import FindMissing
+from mesh.protocol.commands import Failure, FailureKind, Propose, Success
+from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.events import Notice
+from mesh.protocol.work.commands import (
     GetAgents,
     GetLeases,
     ReleaseAgent,
@@ -21,12 +25,8 @@ from mesh.protocol.agent_operations import (
     TaskSubmit,
     TaskWait,
 )
-from mesh.protocol.chunk_io import FindMissing
-from mesh.protocol.commands import Failure, FailureKind, Propose, Success
-from mesh.protocol.config import NodeConfig, VotingPolicy
-from mesh.protocol.events import Notice
-from mesh.protocol.tasks import Tasks
-from mesh.protocol.transfers import Transfers
+from mesh.protocol.work.tasks import Tasks
+from mesh.protocol.work.transfers import Transfers
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
 from tests.unit.node.test_departures import leave
@@ -330,7 +330,7 @@ def test_a_directory_on_its_way_is_no_work_yet() -> None:
 
 def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """They stayed as long as the task was listed: for 2,000 tasks."""
-    monkeypatch.setattr("mesh.protocol.tasks.LOOK_FOR_OLD", 60 * SECOND)
+    monkeypatch.setattr("mesh.protocol.work.tasks.LOOK_FOR_OLD", 60 * SECOND)
     town, agents = town_of({"beta": (pool(),)})
     end = agents._end
     monkeypatch.setattr(agents, "_end", lambda host, run, ended: end(host, run, replace(ended, files=b"r" * 32)))
@@ -338,7 +338,7 @@ def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) ->
     assert task["files"] == (b"r" * 32).hex()
     kept = town.node("alpha").services.find(Transfers)._kept
     assert kept["tasks"] == (b"r" * 32,)
-    monkeypatch.setattr("mesh.protocol.tasks.KEEP_FILES_MS", 1000)
+    monkeypatch.setattr("mesh.protocol.work.tasks.KEEP_FILES_MS", 1000)
     town.world.run(61 * SECOND)
     assert (kept["tasks"], ask(town, "alpha", TaskShow(task=task["id"]))["files"]) == ((), None)
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from mesh.protocol.core.timers import Timers
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.timers import Timers
 
 
 def ring(timers: Timers, now: int) -> list[str]:

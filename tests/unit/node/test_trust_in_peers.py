@@ -12,8 +12,8 @@ from consensus.tickets import Anchor, parse_ticket
 from mesh.protocol.commands import GetPeers, GetStatus, Success
 from mesh.protocol.effects import Send
 from mesh.protocol.events import PeerFound
-from mesh.protocol.intent import JoinIntent
-from mesh.protocol.joiner import Joiner
+from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.messages import PROTOCOL_VERSION, Hello, Refusal
 from tests.support.small_swarms import Town
 from tests.support.small_world import Host

@@ -9,7 +9,7 @@ from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Sub
 from consensus.membership import MemberState
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
-from mesh.protocol.witness import MAX_BALLOTS, Witness
+from mesh.protocol.governance.equivocation import MAX_BALLOTS, Witness
 from tests.support.governed import URGENT, propose, put_to_vote, result, town_of
 from tests.support.small_swarms import Town
 from wire import cbor

@@ -7,12 +7,12 @@ from copy import deepcopy
 import pytest
 
 from consensus.membership import Member, MemberState
-from mesh.protocol.claims import are_many
 from mesh.protocol.commands import Failure, FailureKind, GetMembers, MemoryGet, MemoryPut, Success
+from mesh.protocol.core.claims import are_many
 from mesh.protocol.effects import Reply
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.startup import FORGOTTEN_FILE, Verdict
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Verdict
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import NAMES, contradiction, propose, refused, result, town_of
 from tests.support.small_swarms import Town

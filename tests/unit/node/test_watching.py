@@ -10,10 +10,10 @@ import pytest
 from consensus.governance.proposals import Choice
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import Send
-from mesh.protocol.links import Link
+from mesh.protocol.failover.probes import LOOKS, MAX_ASKERS, Watching
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.watching import LOOKS, MAX_ASKERS, Watching
+from mesh.protocol.peers.links import Link
 from tests.support.small_swarms import Town
 from wire import cbor
 from wire.frame import unpack_message

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from mesh.protocol.commands import Invite, MemoryGet, MemoryPut
-from mesh.protocol.decisions import open_proposals
 from mesh.protocol.events import AddressesChanged
-from mesh.protocol.shared import SharedGet, SharedPut
-from mesh.protocol.tasks import Task
+from mesh.protocol.governance.decisions import open_proposals
+from mesh.protocol.replication.shared import SharedGet, SharedPut
+from mesh.protocol.work.tasks import Task
 from tests.support.governed import propose, put_to_vote, result, town_of
 from tests.support.small_swarms import Town
 from wire.time import SECOND

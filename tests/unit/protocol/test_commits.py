@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.commits import commits
 from mesh.protocol.effects import Compact, Disconnect, Effect, Persist, RecordKind
+from mesh.protocol.group_commit import commits
 from wire.ids import PeerId
 
 

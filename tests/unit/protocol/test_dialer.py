@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.dialer import Dialer
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.dialer import Dialer
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.time import SECOND

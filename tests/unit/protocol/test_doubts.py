@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.doubts import MAX_ROOTS, Doubts
+from mesh.protocol.replication.sync_scheduler import MAX_ROOTS, Doubts
 from wire.ids import PeerId
 from wire.time import SECOND
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.neighbours import neighbours
+from mesh.protocol.peers.neighbours import neighbours
 from wire.ids import SwarmId
 from wire.rng import Rng
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.protocol.places import Places, Trust
+from mesh.protocol.peers.addresses import Places, Trust
 
 PROVEN, SIGNED = "/ip4/10.0.0.1/tcp/1", "/ip4/10.0.0.2/tcp/1"
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.links import Link, Links
 from mesh.protocol.messages import Hello, Ping
-from mesh.protocol.relaying import through
+from mesh.protocol.peers.links import Link, Links
+from mesh.protocol.peers.relaying import through
 from wire.ids import PeerId, SwarmId
 from wire.time import SECOND
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.dialer import Dialer
 from mesh.protocol.effects import Dial
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.relaying import MAX_PIPES, MOST_ASKED, PIPES_OF_ONE, Pipes, carrier_of, through
+from mesh.protocol.peers.dialer import Dialer
+from mesh.protocol.peers.relaying import MAX_PIPES, MOST_ASKED, PIPES_OF_ONE, Pipes, carrier_of, through
 from wire.ids import PeerId
 from wire.rng import Rng
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.protocol.scores import BAN_AT, BAN_TIME, HALF_LIFE, MAX_SCORED, PENALTY, Scores
+from mesh.protocol.peers.scores import BAN_AT, BAN_TIME, HALF_LIFE, MAX_SCORED, PENALTY, Scores
 from wire.errors import Offence
 from wire.ids import PeerId
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.relaying import through
+from mesh.protocol.peers.relaying import through
 from mesh.runtime.notifee import moved, untranslated
 from wire.ids import PeerId
 

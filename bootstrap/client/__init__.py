@@ -1,0 +1,1 @@
+"""What commands and programs share when they use a node."""

@@ -1,0 +1,1 @@
+"""The running node, and what it starts around itself."""

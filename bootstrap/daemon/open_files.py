@@ -1,0 +1,32 @@
+"""How many files a node may have open: each connection and each pipe of an agent is one.
+
+Shells start programs with a low limit (256 on macOS, 1024 on most others) that any program may raise for itself.
+"""
+
+from __future__ import annotations
+
+import logging
+import resource
+from contextlib import suppress
+
+from bootstrap.home.config import Config
+
+_OWN = 256  # clients of the control socket and of the metrics, files, what libraries open
+_OF_AN_AGENT = 8
+
+_LOGGER = logging.getLogger("zenmesh")
+
+
+def allow_open_files(config: Config) -> None:
+    """Raise the limit to what `config` may need; a warning if the system does not let us."""
+    wanted = _OWN + config.limits.max_links + _OF_AN_AGENT * sum(pool.count for pool in config.agents)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return
+    most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    with suppress(OSError, ValueError):  # macOS has another limit above this one
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+        soft = most
+    if soft < wanted:
+        advice = "raise the limit (`ulimit -n`, LimitNOFILE in a systemd unit), or lower limits.max_links"
+        _LOGGER.warning("this node may open %d files, and could need %d: %s", soft, wanted, advice)

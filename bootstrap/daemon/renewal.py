@@ -1,0 +1,48 @@
+"""A certificate that has ended is renewed by the node itself, as long as the root key lies in its home.
+
+Until then `zenmesh renew` does it, and `status` asks for it in time. But who began with a clock that was years behind
+has a certificate that ended long ago once the clock is right, and never did anything wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+import trio
+
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import NODE, ROOT, has_key, read_key
+from bootstrap.identity.backups import backups_of, certified
+from mesh.protocol.commands import GetMembers, Operation, Outcome, Renew, Success
+from mesh.runtime import clock
+from mesh.runtime.reporting import LOGGER
+from wire.errors import ZenmeshError
+from wire.ids import peer_id_of
+
+LOOK_AGAIN_S = 20.0
+
+
+async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outcome]]) -> None:
+    """Look now and then; never ends."""
+    while True:
+        if has_key(home.keys, ROOT) and (renewal := renewal_of(home, await execute(GetMembers()), clock.wall_ms())):
+            await execute(renewal)
+        await trio.sleep(LOOK_AGAIN_S)
+
+
+def renewal_of(home: Home, members: Outcome, wall_ms: int) -> Renew | None:
+    """What replaces the certificate of this node's queen, if it has ended."""
+    if not isinstance(members, Success):
+        return None  # it belongs nowhere yet
+    found = cast(dict[str, Any], members.result)
+    me = peer_id_of(read_key(home.keys, NODE).public)
+    ended = [row for row in found["members"] if row["peer_id"] == me and row["expires_ms"] <= wall_ms]
+    if not ended:
+        return None
+    try:
+        raw = certified(ended[0], found["federation_id"], read_key(home.keys, ROOT), backups_of(ended[0]), wall_ms)
+    except ZenmeshError as error:  # another swarm's, or damaged
+        LOGGER.warning("the certificate has ended, and the root key in this home does not renew it: %s", error)
+        return None
+    return Renew(certificate=raw.hex())

@@ -1,0 +1,1 @@
+"""The files of a node: keys, configuration and stored state."""

@@ -1,0 +1,191 @@
+"""`zenmesh home export` and `home restore`: a home in one file, and back.
+
+A plain tar of the home's files, in sorted order, and at its end an armoured MANIFEST with the size and SHA-256 of
+each. Nothing is put in place before everything was checked, so an archive restores whole or not at all. What belongs
+to a process (lock, socket, the directories and logs of agents) or to a person's curiosity (what was found damaged)
+stays out, and so does every copy of the root key unless asked for.
+
+A part of the home may lie elsewhere, as keys on an encrypted disk do, behind a link: the archive has its contents.
+Programs of agents keep what they run by: hidden files, links, the right to be executed.
+
+An archive is the past. A node that went on from it would sign its log's next places a second time and turn into a
+forker. So a restored home carries a marker and starts in a new term.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import re
+import shutil
+import stat
+import tarfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path, PurePosixPath
+
+from bootstrap.home import checksummed_file
+from bootstrap.home.home import Home, private_directory
+from bootstrap.home.keyfiles import holds_root_key
+from bootstrap.home.ownership import hand_to_owner
+from mesh.storage.files import FILE_MODE, POSIX, disk_errors, replace_file
+from wire.errors import ConfigError
+
+MANIFEST = "MANIFEST"
+
+_KIND = "home archive"
+_LEFT_OUT = re.compile(
+    r"lock|restored|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
+    r"|(?!agents/)(.*/)?\..*"  # hidden: what was being written, and what editors and desktops leave
+    r"|agents/[^/]+(/(work|task|out)|\.log(\.1)?)"
+)
+_PART = r"(?!\.\.?(?:/|$))[^/\x00-\x1f\ud800-\udfff]+"
+_SAFE = re.compile(rf"(?!.*: ){_PART}(/{_PART})*")  # relative, no way up, one line of the manifest
+_AGENTS = "agents/"
+_REMEDY = "use another archive"
+
+
+def export_home(home: Home, file: Path, *, with_root_key: bool = False) -> list[str]:
+    """Write `home` into the new archive `file` (0600: it holds keys). Returns the names of the files in it.
+
+    Raises:
+        HomeInUse: its node runs.
+        ConfigError: there is such a file already, or one in the home has a name that no archive can hold.
+        StoreError: the disk refused.
+    """
+    if file.exists():
+        raise ConfigError(str(file), "present", "an archive is never overwritten; name another file")
+    manifest: dict[str, str] = {}
+    with home.lock(), disk_errors(file):
+        replace_file(file, _archive(home.path, manifest, with_root_key=with_root_key))
+    return list(manifest)
+
+
+def restore_home(file: Path, path: Path) -> Home:
+    """Make the home `path` from the archive `file`.
+
+    Raises:
+        ConfigError: the archive is unreadable, damaged or no archive of a home; or there is something at `path`.
+        StoreError: the disk refused.
+    """
+    path = path.expanduser().resolve()
+    if not Home(path).is_free():
+        raise ConfigError(str(path), "not empty", "a home is restored into a new or an empty directory")
+    with disk_errors(path):
+        POSIX.make_directory(path.parent)
+        partial = private_directory(path)
+    try:
+        _extract(file, partial)
+        Home(partial).mark_restored()
+        Home(partial).check_format()
+        with disk_errors(path):
+            hand_to_owner(partial)
+            POSIX.rename(partial, path)
+            POSIX.sync_directory(path.parent)
+    finally:
+        shutil.rmtree(partial, ignore_errors=True)
+    return Home(path)
+
+
+def _files_of(directory: Path, within: str = "") -> Iterator[str]:
+    """The names of the files that make up a home, relative to it, sorted."""
+    with disk_errors(directory):
+        names = sorted(os.listdir(directory))
+    for name in names:
+        path, inner = directory / name, within + name
+        if _LEFT_OUT.fullmatch(inner):
+            continue
+        if path.is_dir() and not _is_kept_link(path, inner):
+            yield from _files_of(path, f"{inner}/")
+        elif path.is_file() or path.is_symlink():
+            if not _SAFE.fullmatch(inner):
+                raise ConfigError(str(path), "not exported", "its name does not fit into an archive; give it another")
+            yield inner
+
+
+def _is_kept_link(path: Path, name: str) -> bool:
+    return name.startswith(_AGENTS) and path.is_symlink()
+
+
+def _archive(home: Path, manifest: dict[str, str], *, with_root_key: bool) -> Iterator[bytes]:
+    """The bytes of the archive, file by file; `manifest` gets what is in it."""
+    for name in _files_of(home):
+        path = home / name
+        info = tarfile.TarInfo(name)
+        data = b""
+        with disk_errors(path):
+            if _is_kept_link(path, name):
+                info.type, info.linkname = tarfile.SYMTYPE, os.readlink(path)
+            else:
+                data = path.read_bytes()
+                info.mode = FILE_MODE | path.stat().st_mode & stat.S_IXUSR
+        if with_root_key or not holds_root_key(data):
+            manifest[name] = _fingerprint(info, data)
+            yield from _entry(info, data)
+    info = tarfile.TarInfo(MANIFEST)
+    info.mode = FILE_MODE
+    yield from _entry(info, checksummed_file.render(_KIND, manifest))
+    yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _entry(info: tarfile.TarInfo, data: bytes) -> Iterator[bytes]:
+    info.size = len(data)
+    yield info.tobuf(tarfile.PAX_FORMAT)
+    yield data
+    yield bytes(-len(data) % tarfile.BLOCKSIZE)
+
+
+def _fingerprint(info: tarfile.TarInfo, data: bytes) -> str:
+    content = b"link to " + os.fsencode(info.linkname) if info.issym() else data
+    return f"{len(content)} {hashlib.sha256(content).hexdigest()}"
+
+
+def _extract(file: Path, directory: Path) -> None:
+    """Put the files of the archive into `directory`, and check them against its manifest."""
+    found: dict[str, str] = {}
+    links: dict[Path, str] = {}  # made last, so that no file goes through one
+    manifest: Mapping[str, str] | None = None
+    with _readable(file), tarfile.open(file, "r:") as archive:
+        for member in archive:
+            name, target = member.name, directory / PurePosixPath(member.name)
+            is_link = member.issym() and name.startswith(_AGENTS)
+            if not (member.isreg() or is_link) or not _SAFE.fullmatch(name) or name in found or manifest is not None:
+                raise _bad(file, f"{name!r} does not belong into the archive of a home")
+            content = None if is_link else archive.extractfile(member)
+            data = b"" if content is None else content.read()
+            if name == MANIFEST:
+                manifest = checksummed_file.parse(_KIND, data)
+                continue
+            found[name] = _fingerprint(member, data)
+            with disk_errors(target):
+                POSIX.make_directory(target.parent)
+                if is_link:
+                    links[target] = member.linkname
+                    continue
+                replace_file(target, [data])
+                target.chmod(FILE_MODE | member.mode & stat.S_IXUSR)
+    for target, linked in links.items():
+        with disk_errors(target):
+            target.symlink_to(linked)
+    if manifest is None:
+        raise _bad(file, "its end is missing")
+    for name in sorted(found.keys() | manifest.keys()):
+        if found.get(name) != manifest.get(name):
+            raise _bad(file, f"{name!r} in it is not what was exported")
+
+
+@contextlib.contextmanager
+def _readable(file: Path) -> Iterator[None]:
+    """Turn what tar and the disk say about `file` into a ConfigError."""
+    try:
+        yield
+    except FileNotFoundError:
+        raise ConfigError(str(file), "missing", _REMEDY) from None
+    except (tarfile.TarError, ValueError) as error:
+        raise _bad(file, str(error)) from None
+    except OSError as error:
+        raise ConfigError(str(file), "unreadable", f"{error.strerror or error}; {_REMEDY}") from None
+
+
+def _bad(file: Path, detail: str) -> ConfigError:
+    return ConfigError(str(file), "damaged", f"{detail}; {_REMEDY}")

@@ -1,0 +1,511 @@
+"""config.toml: what a person decides about a node. Read once, checked wholly, before anything starts.
+
+`FIELDS` is the whole language: each field's place, check, default, and the comment that `zenmesh init` writes above.
+`POOL_FIELDS` is that of each `[[agents]]` table. A wrong value, an unknown field and a broken file each name the
+field (or the line), the value and the rule.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import re
+import tomllib
+import unicodedata
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+from bootstrap.home.multiaddrs import TypedAddress, parse_typed
+from consensus.fields import NAME_RULE, is_name
+from consensus.governance.actions import ACTIONS
+from consensus.governance.proposals import Choice
+from mesh.protocol.agent_io import Mode, Pool
+from mesh.protocol.config import ProfileName, VotingPolicy
+from mesh.protocol.messages import Capabilities
+from wire.errors import ConfigError
+from wire.text import clean, escape, saved_text
+
+DEFAULT_PORT = 4150
+DEFAULT_LISTEN = (f"/ip4/0.0.0.0/tcp/{DEFAULT_PORT}", f"/ip6/::/tcp/{DEFAULT_PORT}")
+MAX_ADDRESSES = 16
+MIB = 1024 * 1024
+MAX_AGENTS = 1000  # of one type
+MAX_TYPE = 56  # characters; the agents are called TYPE-NUMBER
+MAX_COST = 1_000_000  # units an hour
+ANY_SWARM = "*"
+ASK = "ask"  # the operator, or the hook
+CHOICES: dict[str, Choice | None] = {**{choice.name.lower(): choice for choice in Choice}, ASK: None}
+
+_LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+_LABEL_RULE = "1 to 64 of a-z A-Z 0-9 . _ -, beginning with a letter or digit"
+MAX_PROJECT = 128  # bytes of UTF-8: an entry of mDNS has to hold it
+_PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at most {MAX_PROJECT} bytes"
+
+_SHOWN = 80  # characters of a line that is wrong
+_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+
+# What `zenmesh init` writes at the end, for whoever has agents.
+_EXAMPLE = """\
+# Agents that work here, for this swarm and for others: one table for each type (see docs/agents.md).
+#
+# [[agents]]
+# type = "echo"        # what others ask for
+# command = ["cat"]    # the task's input is its standard input, its output is the result
+# count = 2            # so many work at once
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Limits:
+    """Bounds that fit the machine: open links, strangers among them, and the journal's size before compaction."""
+
+    max_links: int = 256
+    max_strangers: int = 16
+    journal_bytes: int = 16 * MIB
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hook:
+    """The program, with its arguments, that is asked how to vote where the rules say so; none when empty."""
+
+    program: tuple[str, ...] = ()
+    timeout_s: int = 30
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Config:
+    """A checked configuration. `metrics` is None or (host, port); `bootstrap` addresses carry their /p2p/ part."""
+
+    swarm: str
+    project: str
+    profile: ProfileName = ProfileName.LAN
+    listen: tuple[str, ...] = DEFAULT_LISTEN
+    bootstrap: tuple[str, ...] = ()
+    announce: tuple[str, ...] = ()
+    mdns: bool = True
+    metrics: tuple[str, int] | None = None
+    capabilities: Capabilities = field(default_factory=Capabilities)
+    limits: Limits = field(default_factory=Limits)
+    govern: bool = True
+    voting: VotingPolicy = field(default_factory=VotingPolicy)
+    hook: Hook = field(default_factory=Hook)
+    agents: tuple[Pool, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Field:
+    """`check` returns the value that `Config` holds, or raises ValueError with the rule; `comment` is for people."""
+
+    check: Callable[[Any], Any]
+    default: object
+    comment: str
+
+
+def _swarm_name(value: object) -> str:
+    if not isinstance(value, str) or not is_name(value):
+        raise ValueError(NAME_RULE)
+    return value
+
+
+def _project_name(value: object) -> str:
+    """Letters of any language; one that can be written in two ways, as ü, is always written in the same."""
+    if isinstance(value, str):
+        name = unicodedata.normalize("NFC", value)
+        kinds = [unicodedata.category(letter)[0] for letter in name]  # L: letters, M: marks on them, N: digits
+        others = {letter for letter, kind in zip(name, kinds, strict=True) if kind not in "LMN"}
+        if kinds[:1] in (["L"], ["N"]) and others <= {*"._-"} and len(name.encode()) <= MAX_PROJECT:
+            return name
+    raise ValueError(_PROJECT_RULE)
+
+
+def _profile(value: object) -> ProfileName:
+    if value not in set(ProfileName):
+        raise ValueError("one of " + ", ".join(ProfileName))
+    return ProfileName(str(value))
+
+
+def _switch(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ValueError("true or false")
+    return value
+
+
+def _number(low: int, high: int, unit: int = 1) -> Callable[[object], int]:
+    def check(value: object) -> int:
+        if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
+            raise ValueError(f"a whole number from {low} to {high}")
+        return value * unit
+
+    return check
+
+
+def _texts(value: object, most: int, what: str) -> list[str]:
+    if not isinstance(value, list | tuple) or not all(isinstance(item, str) for item in value) or len(value) > most:
+        raise ValueError(f"a list of at most {most} {what}")
+    return list(value)
+
+
+def _agent_type(value: object) -> str:
+    if not isinstance(value, str) or not is_name(value) or len(value) > MAX_TYPE:
+        raise ValueError(f"1 to {MAX_TYPE} of a-z 0-9 . _ -, beginning with a letter or digit")
+    return value
+
+
+def _names(value: object) -> tuple[str, ...]:
+    names = _texts(value, 64, "names")
+    for name in names:
+        if not _LABEL.fullmatch(name):
+            raise ValueError(f"{name!r}: {_LABEL_RULE}")
+    return tuple(names)
+
+
+def _listen(value: object) -> tuple[str, ...]:
+    texts = _texts(value, MAX_ADDRESSES, "multiaddrs")
+    if not texts:
+        raise ValueError("at least one multiaddr")
+    for text in texts:
+        address = _typed(text)
+        if address.family not in ("ip4", "ip6") or address.peer is not None:
+            raise ValueError(f"{text!r}: listen on an IP address and a port, such as {DEFAULT_LISTEN[0]}")
+    return tuple(texts)
+
+
+def _announce(value: object) -> tuple[str, ...]:
+    texts = _texts(value, MAX_ADDRESSES, "multiaddrs")
+    for text in texts:
+        address = _typed(text)
+        if not address.port or address.peer is not None:
+            raise ValueError(f"{text!r}: announce a host and the port that reaches this node, without /p2p/")
+        if address.family in ("ip4", "ip6") and ip_address(address.host).is_unspecified:
+            raise ValueError(f"{text!r}: that is every address of a machine, and others would dial themselves")
+    return tuple(texts)
+
+
+def _bootstrap(value: object) -> tuple[str, ...]:
+    texts = _texts(value, 4 * MAX_ADDRESSES, "multiaddrs")
+    for text in texts:
+        address = _typed(text)
+        if address.family != "dnsaddr" and not (address.port and address.peer):
+            raise ValueError(f"{text!r}: a bootstrap address has a port and ends with /p2p/PEER_ID")
+    return tuple(texts)
+
+
+def _typed(text: str) -> TypedAddress:
+    try:
+        return parse_typed(text)
+    except ValueError as error:
+        raise ValueError(f"{text!r}: {error}") from None
+
+
+def _choice(value: object) -> Choice | None:
+    if not isinstance(value, str) or value not in CHOICES:
+        raise ValueError("one of " + ", ".join(CHOICES))
+    return CHOICES[value]
+
+
+def _rules(value: object) -> dict[str, Choice | None]:
+    if not isinstance(value, dict):
+        raise ValueError('a table of actions and choices, such as { set_priority = "approve", expel = "ask" }')
+    for action in value:
+        if action not in ACTIONS:
+            near = difflib.get_close_matches(action, ACTIONS, n=1)
+            hint = f"did you mean {near[0]}?" if near else "there are " + ", ".join(ACTIONS)
+            raise ValueError(f"no action is called {action!r}; {hint}")
+    try:
+        return {action: _choice(choice) for action, choice in value.items()}
+    except ValueError as error:
+        raise ValueError(f"the choice of each action is {error}") from None
+
+
+def _program(value: object) -> tuple[str, ...]:
+    words = _texts(value, 64, "words: a program and its arguments")
+    if (words and not words[0]) or any("\0" in word for word in words):
+        raise ValueError("the first word is a program: an absolute path, or a name that the PATH knows")
+    return tuple(words)
+
+
+def _metrics(value: object) -> tuple[str, int] | None:
+    if value == "":
+        return None
+    host, colon, port = value.rpartition(":") if isinstance(value, str) else ("", "", "")
+    if not (host and colon and port.isascii() and port.isdigit() and int(port) <= 0xFFFF):
+        raise ValueError('HOST:PORT such as 127.0.0.1:9150, or "" for none')
+    return host.removeprefix("[").removesuffix("]"), int(port)
+
+
+def _command(value: object) -> tuple[str, ...]:
+    words = _program(value)
+    if not words:
+        raise ValueError('a program and its arguments, such as ["python3", "/srv/agents/index.py"]')
+    return words
+
+
+def _mode(value: object) -> Mode:
+    if value not in set(Mode):
+        raise ValueError("one of " + ", ".join(Mode))
+    return Mode(str(value))
+
+
+def _cost(value: object) -> int:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_COST:
+        raise ValueError(f"a number from 0 to {MAX_COST}, in steps of 0.001")
+    return round(value * 1000)
+
+
+def _swarms(value: object) -> tuple[str, ...]:
+    names = _texts(value, 256, 'names of swarms, or ["*"] for every member')
+    for name in names:
+        if name != ANY_SWARM and not is_name(name):
+            raise ValueError(f'{name!r}: "{ANY_SWARM}", or a name: {NAME_RULE}')
+    return tuple(names)
+
+
+def _paths(value: object) -> tuple[str, ...]:
+    paths = _texts(value, 64, "paths")
+    for path in paths:
+        if not path.startswith(("/", "~/")) or "\0" in path:
+            raise ValueError(f"{path!r}: an absolute path, or one that begins with ~/")
+    return tuple(paths)
+
+
+def _variables(value: object) -> tuple[str, ...]:
+    names = _texts(value, 64, "names of environment variables")
+    for name in names:
+        if not _VARIABLE.fullmatch(name) or name.startswith("ZENMESH_"):
+            raise ValueError(f"{name!r}: a name such as OPENAI_API_KEY; ZENMESH_… are the node's own")
+    return tuple(names)
+
+
+POOL_FIELDS: dict[str, _Field] = {
+    "type": _Field(_agent_type, None, "What others ask for."),
+    "command": _Field(_command, None, "The program and its arguments."),
+    "count": _Field(_number(1, MAX_AGENTS), 1, "Agents that work at once."),
+    "mode": _Field(_mode, "once", "once: a plain program, started for each task. lines: it stays, in JSON lines."),
+    "cost": _Field(_cost, 0, "Resource units for an hour of one agent."),
+    "tags": _Field(_names, [], "Words for whoever chooses among agents."),
+    "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "One task takes no longer, or is ended."),
+    "memory_mib": _Field(_number(0, 2**30), 0, "Memory of an agent with all that it starts; 0: no limit."),
+    "standby": _Field(_number(0, MAX_AGENTS), 0, "Processes beyond count that wait loaded (lines)."),
+    "lend_to": _Field(
+        _swarms, [ANY_SWARM], 'Swarms that may borrow them; "*" is every member, [] keeps them at home.'
+    ),
+    "runs_code": _Field(
+        _switch, False, "It executes what a borrower sends: lent in a sandbox, to swarms named above."
+    ),
+    "readable": _Field(_paths, [], "Paths that its sandbox shows, such as where its tools are."),
+    "environment": _Field(_variables, [], "Variables of the node's environment that it gets, such as an API key's."),
+}
+
+
+def _pools(value: object) -> tuple[Pool, ...]:
+    """The tables `[[agents]]`. Raises ConfigError, which names the pool and its field."""
+    if not isinstance(value, list | tuple) or not all(isinstance(table, dict) for table in value):
+        raise ValueError("one [[agents]] table for each type of agent")
+    pools = [_pool(table, number) for number, table in enumerate(value, 1)]
+    for number, pool in enumerate(pools):
+        if pool.type in [other.type for other in pools[:number]]:
+            raise ConfigError("agents.type", pool.type, "two [[agents]] tables have this type; raise `count` in one")
+    return tuple(pools)
+
+
+def _pool(table: Mapping[str, object], number: int) -> Pool:
+    place = f"agents[{table.get('type', number)}]"
+    for name in table:
+        if name not in POOL_FIELDS:
+            raise _no_such_field(f"{place}.{name}", table[name], name, POOL_FIELDS)
+    given = {"lend_to": [], **table} if table.get("runs_code") else table
+    checked = {}
+    for name, spec in POOL_FIELDS.items():
+        value = given.get(name, spec.default)
+        try:
+            checked[name] = spec.check(value)
+        except ValueError as error:
+            raise ConfigError(f"{place}.{name}", value, str(error)) from None
+    if checked["standby"] and (checked["mode"] is Mode.ONCE or checked["runs_code"]):
+        rule = 'only agents with mode = "lines" can wait loaded, and none that executes what others send'
+        raise ConfigError(f"{place}.standby", checked["standby"], rule)
+    if checked["runs_code"] and ANY_SWARM in checked["lend_to"]:
+        rule = "agents that execute what a borrower sends are lent to swarms that you name, never to all"
+        raise ConfigError(f"{place}.lend_to", list(checked["lend_to"]), rule)
+    return Pool(cost_milli=checked.pop("cost"), **checked)
+
+
+FIELDS: dict[str, _Field] = {
+    "swarm": _Field(_swarm_name, None, "The name of this swarm, unique in its federation."),
+    "project": _Field(_project_name, None, "The project that its agents work on."),
+    "profile": _Field(_profile, "lan", "Timing: lan (one building), wan (the internet) or spec (slow and frugal)."),
+    "listen": _Field(
+        _listen, list(DEFAULT_LISTEN), "Where to listen. Port 0 takes any free port, anew at each start."
+    ),
+    "bootstrap": _Field(_bootstrap, [], "Members to dial at start, with /p2p/PEER_ID at the end."),
+    "announce": _Field(_announce, [], "Addresses to tell others instead of those of this machine (NAT, proxies)."),
+    "mdns": _Field(_switch, True, "Find others on this LAN, and be found."),
+    "metrics": _Field(_metrics, "", 'Serve Prometheus metrics on HOST:PORT too; "" for the control socket only.'),
+    "govern": _Field(
+        _switch, True, "Ready to govern with the other queens. false holds back the handover of an older federation."
+    ),
+    "voting.rules": _Field(
+        _rules, {}, 'How this queen votes by itself, by action: { set_priority = "approve", expel = "reject" }.'
+    ),
+    "voting.default": _Field(
+        _choice,
+        ASK,
+        "On others: approve, reject, abstain, or ask: the hook, else `zenmesh vote`. Agents need no vote.",
+    ),
+    "voting.hook": _Field(
+        _program, [], "A program that is asked: the proposal as JSON on its input, its choice as JSON on its output."
+    ),
+    "voting.hook_timeout_s": _Field(_number(1, 3600), 30, "How long it may take; then it is left to `zenmesh vote`."),
+    "capabilities.worker_types": _Field(_names, [], "What this swarm's agents can do."),
+    "capabilities.max_workers": _Field(
+        _number(0, 1_000_000), 0, "Agents that it can run at once; both follow from [[agents]], if any."
+    ),
+    "capabilities.memory_mib": _Field(_number(0, 2**30, MIB), 0, "Memory it offers them, in MiB; 0: what is free."),
+    "limits.max_links": _Field(_number(8, 4096), 256, "Open connections at most."),
+    "limits.max_strangers": _Field(_number(1, 1024), 16, "Of these, connections of nodes that are no members."),
+    "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "Journal size at which the state is written anew."),
+    "agents": _Field(_pools, [], "Agents that work here, for this swarm and for others."),
+}
+
+
+def load_config(path: Path) -> Config:
+    """Read and check the file `path`.
+
+    Raises:
+        ConfigError: names the file and line, or the field, its value and the rule.
+    """
+    remedy = "mend it, or put back a backup"
+    text = ""
+    try:
+        text = saved_text(path.read_bytes())
+        values = tomllib.loads(text)
+    except FileNotFoundError:
+        rule = 'put back a backup, or write two lines into it: swarm = "NAME" and project = "NAME"'
+        raise ConfigError(str(path), "missing", rule) from None
+    except OSError as error:
+        raise ConfigError(str(path), "unreadable", error.strerror or str(error)) from None
+    except UnicodeDecodeError as error:
+        line = 1 + error.object.count(b"\n", 0, error.start)
+        raise ConfigError(str(path), f"line {line}", f"neither UTF-8 nor UTF-16 text; {remedy}") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(str(path), "not TOML", f"{error}{_where(str(error), text)}; {remedy}") from None
+    return check_config(values)
+
+
+def _where(error: str, text: str) -> str:
+    """The line that `error` names, with what is invisible in it, and what people get wrong in such lines."""
+    found = re.search(r"at line (\d+)", error)
+    if found is None:
+        return ""
+    line = text.split("\n")[int(found[1]) - 1].strip()
+    shown = clean(line, escape)
+    if shown != line:
+        hint = " (what begins with \\u here is a character that looks like a space or like nothing: remove it)"
+    elif "\\" in line:
+        hint = " (in a text, a backslash is written twice)"
+    elif "Invalid value" in error:
+        hint = ' (text stands in straight quotes: "text"; true and false are written small)'
+    else:
+        hint = ""
+    return f": {shown[:_SHOWN]}{hint}"
+
+
+def check_config(values: Mapping[str, object]) -> Config:
+    """The configuration that `values` (as parsed from TOML) mean.
+
+    Raises:
+        ConfigError: an unknown field, a missing one, or a value that breaks its rule.
+    """
+    given = _flatten(values)
+    for name in given:
+        if name not in FIELDS:
+            raise _no_such_field(name, given[name], name, FIELDS)
+    checked = {name: check_field(name, given.get(name, spec.default)) for name, spec in FIELDS.items()}
+    pools = checked["agents"]
+    types, most = checked.pop("capabilities.worker_types"), checked.pop("capabilities.max_workers")
+    capabilities = Capabilities(
+        worker_types=tuple(pool.type for pool in pools) or types,
+        max_workers=sum(pool.count for pool in pools) or most,
+        memory_available=checked.pop("capabilities.memory_mib"),
+    )
+    limits = Limits(
+        max_links=checked.pop("limits.max_links"),
+        max_strangers=checked.pop("limits.max_strangers"),
+        journal_bytes=checked.pop("limits.journal_mib"),
+    )
+    hook = Hook(program=checked.pop("voting.hook"), timeout_s=checked.pop("voting.hook_timeout_s"))
+    voting = VotingPolicy(
+        rules=checked.pop("voting.rules"), default=checked.pop("voting.default"), routine=not hook.program
+    )
+    return Config(capabilities=capabilities, limits=limits, voting=voting, hook=hook, **checked)
+
+
+def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -> ConfigError:
+    near = difflib.get_close_matches(name.lower(), known, n=1)
+    last = name.rpartition(".")[2]
+    if last in FIELDS and place != last:  # written at the end of the file, it belongs to the table before it
+        hint = f"{last} stands above the first [table] of the file"
+    else:
+        hint = f"did you mean {near[0]}?" if near else "known are " + ", ".join(known)
+    return ConfigError(place, value, f"no such field; {hint}")
+
+
+def check_field(name: str, value: object) -> Any:
+    """What `Config` holds for `value`.
+
+    Raises:
+        ConfigError: the value breaks the rule of the field `name`.
+    """
+    try:
+        return FIELDS[name].check(value)
+    except ValueError as error:
+        shown = list(value) if isinstance(value, tuple) else value  # as it would stand in the file
+        raise ConfigError(name, shown, str(error)) from None
+
+
+def override(config: Config, **values: object) -> Config:
+    """`config` with top-level fields replaced from the command line; None leaves one alone.
+
+    Raises:
+        ConfigError: a value breaks its rule.
+    """
+    return replace(config, **{name: check_field(name, value) for name, value in values.items() if value is not None})
+
+
+def render_config(values: Mapping[str, object]) -> str:
+    """The text of a config.toml: every field with its comment, and its value from `values` or its default."""
+    given = _flatten(values)
+    lines, table = [], ""
+    pools = given.pop("agents", ())
+    for name, spec in FIELDS.items():
+        if name == "agents":
+            continue
+        section, _, key = name.rpartition(".")
+        if section != table:
+            lines += [f"[{section}]", ""]
+            table = section
+        lines += [f"# {spec.comment}", f"{key} = {_toml(given.get(name, spec.default))}", ""]
+    for pool in pools if isinstance(pools, list | tuple) else ():
+        lines += ["[[agents]]", *(f"{key} = {_toml(value)}" for key, value in pool.items()), ""]
+    return "\n".join(lines) + ("" if pools else _EXAMPLE)
+
+
+def _toml(value: object) -> str:
+    """A value as TOML spells it, which is as JSON does but for tables."""
+    if isinstance(value, dict) and value:
+        return "{ " + ", ".join(f"{json.dumps(key)} = {_toml(inner)}" for key, inner in value.items()) + " }"
+    return json.dumps(value)
+
+
+def _flatten(values: Mapping[str, object]) -> dict[str, object]:
+    """Fields of tables by their dotted names."""
+    flat: dict[str, object] = {}
+    for name, value in values.items():
+        if isinstance(value, dict) and name != "agents":
+            flat |= {f"{name}.{key}": inner for key, inner in value.items()}
+        else:
+            flat[name] = value
+    return flat

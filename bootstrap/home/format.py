@@ -1,0 +1,82 @@
+"""Where a home is, and whether this zenmesh can deal with it: all that a command needs to know that asks its node."""
+
+from __future__ import annotations
+
+import os
+import pwd
+from pathlib import Path
+
+from bootstrap.home import checksummed_file
+from wire.errors import ConfigError
+
+FORMAT = 2
+UNFINISHED = 0  # a home that is being made
+FILE = "format"
+LOCK = "lock"
+DEFAULT_HOME = "~/.zenmesh"
+RESTORE = "put back a backup with `zenmesh home restore`"
+
+
+def locate(option: str | None) -> Path:
+    """Where the home is: the command line's word, else $ZENMESH_HOME, else ~/.zenmesh.
+
+    Raises:
+        ConfigError: it lies in a home directory of a user who has none, as in a container or a cron job.
+    """
+    given = option or os.environ.get("ZENMESH_HOME") or DEFAULT_HOME
+    try:
+        return Path(given).expanduser()
+    except RuntimeError:
+        rule = "there is no such user with a home directory here: name another place with --home or $ZENMESH_HOME"
+        raise ConfigError("home", given, rule) from None
+
+
+def format_of(home: Path) -> int:
+    """The version of the layout. Raises ConfigError when its file is damaged."""
+    text = checksummed_file.read(home / FILE, "home format", RESTORE).get("version", "")
+    if not (text.isascii() and text.isdigit()):
+        raise ConfigError(str(home / FILE), "damaged", f"it holds no version; {RESTORE}")
+    return int(text)
+
+
+def check_format(home: Path) -> int:
+    """The version of the layout, if this zenmesh can deal with it. Raises ConfigError."""
+    if not (home / FILE).exists():
+        rule = f"not a zenmesh home (it has no `{FILE}` file); make one with `zenmesh init --home {home}`"
+        callers = _home_below_sudo()
+        if (home / "keys").exists():
+            rule = f"its `{FILE}` file is missing; {RESTORE}"
+        elif callers is not None:
+            rule = f"sudo looks for another home than you do: add --home {callers}"
+        raise ConfigError("home", str(home), rule)
+    version = format_of(home)
+    if version == UNFINISHED:
+        rule = f"`zenmesh init` was interrupted here, by a full disk perhaps: run it again, with --home {home}"
+        raise ConfigError("home", str(home), rule)
+    if version > FORMAT:
+        rule = f"made by a newer zenmesh (this one knows formats up to {FORMAT}); install that version"
+        raise ConfigError(str(home / FILE), version, rule)
+    return version
+
+
+def holder_of(home: Path) -> int | None:
+    """The process that holds the lock of `home`, where the kernel tells. The lock itself is not tried: a node that
+    starts at this moment would find it taken."""
+    try:
+        lock = home / LOCK
+        holder, inode = lock.read_text().strip(), lock.stat().st_ino
+        held = [line.split() for line in Path("/proc/locks").read_text().splitlines()]
+    except (OSError, ValueError):
+        return None
+    mine = any("FLOCK" in row and holder in row and any(word.endswith(f":{inode}") for word in row) for row in held)
+    return int(holder) if holder.isdecimal() and mine else None
+
+
+def _home_below_sudo() -> Path | None:
+    """The home of whoever called sudo, which looks for that of root."""
+    user = os.environ.get("SUDO_USER", "")
+    try:
+        home = Path(pwd.getpwnam(user).pw_dir, Path(DEFAULT_HOME).name)
+    except KeyError:
+        return None
+    return home if (home / FILE).exists() else None

@@ -1,0 +1,423 @@
+"""The home: one directory that is one node. Whoever has it is that node.
+
+    format          which version of this layout; a newer one is refused, an older one is migrated after a copy
+    config.toml     what a person decided                        (bootstrap.home.config)
+    keys/           root.key, node.key, queen-<term>.key, backup.key   (bootstrap.home.keyfiles)
+    genesis         of the federation; may be handed out
+    member.cert     the root-signed certificate of this swarm
+    backup.request  this home is a backup's, of that queen       (bootstrap.identity.backups)
+    join.ticket     a join that was asked for and is not through yet
+    anchor          the block of the federation's chain that the ticket named
+    state/          journal and snapshots                        (mesh.storage.store)
+    chunks/         contents of directories that travel          (mesh.storage.chunks)
+    agents/         programs, directories and logs of agents     (mesh.agents)
+    restored        this home came out of an archive: it must start in a new term
+    lock            held by the process that is this node
+    control.sock    where its daemon answers                     (bootstrap.home.socket_path)
+
+Every file but config.toml carries a checksum, and a bad one is named with what to do. Directories are 0700, files
+0600. While a home is made, `format` says that it is none yet, and whoever makes it again begins anew.
+
+    home = Home.create(path, {"swarm": "alpha", "project": "demo"}, keys)
+    home = Home.open(path)
+    with home.lock(): ...
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import re
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from bootstrap.home import checksummed_file
+from bootstrap.home.config import Config, check_config, load_config, render_config
+from bootstrap.home.format import FILE, FORMAT, LOCK, RESTORE, UNFINISHED, check_format, format_of, locate
+from bootstrap.home.keyfiles import MAX_KEY_FILE, KeyName, holds_root_key, write_key
+from bootstrap.home.ownership import give_to_neighbours, hand_to_owner
+from consensus.tickets import Anchor
+from mesh.storage.files import DIRECTORY_MODE, POSIX, disk_errors, remove_temporaries, replace_file
+from mesh.storage.store import Store
+from wire import cbor
+from wire.errors import Busy, ConfigError, DecodeError
+from wire.ids import sha256
+from wire.keys import SigningKey
+
+Migration = Callable[[Path], None]
+# From this format to the next; a step cut short is run again. Format 2 may hold votes and ballots of a queen. In the
+# same files: but who does not know them would forget them, and could vote twice.
+MIGRATIONS: dict[int, Migration] = {1: lambda path: None}
+
+_BEGUN = re.compile(rf"\.{FILE}\..*\.tmp")  # the very first file
+
+_COPIED = """{path} is of this version's format now. As it was it is in {copy}, with its node and queen keys,
+without the root key: delete that copy once this version has run well for a while.
+"""
+
+
+class HomeInUse(Busy):
+    """Another process is this node right now."""
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """The home at `path` (absolute, links resolved)."""
+
+    path: Path
+
+    @staticmethod
+    def locate(option: str | None) -> Path:
+        """Where the home is: the command line's word, else $ZENMESH_HOME, else ~/.zenmesh."""
+        return locate(option)
+
+    @classmethod
+    def create(
+        cls,
+        path: Path,
+        settings: Mapping[str, object],
+        keys: Mapping[KeyName, SigningKey],
+        keep: Callable[[Home], None] | None = None,
+    ) -> Home:
+        """Make a home: `settings` are the fields of config.toml that differ from their defaults, `keep` writes more.
+
+        Raises:
+            ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
+            StoreError: the disk refused.
+        """
+        check_config(settings)
+        home = cls(path.expanduser().resolve())
+        path = home.path
+        if not home.is_free():
+            raise ConfigError(str(path), "not empty", "a home needs a new or an empty directory")
+        with disk_errors(path):
+            if not path.exists():
+                POSIX.make_directory(path)
+                give_to_neighbours(path)
+            path.chmod(DIRECTORY_MODE)
+            POSIX.sync_directory(path.parent)
+        with home.lock():
+            home.mark_format(UNFINISHED)
+            with disk_errors(path):
+                for directory in (home.keys, home.agents):
+                    directory.mkdir(mode=DIRECTORY_MODE)
+                for name, key in keys.items():
+                    write_key(home.keys, name, key)
+                replace_file(home.config_file, [render_config(settings).encode()])
+            Store.create(home.state)
+            if keep is not None:
+                keep(home)
+            home.mark_format(FORMAT)
+        return home
+
+    @classmethod
+    def find(cls, path: Path) -> Home:
+        """The home at `path` as it is: of this version's format, or of an older one whose node may run.
+
+        Raises:
+            ConfigError: there is none, its format is newer, or its format file is damaged.
+        """
+        home = cls(path.expanduser().resolve())
+        home.check_format()
+        return home
+
+    @classmethod
+    def open(cls, path: Path) -> Home:
+        """The home at `path`, brought to this version's format.
+
+        Raises:
+            ConfigError: as `find`.
+            HomeInUse: it is of an older format, and its node runs.
+        """
+        home = cls.find(path)
+        if home.format < FORMAT:
+            home._migrate()
+        return home
+
+    def is_free(self) -> bool:
+        """Nothing is here, or only what a `create` that was cut short has left: that is removed.
+
+        Raises:
+            HomeInUse: a home is being made here.
+        """
+        if not self.path.is_dir():
+            return not self.path.exists()
+        with disk_errors(self.path):
+            names = os.listdir(self.path)
+        begun = all(name == self.lock_file.name or _BEGUN.fullmatch(name) for name in names)
+        if not begun and not self._is_unfinished():
+            return False
+        if names:
+            with self.lock(), disk_errors(self.path):
+                for directory in (self.keys, self.agents, self.state):
+                    shutil.rmtree(directory, ignore_errors=True)
+                for file in (self.config_file, self.backup_file, self.ticket_file, self.format_file, self.lock_file):
+                    file.unlink(missing_ok=True)
+        return not os.listdir(self.path)
+
+    def _is_unfinished(self) -> bool:
+        try:
+            return self.format == UNFINISHED
+        except ConfigError:  # none is here, or another program's file
+            return False
+
+    # where things are
+
+    @property
+    def format_file(self) -> Path:
+        return self.path / FILE
+
+    @property
+    def config_file(self) -> Path:
+        return self.path / "config.toml"
+
+    @property
+    def keys(self) -> Path:
+        return self.path / "keys"
+
+    @property
+    def state(self) -> Path:
+        return self.path / "state"
+
+    @property
+    def chunks(self) -> Path:
+        return self.path / "chunks"
+
+    @property
+    def agents(self) -> Path:
+        return self.path / "agents"
+
+    @property
+    def genesis_file(self) -> Path:
+        return self.path / "genesis"
+
+    @property
+    def certificate_file(self) -> Path:
+        return self.path / "member.cert"
+
+    @property
+    def anchor_file(self) -> Path:
+        return self.path / "anchor"
+
+    @property
+    def ticket_file(self) -> Path:
+        return self.path / "join.ticket"
+
+    @property
+    def backup_file(self) -> Path:
+        return self.path / "backup.request"
+
+    @property
+    def restored_file(self) -> Path:
+        return self.path / "restored"
+
+    @property
+    def lock_file(self) -> Path:
+        return self.path / LOCK
+
+    # what is in them
+
+    @property
+    def format(self) -> int:
+        """The version of the layout. Raises ConfigError when its file is damaged."""
+        return format_of(self.path)
+
+    def check_format(self) -> int:
+        """The version of the layout, if this zenmesh can deal with it. Raises ConfigError."""
+        return check_format(self.path)
+
+    def mark_format(self, version: int) -> None:
+        """Record that the layout is of `version`."""
+        checksummed_file.write(self.format_file, "home format", {"version": str(version)})
+
+    def config(self) -> Config:
+        """The checked config.toml. Raises ConfigError."""
+        return load_config(self.config_file)
+
+    def genesis(self) -> bytes | None:
+        """The genesis of the federation as received, None while there is no federation. Raises ConfigError."""
+        return read_genesis(self.genesis_file) if self.genesis_file.exists() else None
+
+    def write_genesis(self, raw: bytes) -> None:
+        """Keep the genesis. Raises StoreError."""
+        fields = {"federation": sha256(raw).hex(), "data": checksummed_file.to_text(raw)}
+        checksummed_file.write(self.genesis_file, "genesis", fields)
+
+    def certificate(self) -> bytes | None:
+        """The member certificate (COSE_Sign1 bytes), None while there is none. Raises ConfigError."""
+        if not self.certificate_file.exists():
+            return None
+        remedy = f"{RESTORE}, or run `zenmesh recover --new-term`"
+        fields = checksummed_file.read(self.certificate_file, "member certificate", remedy)
+        return _data(self.certificate_file, fields, remedy)
+
+    def write_certificate(self, raw: bytes) -> None:
+        """Keep the member certificate. Raises StoreError."""
+        checksummed_file.write(self.certificate_file, "member certificate", {"data": checksummed_file.to_text(raw)})
+
+    def anchor(self) -> Anchor | None:
+        """The block that the ticket of this swarm named, None when it came without one. Raises ConfigError."""
+        if not self.anchor_file.exists():
+            return None
+        remedy = f"{RESTORE}; if there is none, remove it: the chain is then believed from its genesis on"
+        fields = checksummed_file.read(self.anchor_file, "anchor", remedy)
+        try:
+            return cbor.decode_as(_data(self.anchor_file, fields, remedy), Anchor)
+        except DecodeError as error:
+            raise ConfigError(str(self.anchor_file), "damaged", f"{error}; {remedy}") from error
+
+    def write_anchor(self, anchor: Anchor) -> None:
+        """Keep the block that the ticket named. Raises StoreError."""
+        checksummed_file.write(
+            self.anchor_file, "anchor", {"data": checksummed_file.to_text(cbor.encode_struct(anchor))}
+        )
+
+    def pending_join(self) -> dict[str, str] | None:
+        """The fields of a join that is not through yet, None when there is none. Raises ConfigError."""
+        if not self.ticket_file.exists():
+            return None
+        return checksummed_file.read(self.ticket_file, "pending join", "remove it and run `zenmesh join` again")
+
+    def write_pending_join(self, fields: Mapping[str, str]) -> None:
+        """Keep what the user asked for (a ticket, a peer, …; one line each). Raises StoreError."""
+        checksummed_file.write(self.ticket_file, "pending join", fields)
+
+    def clear_pending_join(self) -> None:
+        """The join is through, or given up. Raises StoreError."""
+        self._remove(self.ticket_file)
+
+    @property
+    def restored(self) -> bool:
+        """This home came out of an archive, and has not begun a new term since."""
+        return self.restored_file.exists()
+
+    def mark_restored(self) -> None:
+        """Ask for a new term. Raises StoreError."""
+        note = "this home came out of an archive, and must start in a new term: zenmesh recover --new-term"
+        checksummed_file.write(self.restored_file, "restored home", {"note": note})
+
+    def clear_restored(self) -> None:
+        """A new term has begun. Raises StoreError."""
+        self._remove(self.restored_file)
+
+    @contextlib.contextmanager
+    def lock(self) -> Iterator[None]:
+        """Be the one process of this home. The lock ends with the process, however that ends.
+
+        A home on a disk that is full or can only be read is locked, too: its owner may want to export it.
+
+        Raises:
+            HomeInUse: another process is.
+            ConfigError: this file system has no locks.
+        """
+        with disk_errors(self.lock_file):
+            handle = self._open_lock()
+        try:
+            try:
+                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                holder = ""
+                with contextlib.suppress(OSError):
+                    holder = os.pread(handle, 20, 0).decode(errors="replace").strip()
+                raise HomeInUse(
+                    f"{self.path} is in use by process {holder or 'unknown'}: stop that one first"
+                ) from None
+            except OSError as error:
+                raise ConfigError(
+                    "home", str(self.path), f"this file system has no locks: {error.strerror}"
+                ) from None
+            with contextlib.suppress(OSError):
+                os.pwrite(handle, b"%-10d\n" % os.getpid(), 0)  # in its place: on a full disk there is no other
+                for directory in filter(Path.is_dir, (self.path, self.keys)):
+                    remove_temporaries(directory)
+            try:
+                yield
+            finally:
+                hand_to_owner(self.path)
+        finally:
+            os.close(handle)
+
+    def _open_lock(self) -> int:
+        try:
+            return os.open(self.lock_file, os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as error:
+            if error.errno != errno.EROFS:
+                raise
+        return os.open(self.lock_file if self.lock_file.exists() else self.path, os.O_RDONLY)
+
+    def _remove(self, path: Path) -> None:
+        with disk_errors(path):
+            path.unlink(missing_ok=True)
+            POSIX.sync_directory(self.path)
+
+    def _migrate(self) -> None:
+        """Copy the home beside itself, then take it from format to format; each step is marked when it is done."""
+        with self.lock():
+            for version in range(self.format, FORMAT):
+                if version not in MIGRATIONS:
+                    rule = f"this zenmesh cannot migrate format {version}; use an older version first"
+                    raise ConfigError(str(self.format_file), version, rule)
+                copy = self.path.with_name(f"{self.path.name}.format-{version}")
+                copy_home(self.path, copy)
+                MIGRATIONS[version](self.path)
+                self.mark_format(version + 1)
+                sys.stderr.write(_COPIED.format(path=self.path, copy=copy))
+
+
+def read_genesis(path: Path) -> bytes:
+    """The genesis in the file `path`, which may have been handed over by another member. Raises ConfigError."""
+    remedy = "take the copy of any other member's home"
+    fields = checksummed_file.read(path, "genesis", remedy)
+    raw = _data(path, fields, remedy)
+    if sha256(raw).hex() != fields.get("federation"):
+        raise ConfigError(str(path), "damaged", f"it is not of the federation that it names; {remedy}")
+    return raw
+
+
+def copy_home(path: Path, copy: Path) -> None:
+    """Copy the directory `path` to `copy`, whole or not at all, but for the root key; an earlier copy is left as it
+    is."""
+    if copy.exists():
+        return
+    left_out = shutil.ignore_patterns("lock", "control.*")
+    with disk_errors(copy):
+        partial = private_directory(copy)
+        try:
+            shutil.copytree(path, partial, True, left_out, _copy_file, dirs_exist_ok=True)
+            hand_to_owner(partial)
+            POSIX.rename(partial, copy)
+        except OSError:
+            shutil.rmtree(partial, ignore_errors=True)
+            raise
+        POSIX.sync_directory(copy.parent)
+
+
+def private_directory(path: Path) -> Path:
+    """A new directory (0700) beside `path`, with a name that nobody can foresee. Raises OSError."""
+    made = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))
+    give_to_neighbours(made)
+    return made
+
+
+def _copy_file(source: str, target: str) -> None:
+    """Copy a file that others may not read before its mode is set, unless it is a copy of the root key."""
+    with open(source, "rb") as old:
+        if holds_root_key(old.read(MAX_KEY_FILE)):
+            return
+        old.seek(0)
+        with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as new:
+            shutil.copyfileobj(old, new)
+    shutil.copystat(source, target)
+
+
+def _data(path: Path, fields: Mapping[str, str], remedy: str) -> bytes:
+    try:
+        return checksummed_file.to_bytes(fields.get("data", ""))
+    except ValueError as error:
+        raise ConfigError(str(path), "damaged", f"{error}; {remedy}") from None

@@ -1,0 +1,37 @@
+"""What the store of a home holds, in the words of the node that is made of it."""
+
+from __future__ import annotations
+
+from bootstrap.home.home import Home
+from consensus.chain import Chain
+from consensus.genesis import Genesis
+from crdt.owner_log import Limits
+from mesh.protocol.node.assembly import Recovered, load_chain
+from mesh.storage import store
+from mesh.storage.store import Doubt, Store
+
+
+def recovered_of(found: store.Recovered) -> Recovered:
+    """What `Store.open` found."""
+    return Recovered(
+        records=[(record.kind, record.body) for record in found.records],
+        snapshots=found.snapshots,
+        clean_mark=found.clean_body if found.clean else None,
+        cut=bool(found.doubt),
+        torn=found.torn,
+        damaged=found.doubt is Doubt.DAMAGE,
+    )
+
+
+def limits_of(genesis: Genesis) -> Limits:
+    """How much a swarm may share in this federation."""
+    return Limits(entries_per_owner=genesis.params.entries_per_owner, bytes_per_owner=genesis.params.bytes_per_owner)
+
+
+def chain_on_disk(home: Home, genesis: Genesis) -> Chain:
+    """The chain, as far as this home holds it."""
+    opened, found = Store.open(home.state, expected=True)
+    opened.close(found.clean_body if found.clean else None)
+    chain = Chain(genesis)
+    load_chain(chain, recovered_of(found))
+    return chain

@@ -1,0 +1,1 @@
+"""Keys, certificates and the founding of a federation."""

@@ -1,0 +1,135 @@
+"""The certificates that the root key of a home signs for its own queen.
+
+    certify(home, federation, now)                    to join, in the home's first term
+    certify(home, federation, now, member=member)     to come back, in the term after the one that `member` shows
+    certify_term(home, federation, root, term, …)     a term that is known
+
+A home that was made anew with an old root key holds nothing of its swarm's past. So the term comes from the chain.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from bootstrap.home.config import Config
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import (
+    NODE,
+    ROOT,
+    has_key,
+    new_key,
+    queen,
+    queen_terms,
+    read_key,
+    read_key_file,
+    write_key,
+)
+from consensus.certificates import Backup, MemberCert, make_member_cert, parse_member_cert, year_from
+from consensus.membership import Member
+from wire.errors import ConfigError, RemoteError
+from wire.ids import FederationId, peer_id_of
+from wire.keys import SigningKey
+
+_ONCE = "this needs the root key, once: bring it back from where you keep it, or name it with --root-key FILE"
+JOINING = "joining needs the root key, once, to sign this swarm's certificate: put it back for the join"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Claims:
+    """What a certificate says of a swarm besides its keys; a new term keeps it."""
+
+    name: str
+    project: str
+    weight: int = 1
+    backups: tuple[Backup, ...] = ()
+
+    @classmethod
+    def of(cls, config: Config) -> Claims:
+        return cls(name=config.swarm, project=config.project)
+
+    @classmethod
+    def of_certificate(cls, held: MemberCert) -> Claims:
+        return cls(name=held.name, project=held.body.project, weight=held.body.weight, backups=held.body.backups)
+
+    @classmethod
+    def of_member(cls, member: Member) -> Claims:
+        return cls(
+            name=member.name, project=member.project, weight=max(member.certified_weight, 1), backups=member.backups
+        )
+
+
+def certify(
+    home: Home, federation: FederationId, wall_ms: int, known_ms: int = 0, member: Member | None = None
+) -> bytes:
+    """The certificate of this home for `federation`: the one it has, or a new one signed by the root key. One that
+    has ended by `known_ms` is replaced, as long as the root key is here. If `member`, this swarm as the chain shows
+    it, has another queen, her term is over: the certificate is of the next one.
+
+    Raises:
+        ConfigError: there is none, and the root key is not here to make one.
+    """
+    held = _held(home, federation)
+    ends_ms = year_from(wall_ms, known_ms)
+    if member is not None and (held is None or _replaced(held, member)):
+        root = root_of(home, rule=JOINING)
+        return certify_term(home, federation, root, member.term + 1, Claims.of_member(member), ends_ms)
+    if held is not None and (held.body.not_after_ms > known_ms or not has_key(home.keys, ROOT)):
+        return held.raw
+    root, term = root_of(home, rule=JOINING), max(queen_terms(home.keys))
+    return certify_term(home, federation, root, term, Claims.of(home.config()), ends_ms)
+
+
+def certify_term(
+    home: Home, federation: FederationId, root: SigningKey, term: int, claims: Claims, ends_ms: int
+) -> bytes:
+    """Make the key of `term`, or take up the one that an interrupted try left, and keep the certificate that names
+    it."""
+    if not has_key(home.keys, queen(term)):
+        write_key(home.keys, queen(term), new_key())
+    raw = certificate_of(home, federation, root, term, claims, ends_ms)
+    home.write_certificate(raw)
+    return raw
+
+
+def certificate_of(
+    home: Home, federation: FederationId | None, root: SigningKey, term: int, claims: Claims, ends_ms: int
+) -> bytes:
+    """A certificate of this home's node; `federation` None for one that goes into a genesis."""
+    peer = peer_id_of(read_key(home.keys, NODE).public)
+    return make_member_cert(
+        federation=federation,
+        backups=tuple(backup for backup in claims.backups if backup.peer != peer),
+        name=claims.name,
+        project=claims.project,
+        weight=claims.weight,
+        root=root,
+        term=term,
+        queen_key=read_key(home.keys, queen(term)).public,
+        peer=peer,
+        not_after_ms=ends_ms,
+    )
+
+
+def root_of(home: Home, file: Path | None = None, rule: str = _ONCE) -> SigningKey:
+    """The root key: in `file`, else in the home. Raises ConfigError with `rule` where it is away."""
+    if file is not None:
+        return read_key_file(file, ROOT)
+    if not has_key(home.keys, ROOT):
+        raise ConfigError(str(home.keys / ROOT.file), "missing", rule)
+    return read_key(home.keys, ROOT)
+
+
+def _held(home: Home, federation: FederationId) -> MemberCert | None:
+    """The certificate here, if it is for this federation: one that was asked for before needs its own."""
+    raw = home.certificate()
+    try:
+        return None if raw is None else parse_member_cert(raw, federation)
+    except RemoteError:
+        return None
+
+
+def _replaced(held: MemberCert, member: Member) -> bool:
+    """Another queen speaks for the swarm than the one of this certificate, or has spoken since."""
+    same = (held.queen_key, held.peer) == (member.queen_key, member.peer)
+    return held.term < member.term or (held.term == member.term and not same)

@@ -1,0 +1,226 @@
+"""How a swarm, a federation and a term begin: keys are made, certificates signed, and the home keeps both.
+
+| step | makes | is done once this file is there |
+|---|---|---|
+| `found_home` | root, node and first queen key | `format` |
+| `found_federation` | this swarm's certificate inside a new genesis | `genesis` |
+| `keep_join` | nothing, or a certificate for the federation that is known | `join.ticket` |
+| `begin_new_term` | the next queen key, and a certificate that names it | `member.cert` |
+
+The root key signs certificates and the genesis and is needed for nothing else. Each step but the first holds the
+home's lock, so that no node runs meanwhile, and ends with one atomic file; what a cut leaves behind is taken up by
+the next try. Time is an argument; entropy comes from the machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import NODE, ROOT, new_key, queen, queen_terms, read_key, write_key
+from bootstrap.home.stored import chain_on_disk
+from bootstrap.identity.certificates import Claims, certificate_of, certify, certify_term, root_of
+from bootstrap.identity.identity import intent_fields
+from bootstrap.identity.new_term import order_alone
+from consensus.certificates import MemberCert, parse_member_cert, year_from
+from consensus.chain import Chain
+from consensus.fields import NAME_RULE, is_name
+from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
+from consensus.membership import Member
+from mesh.protocol.commands import Join
+from mesh.protocol.members.intent import EXPIRED, JoinIntent, parse_intent
+from wire.errors import ConfigError, NotMember, Rejected, RemoteError, UsageError
+from wire.ids import peer_id_of, swarm_id_of
+
+FIRST_TERM = 1
+INVITES = Params().max_unvouched_per_inviter
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewTerm:
+    """The term that a home speaks in from its next start on. `waiting`: an earlier try had prepared it already.
+    `ordered`: it has begun. `confirmable`: this home knows another member that may confirm it."""
+
+    swarm: str
+    term: int
+    waiting: bool = False
+    ordered: bool = False
+    confirmable: bool = True
+
+
+def found_home(path: Path, swarm: str, project: str, profile: str, listen: Sequence[str]) -> Home:
+    """Make a home with fresh keys.
+
+    Raises:
+        ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
+        StoreError: the disk refused.
+    """
+    check_name("swarm", swarm)
+    settings: dict[str, object] = {"swarm": swarm, "project": project, "profile": profile}
+    if listen:
+        settings["listen"] = list(listen)
+    return Home.create(path, settings, {name: new_key() for name in (ROOT, NODE, queen(FIRST_TERM))})
+
+
+def found_federation(
+    home: Home, name: str, admission: Literal["ticket", "vote", "open"], wall_ms: int, invites: int = INVITES
+) -> Genesis:
+    """Make this home the creator and only member of a new federation; a join that waits is given up. One member
+    brings in `invites` others that vote at once.
+
+    Raises:
+        Rejected: it belongs to a federation already.
+        ConfigError: the name is none, or a key is missing.
+        HomeInUse: its node runs.
+    """
+    check_name("federation", name)
+    with home.lock():
+        _refuse_member(home)
+        if home.restored:
+            raise ConfigError(str(home.path), "restored", "begin a new term first: `zenmesh recover --new-term`")
+        config, root, ends_ms = home.config(), root_of(home), year_from(wall_ms)
+        certificate = certificate_of(home, None, root, max(queen_terms(home.keys)), Claims.of(config), ends_ms)
+        params = Params(admission=admission, profile=config.profile.value, max_unvouched_per_inviter=invites)
+        genesis = parse_genesis(make_genesis(name, params, certificate, wall_ms, root))
+        home.write_genesis(genesis.raw)
+        home.clear_pending_join()
+        return genesis
+
+
+def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
+    """What a join of `home` means, if it can come true.
+
+    Raises:
+        Rejected: the ticket has expired.
+        UsageError: the join cannot be read, or leads to a node with the keys of this home.
+        ConfigError: the key of this node cannot be read.
+    """
+    intent = parse_intent(operation)
+    if intent.ticket is not None and intent.ticket.expires_ms <= wall_ms:
+        raise Rejected(EXPIRED)
+    me = str(peer_id_of(read_key(home.keys, NODE).public))
+    addresses = (*(intent.ticket.addresses if intent.ticket else ()), intent.peer or "")
+    if any(address.endswith(f"/p2p/{me}") for address in addresses):
+        rule = "each swarm has keys of its own: make its home with `zenmesh init`"
+        raise UsageError(f"{home.path} is a copy of the home that it would join, or that home itself; {rule}")
+    return intent
+
+
+def keep_join(home: Home, operation: Join, wall_ms: int) -> None:
+    """Keep a join for the next start of the node; an earlier one is replaced.
+
+    Raises:
+        Rejected: this home belongs to a federation already, or the ticket has expired.
+        UsageError: the join cannot be read, or the node runs (HomeInUse).
+        ConfigError: the root key, which signs this swarm's certificate, is away.
+    """
+    intent = check_join(home, operation, wall_ms)
+    with home.lock():
+        _refuse_member(home)
+        federation = intent.federation or (intent.ticket.federation if intent.ticket else None)
+        if federation is None:
+            root_of(home)  # asked for once somebody has told which federation this is
+        else:
+            certify(home, federation, wall_ms, intent.ticket.expires_ms if intent.ticket else 0)
+        home.write_pending_join(intent_fields(intent))
+
+
+def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: bool = False) -> NewTerm:
+    """Give the swarm of this home a fresh queen key, and a certificate of the term after the newest one known here.
+
+    Nothing that was acknowledged in earlier terms is lost: the federation closes a term at the last record of it that
+    its members hold. Asked for twice, the second time changes nothing until the federation has ordered the first.
+    With `alone`, the operator says that no other member votes: the root key orders the term at once.
+
+    Raises:
+        NotMember: this home belongs to no federation, so that no term is over.
+        Rejected: it is to be ordered alone, and this home knows others that vote.
+        ConfigError: the root key is away or another swarm's.
+        HomeInUse: its node runs.
+    """
+    with home.lock():
+        genesis = genesis_of(home)
+        if genesis is None:
+            return _fresh_start(home)
+        root = root_of(home, root_file)
+        held, chain = _held_certificate(home, genesis), chain_on_disk(home, genesis)
+        swarm = swarm_id_of(root.public)
+        member, known_ms = chain.member(swarm), max(chain.time_ms, genesis.created_ms)
+        if held is not None and held.body.root_key != root.public:
+            where = root_file or home.keys / ROOT.file
+            raise ConfigError(str(where), "another swarm's", f"bring the root key of {held.name!r}")
+        lone = chain.decides_alone(swarm)
+        if alone and not lone:
+            names = ", ".join(one.name for one in chain.members() if one.swarm != swarm)
+            raise Rejected(f"this swarm does not decide alone: {names} can confirm the new term; leave out --alone")
+        ordered = member.term if member is not None else FIRST_TERM
+        prepared = held is not None and held.term > ordered and held.body.not_after_ms > max(wall_ms, known_ms)
+        cert = held
+        if cert is None or not prepared or home.restored:
+            used = [ordered, held.term if held else ordered, *(queen_terms(home.keys) if home.restored else ())]
+            claims, ends_ms = _claims(home, held, member, chain), year_from(wall_ms, known_ms)
+            raw = certify_term(home, genesis.federation_id, root, max(used) + 1, claims, ends_ms)
+            cert = parse_member_cert(raw, genesis.federation_id)
+            home.clear_restored()
+        if alone:
+            order_alone(home, genesis, cert, root, wall_ms)
+        return NewTerm(swarm=cert.name, term=cert.term, waiting=cert is held, ordered=alone, confirmable=not lone)
+
+
+def _claims(home: Home, held: MemberCert | None, member: Member | None, chain: Chain) -> Claims:
+    """What the next certificate says of the swarm. Raises ConfigError where nothing is known of its past."""
+    if member is not None and (held is not None or chain.height > 0):
+        return Claims.of_member(member)
+    if held is not None:
+        return Claims.of_certificate(held)
+    rule = "nothing here says which term is over: remove this file and `member.cert`, then `zenmesh join`"
+    raise ConfigError(str(home.genesis_file), "of a home without a past", rule)
+
+
+def genesis_of(home: Home) -> Genesis | None:
+    """The genesis of the federation that `home` belongs to, None where there is none. Raises ConfigError."""
+    raw = home.genesis()
+    try:
+        return None if raw is None else parse_genesis(raw)
+    except RemoteError as error:
+        rule = f"{error}; take the copy of any other member's home"
+        raise ConfigError(str(home.genesis_file), "damaged", rule) from error
+
+
+def _fresh_start(home: Home) -> NewTerm:
+    """A home that came out of an archive before it had joined anything: whatever it asked for, it asks anew."""
+    if not home.restored:
+        raise NotMember("this home belongs to no federation, so there is no term to end and nothing to recover")
+    term = max(queen_terms(home.keys), default=0) + 1
+    write_key(home.keys, queen(term), new_key())
+    home.certificate_file.unlink(missing_ok=True)
+    home.clear_restored()
+    return NewTerm(swarm=home.config().swarm, term=term)
+
+
+def _held_certificate(home: Home, genesis: Genesis) -> MemberCert | None:
+    """The newest certificate here; None when it is lost or damaged, for a new term is how that is mended."""
+    try:
+        raw = home.certificate()
+        if raw is not None:
+            return parse_member_cert(raw, genesis.federation_id)
+    except (ConfigError, RemoteError):
+        return None
+    node = peer_id_of(read_key(home.keys, NODE).public)
+    return next((certificate for certificate in genesis.members if certificate.peer == node), None)
+
+
+def _refuse_member(home: Home) -> None:
+    genesis = genesis_of(home)
+    if genesis is not None:
+        what = f"this home belongs to the federation {genesis.name!r} already"
+        raise Rejected(f"{what}: one swarm, one federation, one home")
+
+
+def check_name(field: str, name: str) -> None:
+    """Raises ConfigError unless `name` is one for a swarm or a federation."""
+    if not is_name(name):
+        raise ConfigError(field, name, f"a name has {NAME_RULE}")

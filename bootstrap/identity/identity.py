@@ -1,0 +1,198 @@
+"""Who the node of a home is: a member of a federation, or a swarm that wants to become one.
+
+Keys, certificate and genesis come from different files, and each could be damaged, swapped or left over from another
+home. Here they are held against each other before anything starts; what does not fit is an error that names the file.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from bootstrap.home.config import Config
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import BACKUP, NODE, ROOT, has_key, queen, queen_terms, read_key
+from bootstrap.identity.backup_request import read_request
+from bootstrap.identity.certificates import JOINING, certify, root_of
+from consensus.certificates import MemberCert, parse_member_cert, peek_federation
+from consensus.genesis import Genesis, parse_genesis
+from mesh.protocol.commands import Join
+from mesh.protocol.core.context import Identity
+from mesh.protocol.members.applicant import Applicant
+from mesh.protocol.members.intent import JoinIntent, parse_intent
+from wire.errors import ConfigError, RemoteError
+from wire.ids import PeerId, SwarmId, peer_id_of, swarm_id_of
+
+_RESTORE = "put back this file from a backup (`zenmesh home restore`)"
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A home that belongs to a federation."""
+
+    identity: Identity
+    genesis: Genesis
+
+
+@dataclass(frozen=True, slots=True)
+class Outsider:
+    """A home without a federation; `intent` is the join that the user asked for."""
+
+    applicant: Applicant
+    intent: JoinIntent | None
+
+
+def load_standing(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider:
+    """Who this home is.
+
+    Raises:
+        ConfigError: a file is missing, damaged, or does not belong to the others.
+    """
+    if home.restored:
+        raise ConfigError(
+            str(home.path), "restored", "it came out of an archive: run `zenmesh recover --new-term` before it speaks"
+        )
+    raw = home.genesis()
+    if raw is not None:
+        return load_member(home, raw)
+    node = read_key(home.keys, NODE)
+    return Outsider(_applicant(home, peer_id_of(node.public), wall_ms), load_intent(home))
+
+
+def load_member(home: Home, raw: bytes) -> Member:
+    """The member that a home with this genesis is. Raises ConfigError."""
+    try:
+        genesis = parse_genesis(raw)
+    except RemoteError as error:
+        raise ConfigError(
+            str(home.genesis_file), "damaged", f"{error}; take the copy of any member's home"
+        ) from error
+    if home.backup_file.exists() and home.certificate() is None:
+        return Member(_backup_identity(home), genesis)
+    certificate = _certificate(home, genesis)
+    key = read_key(home.keys, queen(certificate.term))
+    node = read_key(home.keys, NODE)
+    if key.public != certificate.queen_key:
+        rule = f"not the key that the certificate names for term {certificate.term}; {_RESTORE}"
+        raise ConfigError(str(home.keys / queen(certificate.term).file), "another key", rule)
+    peer = peer_id_of(node.public)
+    if peer != certificate.peer:
+        rule = f"not the node that the certificate names ({certificate.peer}); {_RESTORE}"
+        raise ConfigError(str(home.keys / NODE.file), peer, rule)
+    identity = Identity(
+        swarm=certificate.swarm,
+        name=certificate.name,
+        project=certificate.body.project,
+        peer=peer,
+        term=certificate.term,
+        queen_key=key,
+        certificate=certificate.raw,
+        boot_nonce=os.urandom(16),
+    )
+    return Member(identity, genesis)
+
+
+def _backup_identity(home: Home) -> Identity:
+    """A backup speaks in no term; the chain says when it does."""
+    request = read_request(home.backup_file)
+    node, key = read_key(home.keys, NODE), read_key(home.keys, BACKUP)
+    if (peer_id_of(node.public), key.public) != (request.peer, request.key):
+        rule = f"its keys are not those in keys/; {_RESTORE}"
+        raise ConfigError(str(home.backup_file), "of another home", rule)
+    return Identity(
+        swarm=request.swarm,
+        name=request.name,
+        project=home.config().project,
+        peer=request.peer,
+        term=0,
+        queen_key=key,
+        certificate=b"",
+        boot_nonce=os.urandom(16),
+    )
+
+
+def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]]:
+    """(swarm, project) as the federation knows them; a sentence for each that config.toml says otherwise by now."""
+    names = member.identity.name, member.identity.project
+    said = {"swarm": (config.swarm, names[0]), "project": (config.project, names[1])}
+    return names, [
+        f"{field} = {typed!r} in config.toml changes nothing: the certificate of this node says {name!r}"
+        for field, (typed, name) in said.items()
+        if typed != name
+    ]
+
+
+def load_intent(home: Home) -> JoinIntent | None:
+    """The join that `zenmesh join` left in the home. Raises ConfigError."""
+    fields = home.pending_join()
+    if fields is None:
+        return None
+    operation = Join(
+        ticket=fields.get("ticket"),
+        peer=fields.get("peer"),
+        lan=fields.get("lan") == "yes",
+        federation=fields.get("federation"),
+    )
+    return parse_intent(operation)
+
+
+def intent_fields(intent: JoinIntent) -> dict[str, str]:
+    """What to keep of a join until it came true, each on one line, however it was typed; `load_intent` reads it."""
+    kept = {
+        "ticket": intent.ticket and intent.ticket.text,
+        "peer": intent.peer,
+        "federation": intent.federation and intent.federation.hex(),
+    }
+    return {name: text for name, text in kept.items() if text} | ({"lan": "yes"} if intent.lan else {})
+
+
+def _applicant(home: Home, peer: PeerId, wall_ms: Callable[[], int]) -> Applicant:
+    config = home.config()
+    if home.backup_file.exists():
+        me = _backup_identity(home)
+        return Applicant(
+            swarm=me.swarm,
+            name=me.name,
+            project=me.project,
+            peer=me.peer,
+            certify=lambda federation, known_ms, member: b"",
+            backup=True,
+        )
+    if not queen_terms(home.keys):
+        raise ConfigError(str(home.keys), "no queen key", _RESTORE)
+    return Applicant(
+        swarm=_swarm(home),
+        name=config.swarm,
+        project=config.project,
+        peer=peer,
+        certify=lambda federation, known_ms, member: certify(home, federation, wall_ms(), known_ms, member),
+    )
+
+
+def _swarm(home: Home) -> SwarmId:
+    """Whose home this is: its certificate says it, so that the root key may lie elsewhere once that was made."""
+    raw = None if has_key(home.keys, ROOT) else home.certificate()
+    if raw is None:
+        return swarm_id_of(root_of(home, rule=JOINING).public)
+    try:
+        return parse_member_cert(raw, peek_federation(raw)).swarm
+    except RemoteError as error:
+        raise ConfigError(str(home.certificate_file), "damaged", f"{error}; {_RESTORE}") from error
+
+
+def _certificate(home: Home, genesis: Genesis) -> MemberCert:
+    """The newest certificate of this home: its file, or for a creator in its first term the one in the genesis."""
+    raw = home.certificate()
+    if raw is not None:
+        for federation in (genesis.federation_id, None):
+            try:
+                return parse_member_cert(raw, federation)
+            except RemoteError as error:
+                failure = error
+        raise ConfigError(str(home.certificate_file), "not of this federation", f"{failure}; {_RESTORE}")
+    node = peer_id_of(read_key(home.keys, NODE).public)
+    for certificate in genesis.members:
+        if certificate.peer == node:
+            return certificate
+    raise ConfigError(str(home.certificate_file), "missing", f"{_RESTORE}, or run `zenmesh recover --new-term`")

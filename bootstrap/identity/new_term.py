@@ -1,0 +1,62 @@
+"""The root key of a swarm that decides alone orders its next term.
+
+The old queen key is lost, and nobody else votes: so nobody could confirm the new one. The block is made here, where
+the root key is, and lies on the disk before the node starts. It closes the old term at the last record of this home.
+
+Only a person can know that no other member votes: an archive may be older than the first of them. If there is one,
+its chain goes on without this block, and the nodes report a fork.
+"""
+
+from __future__ import annotations
+
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import queen, read_key
+from bootstrap.home.stored import limits_of, recovered_of
+from consensus.blocks import TermBumpTx, decode_tx, encode_tx, restore_tx, term_bump_tx
+from consensus.certificates import MemberCert
+from consensus.chain import Chain
+from consensus.genesis import Genesis
+from crdt.ops import Author
+from crdt.replica import Replica
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.assembly import Recovered, load_chain, load_logs
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
+from mesh.storage.store import Record, Store
+from wire import cbor
+from wire.ids import ZERO_DIGEST
+from wire.keys import SigningKey
+
+
+def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey, wall_ms: int) -> None:
+    """Begin the term of `cert`, the certificate of this home. Its swarm decides alone, by the chain on this disk."""
+    store, found = Store.open(home.state, expected=True)
+    mark = found.clean_body if found.clean else None
+    try:
+        recovered, chain = recovered_of(found), Chain(genesis)
+        load_chain(chain, recovered)
+        bump = _bump(chain, recovered, cert, read_key(home.keys, queen(cert.term)))
+        if chain.governed:
+            block, proof = chain.propose([restore_tx(bump)], wall_ms, root)
+        else:  # the creator orders its own terms until the queens govern, and needs no exception
+            block, proof = chain.propose([encode_tx(bump)], wall_ms, read_key(home.keys, queen(cert.term)))
+        store.append([Record(RecordKind.BLOCK, cbor.encode_struct(BlockRecord(block=block, certificate=proof)))])
+        # What this disk has lost is lost for good, and the new queen has signed nothing yet.
+        store.save_file(FORGOTTEN_FILE, save_doubt(False))
+        store.settle()
+        mark = b""
+    finally:
+        store.close(mark)
+
+
+def _bump(chain: Chain, recovered: Recovered, cert: MemberCert, key: SigningKey) -> TermBumpTx:
+    """What closes the old term where its log ends here."""
+    member = chain.member(cert.swarm)
+    assert member is not None, "who decides alone belongs"
+    logs = Replica(chain.federation_id, chain, limits_of(chain.genesis))
+    load_logs(logs, recovered)
+    head = logs.head(Author(member.swarm, member.term))
+    close = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
+    bump = decode_tx(term_bump_tx(chain.federation_id, cert.raw, key, *close))
+    assert isinstance(bump, TermBumpTx)
+    return bump

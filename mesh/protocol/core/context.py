@@ -1,0 +1,212 @@
+"""What the machines of one node share: who it is, the federation's chain, the replicated state, links and clocks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+from consensus.certificates import Backup
+from consensus.chain import Chain
+from consensus.membership import MemberState
+from crdt.mends import made_at
+from crdt.ops import Author
+from crdt.replica import Replica
+from mesh.protocol.config import NodeConfig
+from mesh.protocol.core.timers import Timers
+from mesh.protocol.core.verifier import MemoVerifier
+from mesh.protocol.peers.dialer import Dialer
+from mesh.protocol.peers.links import Links
+from mesh.protocol.peers.neighbours import neighbours
+from mesh.protocol.peers.scores import Scores
+from wire.ids import FederationId, PeerId, SwarmId
+from wire.keys import SigningKey
+from wire.rng import Rng
+from wire.time import Instant, hlc_of, hlc_wall_ms
+
+FUTURE_MS = 5_000  # by which a stamp may be ahead of our clock
+_ROUNDING_MS = 1  # by which two readings of one clock may seem to differ
+
+
+@dataclass(frozen=True, kw_only=True)
+class Identity:
+    """Who this node is. `term` is the one that the home's certificate names; the chain may not know it yet. 0: this
+    node is a backup, and was no queen so far. `queen_key` is the key that signs once it is."""
+
+    swarm: SwarmId
+    name: str
+    project: str
+    peer: PeerId
+    term: int
+    queen_key: SigningKey
+    certificate: bytes
+    boot_nonce: bytes
+
+    @cached_property
+    def author(self) -> Author:
+        return Author(self.swarm, self.term)
+
+    def on(self, chain: Chain) -> Identity:
+        """The same node in the term that the chain has given it meanwhile, if that is a later one."""
+        member = chain.member(self.swarm)
+        if member is None or (member.queen_key, member.peer) != (self.queen_key.public, self.peer):
+            return self
+        return self if member.term <= self.term else replace(self, term=member.term)
+
+
+@dataclass(slots=True)
+class WallReading:
+    """The wall clock as last told, carried forward by the monotonic one."""
+
+    ms: int
+    at: Instant
+
+    def now(self, now: Instant) -> int:
+        """Milliseconds since 1970 at `now`."""
+        return self.ms + (now - self.at) // 1_000
+
+    def near(self, ms: int, now: Instant) -> bool:
+        """A clock that shows `ms` at `now` was not set meanwhile, or by little."""
+        return abs(self.now(now) - ms) <= FUTURE_MS // 5
+
+    def holds(self, ms: int, now: Instant) -> bool:
+        """A clock that shows `ms` at `now` tells nothing new: the reading still leads there."""
+        return abs(self.now(now) - ms) <= _ROUNDING_MS
+
+
+def _until(wall_ms: int) -> int:
+    """The last stamp that may be of this time."""
+    return hlc_of(wall_ms + FUTURE_MS + 1) - 1
+
+
+@dataclass(slots=True, kw_only=True)
+class Context:
+    """Shared state of one node's machines. Each field has one machine that changes it; the others read."""
+
+    config: NodeConfig
+    me: Identity
+    federation: FederationId
+    chain: Chain
+    replica: Replica
+    links: Links
+    dialer: Dialer
+    scores: Scores
+    verify: MemoVerifier
+    wall: WallReading
+    rng: Rng
+    started: Instant
+    timers: Timers = field(default_factory=Timers)
+    addresses: tuple[str, ...] = ()
+    incarnation: int = 0  # how often this node has refuted accusations in its term
+    returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # nodes of new terms, which no block names yet
+    abstains: bool = False  # this node does not vote
+    forked_at: int | None = None  # a height at which two blocks are certified
+    counters: Counter[str] = field(default_factory=Counter)
+    _neighbours: list[SwarmId] = field(default_factory=list)
+    _voters_near: list[SwarmId] = field(default_factory=list)
+    _population: int = 0
+    _understudy: Backup | None = None
+    _epoch: int | None = None  # of what follows from it
+
+    def wall_ms(self, now: Instant) -> int:
+        return self.wall.now(now)
+
+    def chain_ms(self, now: Instant) -> int:
+        """The time by which deadlines, tickets and certificates end: later than ours where the chain's is."""
+        return self.chain.clock(now, self.wall_ms(now))
+
+    def latest_stamp(self, now: Instant) -> int:
+        """The largest stamp that counts: what is later is ahead of our clock, and of that which most have, of us and
+        those who are linked. So a clock that is behind overlooks nothing, and one that is ahead misleads nobody."""
+        offsets = sorted([0, *self._offsets()])
+        return _until(self.wall_ms(now) + max(0, offsets[(len(offsets) - 1) // 2]))
+
+    def ahead_ms(self, author: Author, now: Instant) -> int:
+        """How much further than it may the end of a log is ahead of our clock, by what the log says of its own; 0 for
+        one that is not."""
+        head = self.replica.head(author)
+        if head is None or head.hlc <= _until(self.wall_ms(now)):  # as a rule
+            return 0
+        made = made_at(head.hlc, self.replica.shared.mends(author))
+        return max(0, hlc_wall_ms(made) - hlc_wall_ms(self.latest_stamp(now)))
+
+    def clock_agrees(self) -> bool:
+        """Most of those who are linked, if any, have our time, or there is nobody else."""
+        offsets = self._offsets()
+        near = sum(abs(offset) <= FUTURE_MS for offset in offsets)
+        return 2 * near > len(offsets) or self.population() == 1
+
+    def _offsets(self) -> list[int]:
+        """How far the clocks of other members are ahead of ours."""
+        return [offset for link in self.links.members() if (offset := link.clock_offset_ms) is not None]
+
+    @property
+    def queens_decide(self) -> bool:
+        """This node votes with the others, or is ready to."""
+        return self.config.govern or self.chain.governed
+
+    def swarm_of(self, peer: PeerId) -> SwarmId | None:
+        """The member swarm whose queen or backup `peer` is, by the chain, or whose queen it is about to be."""
+        member = self.chain.member_by_peer(peer) or self.chain.state.membership.by_backup(peer)
+        if member is not None:
+            return member.swarm
+        return next((swarm for swarm, node in self.returning.items() if node == peer), None)
+
+    def author_of(self, swarm: SwarmId) -> Author:
+        """The author of a member's current term."""
+        member = self.chain.member(swarm)
+        return Author(swarm, 0 if member is None else member.term)
+
+    def name_of(self, swarm: SwarmId) -> str:
+        """A member's name, or its id in hex when the chain does not know it."""
+        member = self.chain.member(swarm)
+        return swarm.hex() if member is None else member.name
+
+    def name_of_peer(self, peer: PeerId) -> str:
+        """The name of the swarm of a node; its peer id when the chain does not know it."""
+        if peer == self.me.peer:
+            return self.me.name
+        swarm = self.swarm_of(peer)
+        return str(peer) if swarm is None else self.name_of(swarm)
+
+    def population(self) -> int:
+        """How many members there are, this one included even before the chain names it."""
+        self._follow()
+        return self._population
+
+    def others(self) -> list[SwarmId]:
+        """Every other member, in the chain's order."""
+        return [member.swarm for member in self.chain.members() if member.swarm != self.me.swarm]
+
+    def neighbours(self) -> list[SwarmId]:
+        """The members that this node keeps links with: in all but large federations, every other one."""
+        self._follow()
+        return self._neighbours
+
+    def voters_near(self) -> list[SwarmId]:
+        """The neighbours that have a vote, or had one: whose absence counts. Whoever came by a ticket alone holds up
+        nobody by staying away."""
+        self._follow()
+        return self._voters_near
+
+    def understudy(self) -> Backup | None:
+        """What the chain says of this node while it is a backup of its swarm's queen."""
+        self._follow()
+        return self._understudy
+
+    def has_left(self) -> bool:
+        """The chain held here says that this swarm has left."""
+        return self.chain.standing_of(self.me.swarm) is MemberState.LEFT
+
+    def _follow(self) -> None:
+        """Work out anew what follows from the chain, once it has grown: it is asked for after every event."""
+        if self._epoch != self.chain.epoch:
+            self._epoch = self.chain.epoch
+            self._neighbours = neighbours(self.me.swarm, self.others(), self.config)
+            voters = {member.swarm for member in self.chain.members() if member.certified_weight}
+            self._voters_near = [swarm for swarm in self._neighbours if swarm in voters]
+            mine = self.chain.member(self.me.swarm)
+            self._population = len(self.chain.members()) + (mine is None)
+            part = self.me.queen_key.public, self.me.peer
+            backups = mine.backups if mine is not None else ()
+            self._understudy = next((one for one in backups if (one.key, one.peer) == part), None)

@@ -1,0 +1,68 @@
+"""Messages from node to node, this one included: a swarm's own agents are lent by the same rules as to others.
+
+What this node says to itself takes the way of a timer, so that no machine is called while it is at work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from itertools import count
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import Channel, MessageType
+
+Handle = Callable[[PeerId, Any, Instant, Outbox], None]
+
+
+class Heard(NamedTuple):
+    """A message that may come from any member's node, or from this one."""
+
+    body: type[msgspec.Struct]
+    handle: Handle
+
+
+class Direct:
+    """Sends to linked members and to this node."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._local: dict[MessageType, Handle] = {}
+        self._numbers = count()
+
+    def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
+        """The table of a service, which from now on hears this node itself as well."""
+        self._local |= {kind: row.handle for kind, row in heard.items()}
+        return {kind: Inbound(row.body, _by_peer(row.handle)) for kind, row in heard.items()}
+
+    def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
+        """Say it to `peer`, if there is a link; without one it is lost, and its sender has to repeat it."""
+        if peer == self._context.me.peer:
+            handle = self._local[kind]
+            self._context.timers.set(
+                ("direct", next(self._numbers)), now + 1, lambda then, outbox: handle(peer, body, then, outbox)
+            )
+            return True
+        if not self.reaches(peer):
+            return False
+        out.send(peer, Channel.MESH, kind, body)
+        return True
+
+    def reaches(self, peer: PeerId) -> bool:
+        """Whether something that is sent to `peer` now has a way."""
+        link = self._context.links.get(peer)
+        return peer == self._context.me.peer or (link is not None and link.established)
+
+
+def _by_peer(handle: Handle) -> Callable[[Link, Any, Instant, Outbox], None]:
+    def handle_link(link: Link, body: Any, now: Instant, out: Outbox) -> None:
+        handle(link.peer, body, now, out)
+
+    return handle_link

@@ -1,0 +1,1 @@
+"""How a node takes part in blocks, proposals and votes."""

@@ -1,0 +1,1 @@
+"""The creator's rule: federations in which one swarm signs all blocks."""

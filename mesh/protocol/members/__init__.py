@@ -1,0 +1,1 @@
+"""How a swarm joins, begins a new term, and leaves."""

@@ -1,0 +1,51 @@
+"""What `members` shows: who belongs and who did, by the chain, how each is, and who is in reach."""
+
+from __future__ import annotations
+
+from consensus.membership import Member
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import in_reach
+from mesh.protocol.failover.health import HealthOf
+from mesh.protocol.governance import expiry
+from mesh.protocol.governance.proofs import name_of
+from mesh.protocol.members.terms import backups_of
+from mesh.protocol.node.status import quorum
+from wire.time import Instant
+
+
+def membership(context: Context, health: HealthOf, now: Instant) -> dict[str, object]:
+    """The federation, and one row for each swarm that the chain has ever admitted."""
+    chain = context.chain
+    return {
+        "federation_id": context.federation.hex(),
+        "federation_name": chain.genesis.name,
+        "governed_by": "queens" if chain.governed else "creator",
+        "epoch": chain.epoch,
+        "height": chain.height,
+        "quorum": quorum(context, now),
+        "members": [
+            _row(context, member, health, now) for _, member in sorted(chain.state.membership.everyone.items())
+        ],
+        "warnings": expiry.warnings(context, now),
+    }
+
+
+def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> dict[str, object]:
+    chain = context.chain
+    belongs = chain.member(member.swarm) is not None
+    return {
+        "swarm": member.name,
+        "swarm_id": member.swarm.hex(),
+        "project": member.project,
+        "state": member.state.name,
+        "health": health(member, now),
+        "weight": member.weight,
+        "certified_weight": member.certified_weight,
+        "term": member.term,
+        "peer_id": member.peer,
+        "queen_key": member.queen_key.hex(),
+        "inviter": None if member.inviter is None else name_of(chain, member.inviter),
+        "expires_ms": member.not_after_ms,
+        "backups": backups_of(member),
+        "in_reach": belongs and in_reach(context, member.swarm, now),
+    }

@@ -1,0 +1,50 @@
+"""What an offence costs: it is counted, said, and adds up to a ban; a stranger that is banned is sent away.
+
+A member's new term ends its ban. The root key of its swarm vouches for it, and the others have decided on it.
+"""
+
+from __future__ import annotations
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.effects import Penalize
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.own_log_check import Startup
+from mesh.protocol.trace import TraceKind
+from wire.errors import Offence
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant
+
+
+class Penalties:
+    """Books what others do wrong."""
+
+    def __init__(self, context: Context, startup: Startup) -> None:
+        self._context = context
+        self._startup = startup
+        self._banned: dict[SwarmId, int] = {}  # members, and the terms in which they were
+
+    def book(self, peer: PeerId | None, offence: Offence, detail: str, now: Instant, out: Outbox) -> None:
+        """`peer` (None: nobody who could be named) did something that no honest node does."""
+        self._context.counters[f"offence_{offence}"] += 1
+        if peer is None:
+            return
+        out.add(Penalize(peer=peer, offence=offence, detail=detail))
+        out.trace(TraceKind.OFFENCE, peer=peer, offence=offence.value, detail=detail)
+        if self._context.scores.penalize(peer, offence, now):
+            self._context.counters["bans"] += 1
+            out.trace(TraceKind.BANNED, peer=peer)
+            swarm = self._context.swarm_of(peer)
+            if swarm is None:
+                out.disconnect(peer, f"banned: {detail}")
+            else:
+                self._banned[swarm] = self._context.author_of(swarm).term
+                self._startup.void(swarm)
+
+    def chain_grew(self) -> None:
+        """Members may have begun new terms."""
+        for swarm, term in list(self._banned.items()):
+            member = self._context.chain.member(swarm)
+            if member is None or member.term != term:
+                del self._banned[swarm]
+                if member is not None:
+                    self._context.scores.forgive(PeerId(member.peer))

@@ -1,0 +1,59 @@
+"""Carried links: two members that cannot dial each other are linked through a third, the carrier.
+
+    member behind a firewall ──link──► carrier ◄──link── another member behind a firewall
+                            └───────── pipe of bytes ───────────┘
+
+Both ends run the usual handshake in the pipe. So a carried link is a link as any other to all that stands on it, and
+the carrier sees sealed bytes. Whoever misses a member asks for a pipe while it dials (`mesh.protocol.peers.dialer`);
+the other end takes it as it takes a connection. The address of a carried link names its carrier, as libp2p writes it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from wire.ids import PeerId
+
+MOST_ASKED = 3  # carriers, in one attempt
+MAX_PIPES = 256  # that one member carries
+PIPES_OF_ONE = 32  # of them, that one member asks for; and as many that lead to one
+_BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
+
+
+def through(carrier: PeerId) -> str:
+    """The address of whoever is reached through `carrier`."""
+    return f"{_BEFORE}{carrier}{_BEHIND}"
+
+
+def carrier_of(address: str) -> PeerId | None:
+    """Who carries a link that has this address; None for a direct one."""
+    if not (address.startswith(_BEFORE) and address.endswith(_BEHIND)):
+        return None
+    return PeerId(address.removeprefix(_BEFORE).removesuffix(_BEHIND))
+
+
+class Pipes:
+    """What this node carries for others. `near` tells whether a peer is a member with a direct link."""
+
+    def __init__(self, near: Callable[[PeerId], bool]) -> None:
+        self._near = near
+        self._asked: Counter[PeerId] = Counter()
+        self._led: Counter[PeerId] = Counter()
+
+    def open(self, asker: PeerId, target: PeerId) -> str:
+        """Take a pipe from `asker` to `target` into account; or why there is none, in words."""
+        if not self._near(asker) or not self._near(target) or asker == target:
+            return "it carries between members that are linked with it directly"
+        if self._asked.total() >= MAX_PIPES or max(self._asked[asker], self._led[target]) >= PIPES_OF_ONE:
+            return "it carries as much as it can"
+        self._asked[asker] += 1
+        self._led[target] += 1
+        return ""
+
+    def close(self, asker: PeerId, target: PeerId) -> None:
+        """A pipe has ended."""
+        self._asked[asker] -= 1
+        self._led[target] -= 1
+        self._asked += Counter()  # forgets who has none
+        self._led += Counter()

@@ -1,0 +1,1 @@
+"""Signed logs, shared memory and anti-entropy."""

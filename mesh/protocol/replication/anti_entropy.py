@@ -1,0 +1,397 @@
+"""Anti-entropy: when to compare with whom, and what follows from what arrives.
+
+A session compares version vectors with one peer and moves what either side lacks (`crdt.sync`). It is opened
+when HELLO or probes show another state root than ours (`mesh.protocol.replication.sync_scheduler`) and when a batch
+arrives whose predecessors do not. Every `sync_round` a few random members are asked for their root, whatever seems to
+be in order: equal roots are equal states, another one leads to a session. Batches outside sessions (direct or gossip)
+are the fast path; a session is what makes loss harmless.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from crdt.ops import Author
+from crdt.replica import Receipt, ReceiptStatus
+from crdt.sync.session import BatchAccepted, ForkFound, SnapshotInstalled, SyncEvent, SyncSession
+from crdt.sync.shares import Shares
+from crdt.sync.staging import Staging
+from mesh.protocol.core.context import Context
+from mesh.protocol.effects import Publish, RecordKind, SaveFile, Send
+from mesh.protocol.messages import Held, HeldRow
+from mesh.protocol.outbox import Outbox, pack
+from mesh.protocol.peers.links import Link
+from mesh.protocol.replication.slow_peers import Paces
+from mesh.protocol.replication.sync_scheduler import Doubts
+from mesh.protocol.topics import state_topic
+from mesh.protocol.trace import TraceKind
+from wire.errors import Offence, ProtocolViolation
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import KIB, Channel, MessageType
+
+
+def owner_file(author: Author) -> str:
+    """The store's name for the snapshot of one owner log."""
+    return f"owner-{author.swarm.hex()}-{author.term}"
+
+
+LEAST_MESSAGE = 4 * KIB  # bytes that any message of a session counts, however short it is
+_DATA = (
+    MessageType.SYNC_BATCHES,
+    MessageType.SYNC_SNAPSHOT,
+    MessageType.SYNC_ENTRIES,
+    MessageType.SYNC_TREE,
+    MessageType.SYNC_HEADER,
+)
+
+
+@dataclass(slots=True)
+class _Active:
+    """A session. What keeps it open is data, in either direction: a peer that only says that it is there does not."""
+
+    session: SyncSession
+    begun: Instant
+    progress_at: Instant
+    gained_at: Instant = 0  # when it brought something last, or was begun here
+    received: int = 0  # bytes, since a whole log was written because of them
+
+
+class Syncing:
+    """The sessions of one node, and the fast path beside them."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._active: dict[PeerId, _Active] = {}
+        self._staging = Staging()
+        self._shares = Shares()
+        self._offers: dict[Author, tuple[int, PeerId]] = {}  # who else has what a session brings, and how far
+        self._paces = Paces()
+        self._slow: dict[PeerId, None] = {}  # what they bring, others may bring as well
+        self._nonce = context.started
+        self._pause_until: dict[PeerId, Instant] = {}
+        self.doubts = Doubts(context.config)
+        self._finished: dict[PeerId, None] = {}
+        self._next_round: Instant = context.started + context.config.profile.sync_round
+
+    # the fast path
+
+    def on_batch(self, source: Link | None, batch: bytes, now: Instant, out: Outbox) -> None:
+        """A batch came outside a session, on a link or (source None) on gossip."""
+        context = self._context
+        receipt = context.replica.receive(batch)
+        if source is not None:
+            self._judge(source, receipt, now, out)
+        match receipt.status:
+            case ReceiptStatus.APPLIED:
+                out.persist(RecordKind.BATCH, batch)
+                self._applied(receipt.author, receipt.seq, out)
+            case ReceiptStatus.GAP | ReceiptStatus.HELD:
+                link = context.links.of_swarm(receipt.author.swarm) or source
+                if link is not None:
+                    self._offer(receipt.author, receipt.seq, link.peer)
+            case ReceiptStatus.FORKED:
+                self._forked(receipt, out)
+            case ReceiptStatus.DUPLICATE | ReceiptStatus.FENCED | ReceiptStatus.MASKED:
+                context.counters[f"batches_{receipt.status}"] += 1
+        if source is not None and receipt.status in (ReceiptStatus.APPLIED, ReceiptStatus.DUPLICATE):
+            self._acknowledge(source, receipt.author, out)
+
+    def _judge(self, source: Link, receipt: Receipt, now: Instant, out: Outbox) -> None:
+        """On its own link a member says its own batches, each once, in order. Recorded ones are somebody's replay.
+
+        A clock that is ahead is charged once a link: it may be honest, and its stamps order nothing until then.
+        """
+        author, place = receipt.author, (receipt.author.term, receipt.seq)
+        own = source.swarm == author.swarm
+        if receipt.status is ReceiptStatus.DUPLICATE and (not own or place <= source.told):
+            out.blame(source.peer, Offence.REPLAY, f"batch {receipt.seq} is known, and not news of the sender")
+        early = receipt.status is ReceiptStatus.APPLIED and self._context.ahead_ms(author, now) > 0
+        if early:
+            self._context.counters["batches_early"] += 1
+        if early and not source.early:
+            source.early = True
+            out.blame(source.peer, Offence.FUTURE_CLOCK, f"batch {receipt.seq} is from the future")
+        if own:
+            source.told = max(source.told, place)
+
+    def on_fork(self, proof: bytes, out: Outbox) -> None:
+        """A fork proof came on a link or on gossip."""
+        receipt = self._context.replica.receive_fork(proof)
+        if receipt.status is ReceiptStatus.FORKED:
+            self._forked(receipt, out)
+
+    def _applied(self, author: Author, seq: int, out: Outbox) -> None:
+        self._context.counters["batches_applied"] += 1
+        name = self._context.name_of(author.swarm)
+        out.trace(TraceKind.BATCH_APPLIED, swarm=name, term=author.term, seq=seq)
+
+    def _forked(self, receipt: Receipt, out: Outbox) -> None:
+        """A new proof: keep it, spread it, say it."""
+        assert receipt.proof is not None, "a FORKED receipt carries its proof"
+        context = self._context
+        out.persist(RecordKind.FORK, receipt.proof)
+        message = pack(MessageType.FORK, receipt.proof)
+        out.add(Publish(topic=state_topic(context.federation), message=message))
+        out.trace(TraceKind.FORK_FOUND, swarm=context.name_of(receipt.author.swarm), seq=receipt.seq)
+        context.counters["forks_found"] += 1
+        member = context.chain.member(receipt.author.swarm)
+        if member is not None and member.term == receipt.author.term and member.swarm != context.me.swarm:
+            out.blame(PeerId(member.peer), Offence.FORK, f"two records signed for place {receipt.seq}")
+
+    def _acknowledge(self, source: Link, author: Author, out: Outbox) -> None:
+        """Tell an author on its own link how far its log is held here."""
+        head = self._context.replica.head(author)
+        if source.swarm == author.swarm and head is not None:
+            row = HeldRow(swarm=author.swarm, term=author.term, seq=head.seq, head=head.hash)
+            out.send(source.peer, Channel.MESH, MessageType.HELD, Held(rows=(row,)))
+
+    # sessions
+
+    def met(self, link: Link, claimed: bool, now: Instant) -> None:
+        """A link stands anew; `claimed`: the other side says that it holds more of our log than we do."""
+        assert link.hello is not None, "an established link has said HELLO"
+        if claimed:
+            self.want(link.peer)
+        elif link.hello.state_root == self._context.replica.root():
+            self.agrees(link.peer)
+        else:
+            self.differs(link, link.hello.state_root, now)
+
+    def agrees(self, peer: PeerId) -> None:
+        """`peer` says that it holds what we hold: there is nothing to compare."""
+        if not self._active:
+            self._shares.settle()
+        self._finished[peer] = None
+
+    def want(self, peer: PeerId) -> None:
+        """Open a session with `peer` as soon as bounds allow, whatever its state root is."""
+        self.doubts.certain(peer)
+
+    def differs(self, link: Link, root: bytes, now: Instant) -> None:
+        """HELLO showed that the other end holds another state: open a session unless that is over by then."""
+        self.doubts.differs(link.peer, root, now, patient=link.inbound)
+
+    def compare_root(self, peer: PeerId, root: bytes, now: Instant) -> None:
+        """A probe showed `peer`'s state root."""
+        own = self._context.replica.root()
+        self.doubts.probe(peer, root, own, now)
+        if root == own:
+            self.agrees(peer)
+
+    def on_message(self, link: Link, code: int, payload: bytes, now: Instant, out: Outbox) -> bool:
+        """One message of the sync channel; True when a session with that member is over by it."""
+        active = self._active.get(link.peer) or self._prepared(link.peer, now)
+        active.received += len(payload)
+        if code in _DATA:
+            active.progress_at = active.gained_at = now
+            self._paces.brought(link.peer, len(payload))
+        try:
+            events = active.session.receive_message(code, payload)
+        except Exception:
+            self._close(link.peer, now)
+            raise
+        if not active.session.met and link.peer not in self._active:  # left over from a session that is over here
+            self._context.counters["sync_strays"] += 1
+            return False
+        self._active[link.peer] = active
+        for event in events:
+            self._act_on(event, out)
+        for author in dict.fromkeys(event.author for event in events if not isinstance(event, ForkFound)):
+            self._acknowledge(link, author, out)
+            if author in self._offers:
+                self._offer(author, *self._offers.pop(author))
+        if written := sum(len(event.blob) for event in events if isinstance(event, SnapshotInstalled)):
+            self._charge(link, active, written, now)
+        if active.session.failure is not None:
+            self._close(link.peer, now)
+            raise active.session.failure
+        return self._go_on(link, active, now, out)
+
+    def _go_on(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
+        """Say what there is to say; True when the session is over by it."""
+        if self._active.get(link.peer) is not active:
+            return False  # it was closed while the peer had to wait
+        if self._pump(link, active, now, out):
+            active.progress_at = now
+        if active.session.finished:
+            self.doubts.ended(link.peer, active.session.futile, now)
+            self._finish(link, now, out)
+        return active.session.finished
+
+    def _charge(self, link: Link, active: _Active, written: int, now: Instant) -> None:
+        """Whole logs were written to the disk. Raises ProtocolViolation where a peer has that done again and again by
+        a few bytes."""
+        link.writes.spend(max(0, written - active.received), now)
+        active.received = 0
+        if link.writes.wait(now):
+            self._close(link.peer, now)
+            raise ProtocolViolation("small messages that make this node write much", Offence.FLOOD)
+
+    def _act_on(self, event: SyncEvent, out: Outbox) -> None:
+        match event:
+            case BatchAccepted(author=author, seq=seq, batch=batch):
+                out.persist(RecordKind.BATCH, batch)
+                self._applied(author, seq, out)
+            case SnapshotInstalled(author=author, seq=seq, blob=blob):
+                out.add(SaveFile(name=owner_file(author), data=blob))
+                name = self._context.name_of(author.swarm)
+                out.trace(TraceKind.SNAPSHOT_INSTALLED, swarm=name, term=author.term, seq=seq)
+            case ForkFound(receipt=receipt):
+                self._forked(receipt, out)
+
+    def _finish(self, link: Link, now: Instant, out: Outbox) -> None:
+        left = self._close(link.peer, now)
+        if not left:
+            self._finished[link.peer] = None
+        self._context.counters["sync_sessions"] += 1
+        out.trace(TraceKind.SYNC_FINISHED, peer=link.peer)
+
+    def compared(self) -> bool:
+        """A session with some member has finished since its link was established."""
+        return any(map(self._context.links.stands, self._finished))  # as a rule the first one stands
+
+    def progress(self) -> tuple[int, int]:
+        """(batches received, batches expected) since we last held what another does."""
+        received, expected = self._shares.progress(self._context.replica)
+        return (received, expected) if self._active or received < expected else (0, 0)
+
+    def peer_down(self, peer: PeerId) -> None:
+        """The link is gone, and with it the session."""
+        self._end(peer)
+        self._pause_until.pop(peer, None)
+        self.doubts.forget(peer)
+        self._finished.pop(peer, None)
+
+    def tick(self, now: Instant, out: Outbox) -> None:
+        """Drop stalled sessions, start wanted ones, and the periodic round. May make pings due at once."""
+        config = self._context.config
+        for peer, active in list(self._active.items()):
+            if now >= active.progress_at + config.sync_deadline:
+                self._close(peer, now)
+                self.want(peer)
+        if now >= self._next_round:
+            self._next_round = now + config.profile.sync_round
+            peers = [link.peer for link in self._context.links.members()]
+            for peer in self._context.rng.sample(peers, config.sync_fanout):
+                self._ask(peer, now)
+        if self.doubts and now >= self._place_free():
+            for peer in self.doubts.settled(self._context.replica.root(), now):
+                self.agrees(peer)
+            for peer in self.doubts.wanted() if now >= self.doubts.earliest() else ():
+                if now < self._place_free():
+                    break
+                self._start_wanted(peer, now, out)
+        if self._active and now >= self._paces.ends:
+            slow = self._paces.judge({peer: active.begun for peer, active in self._active.items()}, now)
+            for peer in slow if self._offers else ():
+                self._slow[peer] = None
+                self._close(peer, now)
+
+    def next_deadline(self) -> Instant:
+        config = self._context.config
+        if not self._active and not self.doubts:
+            return self._next_round
+        soonest = min(self._next_round, self._paces.ends) if self._active else self._next_round
+        for active in self._active.values():
+            soonest = min(soonest, active.progress_at + config.sync_deadline)
+        return min(soonest, max(self._next_opening(soonest), self._place_free()))
+
+    def _place_free(self) -> Instant:
+        """From when on another session may begin here: those that bring nothing take no place."""
+        config = self._context.config
+        ends = sorted(active.gained_at + config.sync_stall for active in self._active.values() if active.gained_at)
+        return ends[-config.sync_sessions] if len(ends) >= config.sync_sessions else 0
+
+    def _next_opening(self, soonest: Instant) -> Instant:
+        """When the first of the wanted sessions may begin, if that is before `soonest`; as a rule the first peers
+        that one looks at can tell."""
+        doubts = self.doubts
+        earliest, ripe = doubts.earliest(), doubts.ripen()
+        if ripe is not None:
+            soonest = min(soonest, ripe)
+        for peer in doubts.wanted() if earliest < soonest else ():
+            if peer not in self._active:
+                opening = max(self._pause_until.get(peer, 0), doubts.opens(peer))
+                soonest = min(soonest, opening)
+                if opening <= earliest:
+                    break
+        return soonest
+
+    def _start_wanted(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        link = self._context.links.get(peer)
+        if link is None or not link.established:
+            self.doubts.forget(peer)
+            return
+        if peer in self._active or now < max(self._pause_until.get(peer, 0), self.doubts.opens(peer)):
+            return
+        if self.doubts.old(peer, now):
+            self._ask(peer, now)
+            return
+        self.doubts.begun(peer, now)
+        self._active[peer] = active = self._prepared(peer, now)
+        active.gained_at = now
+        out.trace(TraceKind.SYNC_STARTED, peer=peer)
+        self._pump(link, active, now, out)
+
+    def _ask(self, peer: PeerId, now: Instant) -> None:
+        """Let `peer` show its root before anything else."""
+        self.doubts.ask(peer, now)
+        self._context.links.ask(peer, now)
+
+    def _prepared(self, peer: PeerId, now: Instant) -> _Active:
+        """A session that nobody knows of yet."""
+        context = self._context
+        self._nonce = max(self._nonce + 1, now)
+        session = SyncSession(
+            context.replica,
+            self._staging,
+            epoch=context.chain.epoch,
+            height=context.chain.height,
+            nonce=self._nonce,
+            shares=Shares() if peer in self._slow else self._shares,
+        )
+        return _Active(session, now, now)
+
+    def _pump(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
+        """Whether anything was said. Who was given much gets the rest later, at the pace that a peer may have."""
+        said = False
+        while not (wait := link.served.wait(now)) and (message := active.session.generate_message()) is not None:
+            out.add(Send(peer=link.peer, channel=Channel.SYNC, message=message))
+            link.served.spend(LEAST_MESSAGE + len(message), now)
+            said = True
+        if wait:
+
+            def later(now: Instant, out: Outbox) -> None:
+                self._go_on(link, active, now, out)
+
+            self._context.timers.set(("session", link.peer), now + wait, later)
+        return said
+
+    def _close(self, peer: PeerId, now: Instant) -> bool:
+        """No session with `peer` for a while; whether it left to others what it has."""
+        self._pause_until[peer] = now + self._context.config.sync_pause
+        return self._end(peer)
+
+    def _end(self, peer: PeerId) -> bool:
+        """The session with `peer` is over: what it did not bring is asked of those that have it too."""
+        active = self._active.pop(peer, None)
+        if active is None:
+            return False
+        active.session.end()
+        offers, self._offers = self._offers, {}
+        for author, offer in offers.items():
+            self._offer(author, *offer)
+        for author, seq in active.session.left.items():
+            self._offer(author, seq, peer)
+        return bool(active.session.left)
+
+    def _offer(self, author: Author, seq: int, peer: PeerId) -> None:
+        """`peer` has a log up to `seq`: ask it, unless that came here meanwhile, or a session is bringing the log."""
+        log = self._context.replica.logs.get(author)
+        if log is not None and log.seq >= seq:
+            return
+        if self._shares.free(author):
+            self.want(peer)
+        else:
+            self._offers[author] = max((seq, peer), self._offers.get(author, (0, peer)))

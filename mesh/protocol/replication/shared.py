@@ -1,0 +1,270 @@
+"""Shared memory: values, sets and counts that all swarms write together (`crdt.shared` says how they are merged).
+
+A key holds one of the three at a time. Who would make another one of it is told what stands there; where two swarms
+did so before they had heard of each other, one shows and the other waits behind it until that is removed.
+
+Members that leave or are expelled take nothing with them: what they wrote, added and counted stays until somebody
+removes it, so a count never changes by itself.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta
+
+from crdt.counts import id_of
+from crdt.ops import Op, OpKind, encode_op
+from crdt.shared import COUNTS, SETS, VALUES, Kind
+from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.effects import Reply
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.memory import parse_json
+from mesh.protocol.replication.writer import Finish, Write, Writer
+from wire.errors import UsageError
+from wire.time import Instant
+
+MAX_STEP = 10**15  # of one addition: the total of a swarm has 63 bits
+MAX_SHOWN = (1 << 63) - 1  # larger sums come of lies alone
+
+_KINDS = {
+    Kind.COUNT: "a count, which `memory incr` changes",
+    Kind.SET: "a set, which `memory add` and `memory discard` change",
+    Kind.VALUE: "a value, which `memory put --shared` changes",
+}
+
+
+@operation("shared/put")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedPut(ServiceOperation):
+    """Write the value (JSON) that all swarms share under `key`. The last writer wins."""
+
+    key: str
+    value: bytes
+    replicated: bool = False
+
+
+@operation("shared/add")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedAdd(ServiceOperation):
+    """Put `element` (JSON) into the set at `key`."""
+
+    key: str
+    element: bytes
+    replicated: bool = False
+
+
+@operation("shared/discard")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedDiscard(ServiceOperation):
+    """Take `element` (JSON) out of the set at `key`, if it is there."""
+
+    key: str
+    element: bytes
+    replicated: bool = False
+
+
+@operation("shared/increment")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedIncrement(ServiceOperation):
+    """Add `by` to the count at `key`. An addition that is sent again with the same `id` counts once."""
+
+    key: str
+    by: Annotated[int, Meta(ge=-MAX_STEP, le=MAX_STEP)] = 1
+    id: Annotated[str, Meta(min_length=1, max_length=128)] | None = None
+    replicated: bool = False
+
+
+@operation("shared/remove")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedRemove(ServiceOperation):
+    """Remove what all swarms share under `key`."""
+
+    key: str
+    replicated: bool = False
+
+
+@operation("shared/get")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedGet(ServiceOperation):
+    """What stands at `key`: its kind, and the value, the elements or the number."""
+
+    key: str
+
+
+@operation("shared/list")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedList(ServiceOperation):
+    """The shared keys that begin with `prefix`, by kind."""
+
+    prefix: str = ""
+
+
+class SharedMemory(Service):
+    """Answers the operations above."""
+
+    name = "shared"
+
+    def __init__(self, context: Context, writer: Writer) -> None:
+        self._context = context
+        self._writer = writer
+        self._shared = context.replica.shared
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        table: dict[type, OnCommand] = {
+            SharedPut: self._put,
+            SharedAdd: self._add,
+            SharedDiscard: self._discard,
+            SharedIncrement: self._increment,
+            SharedRemove: self._remove,
+            SharedGet: self._get,
+            SharedList: self._list,
+        }
+        return {kind: _answered(handler) for kind, handler in table.items()}
+
+    # writing
+
+    def _put(self, request_id: int, operation: SharedPut, now: Instant, out: Outbox) -> None:
+        canonical(operation.value)  # it is JSON; what is kept is the text as it came
+        op = _put_of(VALUES, operation.key, operation.value)
+        self._write(Kind.VALUE, Write(op=op, request_id=request_id, replicated=operation.replicated), now, out)
+
+    def _add(self, request_id: int, operation: SharedAdd, now: Instant, out: Outbox) -> None:
+        element = canonical(operation.element)
+        op = Op(collection=SETS, key=operation.key, kind=OpKind.ADD, value=element, observed=())
+        self._write(Kind.SET, Write(op=op, request_id=request_id, replicated=operation.replicated), now, out)
+
+    def _discard(self, request_id: int, operation: SharedDiscard, now: Instant, out: Outbox) -> None:
+        op = self._shared.discard(self._context.me.author, operation.key, canonical(operation.element))
+        self._write(Kind.SET, Write(op=op, request_id=request_id, replicated=operation.replicated), now, out)
+
+    def _increment(self, request_id: int, operation: SharedIncrement, now: Instant, out: Outbox) -> None:
+        key, id_ = operation.key, b"" if operation.id is None else id_of(operation.id)
+
+        def finish(before: Op | None, stamp: int) -> Op:
+            standing = None if before is None else before.value
+            author = self._context.me.author
+            return _put_of(COUNTS, key, self._shared.add(author, key, operation.by, stamp, id_, standing))
+
+        write = Write(
+            op=_put_of(COUNTS, key),
+            request_id=request_id,
+            replicated=operation.replicated,
+            finish=finish,
+            told=lambda: {"value": self._count(key)},
+        )
+        self._write(Kind.COUNT, write, now, out)
+
+    def _remove(self, request_id: int, operation: SharedRemove, now: Instant, out: Outbox) -> None:
+        key, author = operation.key, self._context.me.author
+        kind = self._shared.kind(key, self._context.latest_stamp(now))
+        match kind:
+            case None:
+                out.add(Reply(request_id=request_id, outcome=_missing(key)))
+                return
+            case Kind.VALUE:
+                op, finish = self._shared.delete(author, key), None
+            case Kind.SET:
+                op, finish = _put_of(SETS, key), self._clear
+            case Kind.COUNT:
+                op, finish = _put_of(COUNTS, key), self._uncount
+        write = Write(op=op, request_id=request_id, replicated=operation.replicated, finish=finish and finish(key))
+        self._write(kind, write, now, out)
+
+    def _clear(self, key: str) -> Finish:
+        return lambda before, stamp: _put_of(SETS, key, self._shared.clear(key))
+
+    def _uncount(self, key: str) -> Finish:
+        def finish(before: Op | None, stamp: int) -> Op:
+            standing = None if before is None else before.value
+            return _put_of(COUNTS, key, self._shared.uncount(self._context.me.author, key, standing))
+
+        return finish
+
+    def _write(self, kind: Kind, write: Write, now: Instant, out: Outbox) -> None:
+        """Hand `write`, which makes its key a `kind`, to the log; raises UsageError where that cannot be."""
+        key = write.op.key
+        encode_op(write.op)
+        standing = self._shared.kind(key, self._context.latest_stamp(now))
+        if standing not in (None, kind):
+            remedy = "remove that first (`memory rm --shared`), or take another key"
+            raise UsageError(f"nothing was written: {key!r} is {_KINDS[standing]}; {remedy}")
+        self._writer.submit(write, out)
+
+    # reading
+
+    def _get(self, request_id: int, operation: SharedGet, now: Instant, out: Outbox) -> None:
+        key, latest = operation.key, self._context.latest_stamp(now)
+        kind = self._shared.kind(key, latest)
+        value: object
+        match kind:
+            case None:
+                out.add(Reply(request_id=request_id, outcome=_missing(key)))
+                return
+            case Kind.VALUE:
+                value = _readable(self._shared.value(key, latest) or b"")
+            case Kind.SET:
+                value = [_readable(element) for element in self._shared.elements(key, latest)]
+            case Kind.COUNT:
+                value = self._count(key)
+        out.add(
+            Reply(request_id=request_id, outcome=Success(result={"key": key, "kind": kind.value, "value": value}))
+        )
+
+    def _list(self, request_id: int, operation: SharedList, now: Instant, out: Outbox) -> None:
+        keys: dict[str, list[str]] = {kind.value: [] for kind in Kind}
+        for key, kind in sorted(self._shared.keys(operation.prefix, self._context.latest_stamp(now))):
+            keys[kind.value].append(key)
+        out.add(Reply(request_id=request_id, outcome=Success(result={"prefix": operation.prefix, "keys": keys})))
+
+    def _count(self, key: str) -> int:
+        return max(-MAX_SHOWN, min(MAX_SHOWN, self._shared.count(key)))
+
+
+def canonical(text: bytes) -> bytes:
+    """The one spelling of a JSON text: an element is the same however its objects are sorted and spaced.
+
+    Raises:
+        UsageError: it is no JSON, or has a number or a text that cannot be kept.
+    """
+    try:
+        value = parse_json(text)
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode()
+    except ValueError as error:
+        raise UsageError(f"nothing was written: this is no JSON that can be kept ({error})") from error
+
+
+def _answered(handler: OnCommand) -> OnCommand:
+    """`handler`, with an answer for whoever asked for what cannot be."""
+
+    def handle(request_id: int, operation: Any, now: Instant, out: Outbox) -> None:
+        try:
+            handler(request_id, operation, now, out)
+        except UsageError as error:
+            out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.USAGE, message=str(error))))
+
+    return handle
+
+
+def _readable(value: bytes) -> object:
+    """A JSON text as it was written; null for bytes that are none."""
+    try:
+        parse_json(value)
+    except ValueError:
+        return None
+    return msgspec.Raw(value)
+
+
+def _put_of(collection: str, key: str, value: bytes = b"") -> Op:
+    return Op(collection=collection, key=key, kind=OpKind.PUT, value=value, observed=())
+
+
+def _missing(key: str) -> Failure:
+    message = f"nothing is shared under {key!r}, as far as this node knows"
+    return Failure(kind=FailureKind.FAILED, message=message)

@@ -1,0 +1,319 @@
+"""This swarm's own log: writes become signed batches, batches leave only once durable.
+
+Writes that come closer together than `flush_interval` share a batch; a write after a pause leaves at once. A batch
+is composed (signed and applied), persisted, answered, and only then sent: to every linked member directly while the
+federation is small or writes come fast, and on gossip at most twice a second, because gossip is dear. Lost is what
+nobody repairs: anti-entropy reads version vectors, so either way may drop anything.
+
+`--replicated` waits until other members that together have weak-quorum weight acknowledged the batch.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from consensus.quorum import reaches_weak_quorum
+from crdt.mends import mended, stamp_for
+from crdt.ops import Author, Op
+from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.effects import Publish, RecordKind, Reply
+from mesh.protocol.messages import Held
+from mesh.protocol.outbox import Outbox, pack
+from mesh.protocol.replication.quorum_contact import Fence
+from mesh.protocol.topics import state_topic
+from mesh.protocol.trace import TraceKind
+from wire.errors import UsageError
+from wire.ids import SwarmId
+from wire.time import SECOND, HlcClock, Instant, hlc_of, seconds
+from wire.types import Channel, MessageType
+
+TIDY_PAUSE = seconds(10)  # once nothing is left to drop from a full log
+MEND_PAUSE = seconds(1)  # until it is looked again whether our clock is right by now
+
+Finish = Callable[[Op | None, int], Op]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Write:
+    """One op on its way into the log, and who waits for it.
+
+    An op that depends on what stands when it is written is made by `finish`, from the one that the same batch would
+    write there before it (which it then replaces) and the stamp; it may raise UsageError. `told` is what the answer
+    has besides.
+    """
+
+    op: Op
+    request_id: int
+    replicated: bool
+    finish: Finish | None = None
+    told: Callable[[], dict[str, object]] = dict
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Waiting:
+    """A `--replicated` write that is durable here and waits for others."""
+
+    request_id: int
+    key: str
+    result: dict[str, object]
+    author: Author
+    seq: int
+    deadline: Instant
+
+
+class _Turns:
+    """How often a batch may leave. Each costs every member some milliseconds of its processor, so those who write at
+    the same time share what one alone may do."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._looked: Instant = 0
+        self._seqs: dict[Author, int] = {}
+        self._writing = 1  # logs that grew within a second
+
+    def interval(self, now: Instant) -> int:
+        """Between a batch of now and the next one."""
+        config, since = self._context.config, now - self._looked
+        if since >= SECOND:
+            seqs = {row.author: row.seq for row in self._context.replica.rows()}
+            grown = sum(seq > self._seqs.get(author, 0) for author, seq in seqs.items())
+            self._writing = max(1, grown) if since < 2 * SECOND else 1
+            self._looked, self._seqs = now, seqs
+        return min(self._writing * config.flush_interval, config.flush_longest)
+
+
+class Writer:
+    """Turns local writes into batches of this swarm's owner log."""
+
+    def __init__(self, context: Context, fence: Fence) -> None:
+        self._context = context
+        self._fence = fence
+        self._pending: deque[Write] = deque()
+        self._pending_bytes = 0
+        self._waiting: list[_Waiting] = []
+        self._acks: dict[SwarmId, dict[Author, int]] = {}
+        self._clock = HlcClock()
+        self._turns = _Turns(context)
+        self._next_flush: Instant = 0
+        self._next_gossip: Instant = 0
+        self._next_tidy: Instant = 0
+        self._next_mend: Instant = 0
+
+    # writing
+
+    def submit(self, write: Write, out: Outbox) -> None:
+        """Queue one write; it is answered by a later flush."""
+        if len(self._pending) >= self._context.config.max_pending_ops:
+            message = "too many writes are waiting for the disk: try again shortly"
+            out.add(Reply(request_id=write.request_id, outcome=_failure(FailureKind.FAILED, message, 0.2)))
+            return
+        self._pending.append(write)
+        self._pending_bytes += _weight(write.op)
+
+    @property
+    def pending(self) -> int:
+        """How many writes wait to be signed."""
+        return len(self._pending)
+
+    def flush(self, now: Instant, out: Outbox) -> None:
+        """Write what is due: after a pause at once, under load once per interval or when a batch is full."""
+        if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_mend:
+            self._mend_clock(now, out)
+        if not self._pending:
+            return
+        config = self._context.config
+        full = len(self._pending) >= config.flush_ops or self._pending_bytes >= config.flush_bytes
+        if now < self._next_flush and not full:
+            return
+        self._next_flush = now + self._turns.interval(now)
+        self.flush_all(now, out)
+
+    def refuse(self, reason: str, out: Outbox) -> None:
+        """This node may not sign (any more): what waits is not written."""
+        while self._pending:
+            message = f"nothing was written: {reason}"
+            write = self._pending.popleft()
+            out.add(Reply(request_id=write.request_id, outcome=_failure(FailureKind.REJECTED, message)))
+        self._pending_bytes = 0
+
+    def flush_all(self, now: Instant, out: Outbox) -> None:
+        """Write everything that waits, due or not."""
+        while self._pending:
+            self._write_batch(self._take_batch(), now, out)
+
+    def _take_batch(self) -> list[Write]:
+        taken: list[Write] = []
+        size = 0
+        while self._pending and len(taken) < self._context.config.flush_ops:
+            weight = _weight(self._pending[0].op)
+            if taken and size + weight > self._context.config.flush_bytes:
+                break
+            size += weight
+            self._pending_bytes -= weight
+            taken.append(self._pending.popleft())
+        return taken
+
+    def _write_batch(self, writes: list[Write], now: Instant, out: Outbox) -> None:
+        context = self._context
+        author = context.me.author
+        newest = context.replica.shared.newest((w.op for w in writes), context.latest_stamp(now))
+        stamp = self._stamp(newest, now)
+        try:
+            ops = [*self._waste(author, writes, now), *_ops(writes, stamp)]
+            batch, seq = self._sign(ops, stamp, out)
+        except UsageError as error:
+            self._fall_back(writes, error, now, out)
+            return
+        for write in writes:
+            self._answer_durable(write, author, seq, now, out)
+        self._disseminate(batch, now, out)
+
+    def _stamp(self, newest: int, now: Instant) -> int:
+        """Of the next batch: behind our log, and later than `newest`."""
+        context = self._context
+        author, wall_ms = context.me.author, context.wall_ms(now)
+        head = context.replica.head(author)
+        moment = max(newest + 1, hlc_of(wall_ms))
+        self._clock.observe(head.hlc if head else 0)
+        self._clock.observe(stamp_for(moment, context.replica.shared.mends(author)) - 1)
+        return self._clock.now(0)
+
+    def _sign(self, ops: Sequence[Op], stamp: int, out: Outbox) -> tuple[bytes, int]:
+        """The next batch, durable from now on, and its number. Raises UsageError when it may not be."""
+        context = self._context
+        batch = context.replica.compose(context.me.author, ops, stamp, context.me.queen_key)
+        head = context.replica.head(context.me.author)
+        assert head is not None, "compose applies what it signs"
+        out.persist(RecordKind.BATCH, batch)
+        out.trace(TraceKind.BATCH_WRITTEN, seq=head.seq, term=context.me.author.term, ops=len(ops))
+        return batch, head.seq
+
+    def _mend_clock(self, now: Instant, out: Outbox) -> None:
+        """This log's last stamps are of a clock that was ahead, and ours is right by now: say so. Else others would
+        order what stands in shared values by them, and overlook what follows."""
+        context = self._context
+        self._next_mend = now + MEND_PAUSE
+        head = context.replica.head(context.me.author)
+        if head is None or not context.clock_agrees():
+            return
+        op = mended(context.replica.shared.mends(context.me.author), head.hlc, context.wall_ms(now))
+        with suppress(UsageError):  # the log is full: once there is room
+            batch, _ = self._sign([op], head.hlc + 1, out)
+            self._disseminate(batch, now, out)
+
+    def _waste(self, author: Author, writes: Sequence[Write], now: Instant) -> Iterator[Op]:
+        """Make room in a log that is nearly full: what shows and hides nothing any more goes, as far as it fits."""
+        config, log = self._context.config, self._context.replica.logs.get(author)
+        if log is None or not log.crowded or now < self._next_tidy:
+            return
+        room, size = config.flush_ops - len(writes), config.flush_bytes - sum(_weight(write.op) for write in writes)
+        for op in self._context.replica.shared.waste(author, self._context.latest_stamp(now)):
+            room, size = room - 1, size - _weight(op)
+            if room < 0 or size < 0:
+                return
+            yield op
+        self._next_tidy = now + TIDY_PAUSE
+
+    def _fall_back(self, writes: list[Write], error: UsageError, now: Instant, out: Outbox) -> None:
+        """One write over a limit must not fail its neighbours: write them one by one, refuse the culprit."""
+        if len(writes) > 1:
+            for write in writes:
+                self._write_batch([write], now, out)
+            return
+        out.add(Reply(request_id=writes[0].request_id, outcome=_failure(FailureKind.REJECTED, str(error))))
+
+    def _answer_durable(self, write: Write, author: Author, seq: int, now: Instant, out: Outbox) -> None:
+        key = write.op.key
+        result = {"key": key, "swarm": self._context.me.name, "term": author.term, "seq": seq, "durable": True}
+        result |= {"replicated": write.replicated, **write.told()}
+        if not write.replicated:
+            success = Success(result=result)
+            out.add(Reply(request_id=write.request_id, outcome=success, until=self._fence.until(now)))
+            return
+        deadline = now + self._context.config.replicated_deadline
+        self._waiting.append(
+            _Waiting(request_id=write.request_id, key=key, result=result, author=author, seq=seq, deadline=deadline)
+        )
+
+    def _disseminate(self, batch: bytes, now: Instant, out: Outbox) -> None:
+        """To all links, or by gossip; both where a small federation is not linked in full: gossip comes to each node
+        from several others, and fills a slow line."""
+        context = self._context
+        small = len(context.chain.members()) <= context.config.direct_members
+        reached = small and all(context.links.of_swarm(swarm) for swarm in context.others())
+        gossip = not reached and now >= self._next_gossip and len(batch) <= context.config.gossip_batch_limit
+        if gossip:
+            self._next_gossip = now + context.config.gossip_interval
+        if small or not gossip:
+            for link in context.links.members():
+                out.send(link.peer, Channel.MESH, MessageType.BATCH, batch)
+        if gossip:
+            out.add(Publish(topic=state_topic(context.federation), message=pack(MessageType.BATCH, batch)))
+
+    # acknowledgements
+
+    def on_held(self, swarm: SwarmId, held: Held, out: Outbox) -> None:
+        """`swarm` holds these logs durably so far."""
+        acked = self._acks.setdefault(swarm, {})
+        for row in held.rows:
+            author = Author(SwarmId(row.swarm), row.term)
+            if author.swarm == self._context.me.swarm and author in self._context.replica.logs:
+                acked[author] = max(acked.get(author, 0), row.seq)
+        done = [w for w in self._waiting if self._replicated(w)]
+        for waiting in done:
+            self._waiting.remove(waiting)
+            out.add(Reply(request_id=waiting.request_id, outcome=Success(result=waiting.result)))
+
+    def acked_by_all(self, author: Author) -> int:
+        """The sequence number of our own log that every active member holds."""
+        others = self._context.others()
+        return min((self._acks.get(swarm, {}).get(author, 0) for swarm in others), default=0)
+
+    def _replicated(self, waiting: _Waiting) -> bool:
+        chain = self._context.chain
+        others = [member for member in chain.members() if member.swarm != self._context.me.swarm]
+        held = [m for m in others if self._acks.get(m.swarm, {}).get(waiting.author, 0) >= waiting.seq]
+        total = sum(member.weight for member in chain.members())
+        return bool(held) and reaches_weak_quorum(sum(member.weight for member in held), total)
+
+    # time
+
+    def tick(self, now: Instant, out: Outbox) -> None:
+        """Give up on replication that takes too long."""
+        for waiting in [w for w in self._waiting if now >= w.deadline]:
+            self._waiting.remove(waiting)
+            message = (
+                f"{waiting.key!r} is durable on this node (record {waiting.seq}), but too few other members "
+                "confirmed it in time. It spreads as soon as they are reachable: see `zenmesh peers`."
+            )
+            out.add(Reply(request_id=waiting.request_id, outcome=_failure(FailureKind.NO_QUORUM, message, 5.0)))
+
+    def next_deadline(self) -> Instant | None:
+        if not self._waiting:
+            return self._next_flush if self._pending else None
+        deadline = min(waiting.deadline for waiting in self._waiting)
+        return min(deadline, self._next_flush) if self._pending else deadline
+
+
+def _ops(writes: Sequence[Write], stamp: int) -> list[Op]:
+    """The ops of `writes`. Raises UsageError."""
+    ops: dict[object, Op] = {}
+    for number, write in enumerate(writes):
+        if write.finish is None:
+            ops[number] = write.op
+        else:
+            place = write.op.collection, write.op.key
+            ops[place] = write.finish(ops.get(place), stamp)
+    return list(ops.values())
+
+
+def _weight(op: Op) -> int:
+    return len(op.value or b"") + len(op.key)
+
+
+def _failure(kind: FailureKind, message: str, retry_after_s: float | None = None) -> Failure:
+    return Failure(kind=kind, message=message, retry_after_s=retry_after_s)

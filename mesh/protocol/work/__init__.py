@@ -1,0 +1,1 @@
+"""Leases, tasks and the migration of agents."""

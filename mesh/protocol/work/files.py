@@ -1,0 +1,36 @@
+"""What lending and tasks need of the transfer of directories (`mesh.protocol.work.transfers`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant
+
+Arrived = Callable[[str, Instant, Outbox], None]  # the error, empty when the directory is whole here, and durable
+
+
+class Files(Protocol):
+    """Directories by the root of their manifest."""
+
+    def fetch(self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox) -> None:
+        """Bring a directory here from `peer`, which offered it."""
+        ...
+
+    def offer(self, root: bytes, peer: PeerId) -> None:
+        """Let `peer` fetch it."""
+        ...
+
+    def withdraw(self, root: bytes, peer: PeerId) -> None:
+        """No longer."""
+        ...
+
+    def served(self, root: bytes, peer: PeerId) -> int:
+        """Bytes of the directory that went to `peer` since it was offered."""
+        ...
+
+    def keep(self, owner: str, roots: Sequence[bytes]) -> None:
+        """All that `owner` needs from now on; the rest may go."""
+        ...

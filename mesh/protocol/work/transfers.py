@@ -1,0 +1,381 @@
+"""Directories from node to node: task directories, results and checkpoints travel by this way alone.
+
+    receiver                                        sender
+      │                                               │  offer(root, receiver)
+      │ CHUNK_REQUEST(root, [root]) ────────────────► │  on MESH: an earlier version ignores it
+      │ ◄──────────────────────────────── CHUNK(root) │  on BULK, a lane of its own: probes and votes overtake it
+      │ CHUNK_REQUEST(root, [what lacks here]) ─────► │  again for each chunk that came
+
+The receiver decides: it asks for what its store lacks, and for no more at once than the path needs to stay busy. So a
+link that breaks costs few chunks twice, and after a break or a restart a transfer goes on where it was. Each chunk is
+checked against its hash before it is stored. Disks are read and written by orders (`mesh.protocol.chunk_io`).
+
+A sender serves a peer what it offered to that peer, at `PACE` at most.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from mesh.protocol.chunk_io import (
+    ChunkRead,
+    ChunkStored,
+    DropChunks,
+    FindMissing,
+    MissingFound,
+    ReadChunk,
+    StoreChunk,
+)
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import Instruct
+from mesh.protocol.messages import MAX_CHUNKS, Chunk, ChunkRequest
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.work.files import Arrived
+from wire.errors import Offence, ProtocolViolation
+from wire.ids import PeerId
+from wire.manifest import CHUNK
+from wire.time import Instant, seconds
+from wire.types import Channel, MessageType
+
+PATIENCE = seconds(60)  # a transfer without progress is given up after this
+SILENCE = seconds(20)  # what did not come for so long is asked for again, where the pace is not known yet
+LATE = seconds(2)  # where it is: as long as all that was asked for should take, and this
+CHECK = seconds(1)  # between two looks at a transfer
+MIN_WINDOW = 2  # chunks on their way: one that arrives, and the next
+PACE = seconds(1) // 256  # between two chunks for one peer, on average
+BURST = seconds(0.1)  # by which a sender may be ahead of its pace
+READS = 2  # chunks that are read for one peer at once
+MAX_QUEUE = 4 * MAX_CHUNKS  # that a peer may have asked for
+SWEEP = seconds(15 * 60)  # between two times that unused chunks are dropped
+
+
+@dataclass(slots=True)
+class _Fetch:
+    """A directory on its way here."""
+
+    root: bytes
+    sources: list[PeerId]  # who offered it; the first is asked
+    done: list[Arrived]
+    progress: Instant  # when something last arrived
+    wanted: deque[bytes] = field(default_factory=deque)
+    asked: dict[bytes, Instant] = field(default_factory=dict)
+    storing: int = 0
+    listing: bool = False  # the disk is looked through for what lacks
+    refused: bool = False  # the source has it no more, or not yet: it is asked again at the next look
+
+
+@dataclass(slots=True)
+class _Source:
+    """What is known of the way from one peer."""
+
+    flying: int = 0  # chunks asked for that have not come
+    owed: int = 0  # the same, with those that were given up: they may still come
+    shortest: Instant | None = None  # from a question to its answer
+    latest: Instant | None = None  # when the last chunk came, if more were on their way
+    interval: Instant | None = None  # between two large chunks, smoothed
+
+    def window(self) -> int:
+        """How many chunks keep the path busy: those that it holds, one that arrives, and the next."""
+        if not self.interval or self.shortest is None:
+            return MIN_WINDOW
+        return min(MAX_CHUNKS, MIN_WINDOW + self.shortest // self.interval)
+
+    def silence(self) -> Instant:
+        """After this without a chunk, a question or an answer was lost."""
+        return SILENCE if self.interval is None else min(SILENCE, LATE + 2 * MAX_CHUNKS * self.interval)
+
+    def arrived(self, size: int, asked: Instant, now: Instant) -> None:
+        """Learn from a chunk that came."""
+        self.flying -= 1
+        self.shortest = now - asked if self.shortest is None else min(self.shortest, now - asked)
+        if self.latest is not None and size > CHUNK // 2:
+            took = now - self.latest
+            self.interval = took if self.interval is None else (3 * self.interval + took) // 4
+        self.latest = now if self.flying else None
+
+
+@dataclass(slots=True)
+class _Client:
+    """A peer that is served."""
+
+    offered: dict[bytes, int] = field(default_factory=dict)  # how often each root was offered
+    served: dict[bytes, int] = field(default_factory=dict)  # bytes of each
+    queue: deque[tuple[bytes, bytes]] = field(default_factory=deque)  # (root, name)
+    reading: dict[tuple[bytes, bytes], None] = field(default_factory=dict)  # what the disk was asked for
+    paced: Instant = 0  # the time up to which its chunks count
+
+
+class Transfers(Service):
+    """Brings directories here, and serves those that others may have."""
+
+    name = "transfers"
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._fetches: dict[bytes, _Fetch] = {}
+        self._sources: dict[PeerId, _Source] = {}
+        self._clients: dict[PeerId, _Client] = {}
+        self._kept: dict[str, tuple[bytes, ...]] = {}
+        self._storing = 0  # chunks that came and are not on disk yet
+
+    # what other services ask of it
+
+    def fetch(self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox) -> None:
+        """Bring the directory `root` here from `peer`. `done` is called once, later: with "" when all of it is here
+        and durable, else with why not."""
+        self._sources.setdefault(peer, _Source())
+        fetch = self._fetches.get(root)
+        if fetch is not None:
+            fetch.done.append(done)
+            if peer not in fetch.sources:
+                fetch.sources.append(peer)
+            return
+        fetch = self._fetches[root] = _Fetch(root, [peer], [done], now)
+        self._find_missing(fetch, out)
+        self._look_later(fetch, now)
+
+    def offer(self, root: bytes, peer: PeerId) -> None:
+        """Let `peer` fetch the directory `root`, until as many `withdraw`."""
+        offered = self._clients.setdefault(peer, _Client()).offered
+        offered[root] = offered.get(root, 0) + 1
+
+    def withdraw(self, root: bytes, peer: PeerId) -> None:
+        """Take back one `offer`."""
+        client = self._clients.get(peer)
+        if client is None or root not in client.offered:
+            return
+        client.offered[root] -= 1
+        if not client.offered[root]:
+            del client.offered[root]
+            client.served.pop(root, None)
+
+    def served(self, root: bytes, peer: PeerId) -> int:
+        """Bytes of the directory that went to `peer` since it was offered."""
+        client = self._clients.get(peer)
+        return 0 if client is None else client.served.get(root, 0)
+
+    def keep(self, owner: str, roots: Sequence[bytes]) -> None:
+        """The directories that `owner` needs from now on. What nobody needs is dropped after a while."""
+        self._kept[owner] = tuple(roots)
+
+    # what the node hands to it
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {
+            MessageType.CHUNK_REQUEST: Inbound(ChunkRequest, self._on_request),
+            MessageType.CHUNK: Inbound(Chunk, self._on_chunk),
+        }
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {MissingFound: self._on_missing, ChunkStored: self._on_stored, ChunkRead: self._on_read}
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._sweep_later(now)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        """Go on where the last link broke. It may have broken without our noticing."""
+        self._cut_off(link.peer)
+        self._ask(link.peer, now, out)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._cut_off(link.peer)
+
+    # receiving
+
+    def _find_missing(self, fetch: _Fetch, out: Outbox) -> None:
+        fetch.listing = True
+        out.add(Instruct(order=FindMissing(root=fetch.root)))
+
+    def _on_missing(self, found: MissingFound, now: Instant, out: Outbox) -> None:
+        fetch = self._fetches.get(found.root)
+        if fetch is None:
+            return
+        fetch.listing = False
+        if found.error or not found.names:
+            self._finish(fetch, found.error, now, out)
+            return
+        fetch.wanted.extend(found.names)
+        if fetch.sources == [self._context.me.peer]:
+            self._finish(fetch, "a part of the directory is missing on this node", now, out)
+        else:
+            self._ask(fetch.sources[0], now, out)
+
+    def _ask(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Ask for as much as the path from `peer` takes, for one directory after another."""
+        source = self._sources.get(peer)
+        if source is None or not self._context.links.stands(peer):
+            return
+        fetches = [one for one in self._fetches.values() if one.sources[0] == peer and one.wanted and not one.refused]
+        asked: dict[bytes, list[bytes]] = {}
+        room = min(source.window(), MAX_CHUNKS - self._storing) - source.flying  # a slow disk slows the sender down
+        while fetches and room > 0:
+            room -= 1
+            fetch = min(fetches, key=lambda one: len(one.asked))
+            name = fetch.wanted.popleft()
+            fetch.asked[name] = now
+            asked.setdefault(fetch.root, []).append(name)
+            source.flying += 1
+            source.owed += 1
+            if not fetch.wanted:
+                fetches.remove(fetch)
+        for root, names in asked.items():
+            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, ChunkRequest(root, tuple(names)))
+
+    def _on_chunk(self, link: Link, chunk: Chunk, now: Instant, out: Outbox) -> None:
+        source = self._sources.get(link.peer)
+        if source is None or not source.owed:
+            if now < link.since + PATIENCE:  # the process before this one asked: a peer that slept answers it now
+                self._context.counters["late_chunks"] += 1
+                return
+            raise ProtocolViolation("a chunk that nobody asked for")
+        source.owed -= 1
+        fetch = self._fetches.get(chunk.root)
+        if fetch is None or fetch.sources[0] != link.peer or chunk.name not in fetch.asked:
+            self._context.counters["late_chunks"] += 1
+            return
+        source.arrived(len(chunk.data or b""), fetch.asked.pop(chunk.name), now)
+        if chunk.data is None:
+            fetch.refused = True
+            fetch.wanted.appendleft(chunk.name)
+        else:
+            fetch.progress = now
+            fetch.storing += 1
+            self._storing += 1
+            self._context.counters["chunk_bytes_received"] += len(chunk.data)
+            out.add(Instruct(order=StoreChunk(peer=link.peer, root=chunk.root, name=chunk.name, data=chunk.data)))
+        self._ask(link.peer, now, out)
+
+    def _on_stored(self, stored: ChunkStored, now: Instant, out: Outbox) -> None:
+        self._storing -= 1
+        fetch = self._fetches.get(stored.root)
+        if fetch is not None:
+            fetch.storing -= 1
+            if stored.error:
+                self._finish(fetch, stored.error, now, out)
+            elif stored.wrong:
+                self._drop_source(fetch, stored, now, out)
+            elif not (fetch.wanted or fetch.asked or fetch.storing or fetch.listing):
+                self._find_missing(fetch, out)
+        for peer in self._sources:
+            self._ask(peer, now, out)
+
+    def _drop_source(self, fetch: _Fetch, stored: ChunkStored, now: Instant, out: Outbox) -> None:
+        """Who sends something else than it was asked for is asked no more."""
+        liar = PeerId(stored.peer)
+        out.blame(liar, Offence.PROTOCOL, "a chunk that is not what its name says")
+        fetch.wanted.append(stored.name)
+        if liar == fetch.sources[0]:
+            self._hold(fetch)
+        if len(fetch.sources) > 1 and liar in fetch.sources:
+            fetch.sources.remove(liar)
+        elif liar in fetch.sources:
+            self._finish(fetch, f"{self._context.name_of_peer(liar)} sent something else than it offered", now, out)
+
+    def _hold(self, fetch: _Fetch) -> None:
+        """What was asked for and has not come is to be asked for again."""
+        self._sources[fetch.sources[0]].flying -= len(fetch.asked)
+        fetch.wanted.extendleft(reversed(fetch.asked))
+        fetch.asked.clear()
+
+    def _cut_off(self, peer: PeerId) -> None:
+        """Whatever was on its way from or to `peer` is lost."""
+        for fetch in self._fetches.values():
+            if fetch.sources[0] == peer:
+                self._hold(fetch)
+        if peer in self._sources:
+            self._sources[peer].latest = None
+        if peer in self._clients:
+            self._clients[peer].queue.clear()
+            self._clients[peer].reading.clear()
+
+    def _look_later(self, fetch: _Fetch, now: Instant) -> None:
+        self._context.timers.set((self.name, fetch.root), now + CHECK, lambda then, out: self._look(fetch, then, out))
+
+    def _look(self, fetch: _Fetch, now: Instant, out: Outbox) -> None:
+        """Ask again, or somebody else, or give up."""
+        busy = fetch.listing or fetch.storing > 0
+        if not busy and now >= fetch.progress + PATIENCE:
+            self._finish(fetch, self._why_not(fetch), now, out)
+            return
+        asked = max(fetch.asked.values(), default=now)
+        silent = now >= max(asked, fetch.progress) + self._sources[fetch.sources[0]].silence()
+        if silent or fetch.refused or not self._context.links.stands(fetch.sources[0]):
+            self._hold(fetch)
+            fetch.refused = False
+            fetch.sources.append(fetch.sources.pop(0))
+            self._ask(fetch.sources[0], now, out)
+        self._look_later(fetch, now)
+
+    def _why_not(self, fetch: _Fetch) -> str:
+        peer, seconds_ = fetch.sources[0], PATIENCE // seconds(1)
+        if not self._context.links.stands(peer):
+            return f"{self._context.name_of_peer(peer)} could not be reached for {seconds_} s"
+        if fetch.refused:
+            return f"{self._context.name_of_peer(peer)} does not offer it any more"
+        return f"nothing came from {self._context.name_of_peer(peer)} for {seconds_} s"
+
+    def _finish(self, fetch: _Fetch, error: str, now: Instant, out: Outbox) -> None:
+        self._hold(fetch)
+        del self._fetches[fetch.root]
+        self._context.timers.cancel((self.name, fetch.root))
+        self._context.counters["transfers_failed" if error else "transfers_done"] += 1
+        for done in fetch.done:
+            done(error, now, out)
+
+    # sending
+
+    def _on_request(self, link: Link, request: ChunkRequest, now: Instant, out: Outbox) -> None:
+        client = self._clients.setdefault(link.peer, _Client())
+        asked = [(request.root, name) for name in request.names]
+        new = [one for one in asked if one not in client.queue and one not in client.reading]
+        if len(client.queue) + len(new) > MAX_QUEUE:
+            raise ProtocolViolation(f"more than {MAX_QUEUE} chunks asked for at once")
+        client.queue.extend(new)
+        self._serve(link.peer, client, now, out)
+
+    def _serve(self, peer: PeerId, client: _Client, now: Instant, out: Outbox) -> None:
+        """Read what is asked for, a little ahead of the pace at most."""
+        while client.queue and len(client.reading) < READS:
+            if client.paced > now + BURST:
+                again = client.paced - BURST
+                self._context.timers.set(
+                    (self.name, peer), again, lambda then, outbox: self._serve(peer, client, then, outbox)
+                )
+                return
+            client.paced = max(client.paced, now) + PACE
+            root, name = client.queue.popleft()
+            if root in client.offered:
+                client.reading[root, name] = None
+                out.add(Instruct(order=ReadChunk(peer=peer, root=root, name=name)))
+            else:
+                out.send(peer, Channel.BULK, MessageType.CHUNK, Chunk(root, name, None).encoded())
+
+    def _on_read(self, read: ChunkRead, now: Instant, out: Outbox) -> None:
+        client = self._clients[read.peer]
+        if (read.root, read.name) not in client.reading:
+            return  # asked for on a link that broke since: the next one may be with another process
+        del client.reading[read.root, read.name]
+        data = read.data if read.root in client.offered else None
+        if data is not None:
+            client.served[read.root] = client.served.get(read.root, 0) + len(data)
+        self._context.counters["chunk_bytes_sent"] += len(data or b"")
+        out.send(read.peer, Channel.BULK, MessageType.CHUNK, Chunk(read.root, read.name, data).encoded())
+        self._serve(read.peer, client, now, out)
+
+    # what stays
+
+    def _sweep_later(self, now: Instant) -> None:
+        self._context.timers.set((self.name,), now + SWEEP, self._sweep)
+
+    def _sweep(self, now: Instant, out: Outbox) -> None:
+        """Drop what nobody keeps, offers or fetches."""
+        needed = {root for roots in self._kept.values() for root in roots} | set(self._fetches)
+        needed |= {root for client in self._clients.values() for root in client.offered}
+        out.add(Instruct(order=DropChunks(keep=tuple(sorted(needed)))))
+        self._sweep_later(now)

@@ -1,0 +1,21 @@
+"""Programs that import modules by the names of earlier releases keep working."""
+
+from importlib import import_module
+from inspect import ismodule
+
+import pytest
+
+from zenmesh._renamed import MODULES
+
+
+@pytest.mark.parametrize(("old", "new"), MODULES.items())
+def test_an_old_module_has_all_names_of_the_new_one(old, new):
+    former, present = import_module(old), import_module(new)
+    defined = [name for name, value in vars(present).items() if name[0] != "_" and not ismodule(value)]
+    assert defined
+    assert [name for name in defined if getattr(former, name) is not getattr(present, name)] == []
+
+
+def test_a_name_that_never_existed_is_an_import_error():
+    with pytest.raises(ImportError):
+        from bootstrap.home import nothing  # noqa: F401

@@ -1,0 +1,159 @@
+"""Names of earlier releases, for programs that still import them. zenmesh itself uses the new names only."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import CodeType, ModuleType
+
+MODULES = {
+    "bootstrap.archive": "bootstrap.home.archive",
+    "bootstrap.armour": "bootstrap.home.checksummed_file",
+    "bootstrap.backup_request": "bootstrap.identity.backup_request",
+    "bootstrap.backups": "bootstrap.identity.backups",
+    "bootstrap.certifying": "bootstrap.identity.certificates",
+    "bootstrap.config": "bootstrap.home.config",
+    "bootstrap.console": "bootstrap.cli.console",
+    "bootstrap.counters": "bootstrap.daemon.counters",
+    "bootstrap.daemon": "bootstrap.daemon.daemon",
+    "bootstrap.demo": "bootstrap.live.demo",
+    "bootstrap.demo_agent": "bootstrap.live.demo_agent",
+    "bootstrap.directories": "bootstrap.client.directories",
+    "bootstrap.doctor": "bootstrap.cli.doctor_checks",
+    "bootstrap.founding": "bootstrap.identity.founding",
+    "bootstrap.home": "bootstrap.home.home",
+    "bootstrap.home_format": "bootstrap.home.format",
+    "bootstrap.hooks": "bootstrap.daemon.hooks",
+    "bootstrap.identity": "bootstrap.identity.identity",
+    "bootstrap.keyfiles": "bootstrap.home.keyfiles",
+    "bootstrap.lan_discover": "bootstrap.client.lan_discover",
+    "bootstrap.multiaddrs": "bootstrap.home.multiaddrs",
+    "bootstrap.open_files": "bootstrap.daemon.open_files",
+    "bootstrap.options": "bootstrap.run_options",
+    "bootstrap.ordering": "bootstrap.identity.new_term",
+    "bootstrap.ownership": "bootstrap.home.ownership",
+    "bootstrap.pools": "bootstrap.daemon.pools",
+    "bootstrap.readings": "bootstrap.daemon.gauges",
+    "bootstrap.rendezvous": "bootstrap.daemon.bootstrap_peers",
+    "bootstrap.renewing": "bootstrap.daemon.renewal",
+    "bootstrap.socket_place": "bootstrap.home.socket_path",
+    "bootstrap.stored": "bootstrap.home.stored",
+    "bootstrap.systemd": "bootstrap.daemon.systemd",
+    "bootstrap.takeovers": "bootstrap.identity.takeovers",
+    "bootstrap.trace_file": "bootstrap.daemon.trace_file",
+    "bootstrap.verifying": "bootstrap.client.verify",
+    "mesh.protocol.admission": "mesh.protocol.members.admission",
+    "mesh.protocol.agent_files": "mesh.protocol.work.files",
+    "mesh.protocol.agent_messages": "mesh.protocol.work.messages",
+    "mesh.protocol.agent_operations": "mesh.protocol.work.commands",
+    "mesh.protocol.allowance": "mesh.protocol.peers.rate_limit",
+    "mesh.protocol.announcing": "mesh.protocol.discovery.announcing",
+    "mesh.protocol.applicant": "mesh.protocol.members.applicant",
+    "mesh.protocol.applications": "mesh.protocol.members.applications",
+    "mesh.protocol.arrivals": "mesh.protocol.work.migration_target",
+    "mesh.protocol.askers": "mesh.protocol.governance.decision_waiters",
+    "mesh.protocol.assembly": "mesh.protocol.node.assembly",
+    "mesh.protocol.borrowing": "mesh.protocol.work.borrowing",
+    "mesh.protocol.charges": "mesh.protocol.failover.failure_evidence",
+    "mesh.protocol.claims": "mesh.protocol.core.claims",
+    "mesh.protocol.commits": "mesh.protocol.group_commit",
+    "mesh.protocol.compaction": "mesh.protocol.node.compaction",
+    "mesh.protocol.context": "mesh.protocol.core.context",
+    "mesh.protocol.deciding": "mesh.protocol.governance.replica_driver",
+    "mesh.protocol.decisions": "mesh.protocol.governance.decisions",
+    "mesh.protocol.detector": "mesh.protocol.failover.detector",
+    "mesh.protocol.dialer": "mesh.protocol.peers.dialer",
+    "mesh.protocol.direct": "mesh.protocol.core.direct",
+    "mesh.protocol.dispatch": "mesh.protocol.node.dispatch",
+    "mesh.protocol.docket": "mesh.protocol.governance.evidence_pool",
+    "mesh.protocol.doubts": "mesh.protocol.replication.sync_scheduler",
+    "mesh.protocol.entitlement": "mesh.protocol.work.entitlement",
+    "mesh.protocol.expiry": "mesh.protocol.governance.expiry",
+    "mesh.protocol.fence": "mesh.protocol.replication.quorum_contact",
+    "mesh.protocol.greeting": "mesh.protocol.discovery.handshake",
+    "mesh.protocol.handover": "mesh.protocol.legacy.handover",
+    "mesh.protocol.health": "mesh.protocol.failover.health",
+    "mesh.protocol.intent": "mesh.protocol.members.intent",
+    "mesh.protocol.joiner": "mesh.protocol.members.joiner",
+    "mesh.protocol.leaping": "mesh.protocol.discovery.state_sync",
+    "mesh.protocol.lending": "mesh.protocol.work.lending",
+    "mesh.protocol.links": "mesh.protocol.peers.links",
+    "mesh.protocol.membership": "mesh.protocol.node.member_report",
+    "mesh.protocol.memory": "mesh.protocol.replication.memory",
+    "mesh.protocol.move_messages": "mesh.protocol.work.migration_messages",
+    "mesh.protocol.moves": "mesh.protocol.work.migration_source",
+    "mesh.protocol.neighbours": "mesh.protocol.peers.neighbours",
+    "mesh.protocol.node": "mesh.protocol.node.node",
+    "mesh.protocol.operations": "mesh.protocol.node.operations",
+    "mesh.protocol.paces": "mesh.protocol.replication.slow_peers",
+    "mesh.protocol.penalties": "mesh.protocol.node.penalties",
+    "mesh.protocol.places": "mesh.protocol.peers.addresses",
+    "mesh.protocol.proofs": "mesh.protocol.governance.proofs",
+    "mesh.protocol.reach": "mesh.protocol.core.reachability",
+    "mesh.protocol.relaying": "mesh.protocol.peers.relaying",
+    "mesh.protocol.reminding": "mesh.protocol.governance.vote_recovery",
+    "mesh.protocol.results": "mesh.protocol.work.results",
+    "mesh.protocol.scores": "mesh.protocol.peers.scores",
+    "mesh.protocol.seeking": "mesh.protocol.discovery.address_query",
+    "mesh.protocol.service": "mesh.protocol.core.service",
+    "mesh.protocol.services": "mesh.protocol.node.services",
+    "mesh.protocol.shared": "mesh.protocol.replication.shared",
+    "mesh.protocol.startup": "mesh.protocol.replication.own_log_check",
+    "mesh.protocol.status": "mesh.protocol.node.status",
+    "mesh.protocol.syncing": "mesh.protocol.replication.anti_entropy",
+    "mesh.protocol.takeover": "mesh.protocol.legacy.takeover",
+    "mesh.protocol.tasks": "mesh.protocol.work.tasks",
+    "mesh.protocol.terms": "mesh.protocol.members.terms",
+    "mesh.protocol.timers": "mesh.protocol.core.timers",
+    "mesh.protocol.transfers": "mesh.protocol.work.transfers",
+    "mesh.protocol.understudy": "mesh.protocol.failover.backup",
+    "mesh.protocol.verifier": "mesh.protocol.core.verifier",
+    "mesh.protocol.versions": "mesh.protocol.core.versions",
+    "mesh.protocol.voting": "mesh.protocol.governance.voting",
+    "mesh.protocol.watching": "mesh.protocol.failover.probes",
+    "mesh.protocol.witness": "mesh.protocol.governance.equivocation",
+    "mesh.protocol.writer": "mesh.protocol.replication.writer",
+}
+
+
+class _Alias(SourceFileLoader):
+    """Loads a module under its old name: both names give the same object."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[self.name] = import_module(MODULES[self.name])
+
+    def get_code(self, fullname: str) -> CodeType:
+        """What `python -m` runs."""
+        return compile(f"import runpy; runpy.run_module({MODULES[self.name]!r}, None, '__main__')", self.path, "exec")
+
+
+class _Package(SourceFileLoader):
+    """Loads a package that was a module, and finds the names of that module on demand."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        def find(name: str) -> object:
+            if name.startswith("__") or PathFinder.find_spec(name, module.__path__):
+                raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
+            return getattr(import_module(MODULES[self.name]), name)
+
+        super().exec_module(module)
+        vars(module)["__getattr__"] = find
+
+
+class _Finder:
+    """Answers for the names in `MODULES`, and for no others."""
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name not in MODULES:
+            return None
+        package = PathFinder.find_spec(name, path)
+        if package is None or package.origin is None:
+            return ModuleSpec(name, _Alias(name, __file__))
+        package.loader = _Package(name, package.origin)
+        return package
+
+
+sys.meta_path.insert(0, _Finder())
