@@ -3,7 +3,7 @@
 A `RemoteError` blames a peer: cores raise it freely, one place in the node turns it into a penalty and a trace, and
 the machine that raised it is unchanged. A `ConfigError`, `UsageError` or `Unavailable` speaks to the person at the
 keyboard. A `StoreError` stops the node: wrong is worse than down. A broken invariant of our own is an
-`AssertionError` and is never caught.
+`AssertionError` and is never caught. The classes that users' programs catch too come from `zenmesh.errors`.
 """
 
 from __future__ import annotations
@@ -12,11 +12,16 @@ import errno
 from enum import StrEnum
 from pathlib import PurePath
 
+from zenmesh.errors import Busy as Busy
+from zenmesh.errors import NoQuorum as NoQuorum
+from zenmesh.errors import NotMember as NotMember
+from zenmesh.errors import NotRunning as NotRunning
+from zenmesh.errors import Rejected as Rejected
+from zenmesh.errors import Unavailable as Unavailable
+from zenmesh.errors import UsageError as UsageError
+from zenmesh.errors import ZenmeshError as ZenmeshError
+
 _PASSING = (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENETDOWN, errno.ENOBUFS)
-
-
-class ZenmeshError(Exception):
-    """Base of every error that zenmesh raises on purpose."""
 
 
 class ConfigError(ZenmeshError):
@@ -29,24 +34,12 @@ class ConfigError(ZenmeshError):
         self.rule = rule
 
 
-class UsageError(ZenmeshError):
-    """The caller asked for something that cannot be; asking again changes nothing."""
-
-
 class UnknownSwarm(UsageError):
     """No member of the federation has this swarm name or id."""
 
 
 class ProposalTooLarge(UsageError):
     """A value or proposal is over its stated size limit."""
-
-
-class NotMember(UsageError):
-    """This node belongs to no federation (yet)."""
-
-
-class Rejected(UsageError):
-    """The federation looked at the request and said no."""
 
 
 class Offence(StrEnum):
@@ -112,18 +105,6 @@ class Equivocation(RemoteError):
         self.evidence = evidence
 
 
-class Unavailable(ZenmeshError):
-    """Not now: trying again after `retry_after_s` may work."""
-
-    def __init__(self, message: str, retry_after_s: float = 1.0) -> None:
-        super().__init__(message)
-        self.retry_after_s = retry_after_s
-
-
-class NoQuorum(Unavailable):
-    """Too few members are reachable to do this safely."""
-
-
 class NotLeader(Unavailable):
     """Another node of this swarm is its queen; `hint` says which."""
 
@@ -138,14 +119,6 @@ class LeaseLost(Unavailable):
 
 class Overloaded(Unavailable):
     """A bounded queue is full."""
-
-
-class NotRunning(Unavailable):
-    """No zenmesh daemon serves this home."""
-
-
-class Busy(Unavailable):
-    """Something is in the way that passes by itself, or by another hand than that of who asked."""
 
 
 class StoreError(ZenmeshError):

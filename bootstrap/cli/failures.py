@@ -34,11 +34,11 @@ from wire.errors import (
     NotRunning,
     Rejected,
     StoreError,
-    Unavailable,
     UsageError,
     ZenmeshError,
 )
 from wire.text import clean
+from zenmesh.errors import StorageError, TaskFailed
 
 DEBUG = "ZENMESH_DEBUG"  # set: an error of our own making is raised, with its traceback
 
@@ -50,6 +50,8 @@ KINDS: tuple[tuple[type[Exception], FailureKind], ...] = (  # the first row that
     (NotRunning, FailureKind.NOT_RUNNING),
     (NoQuorum, FailureKind.NO_QUORUM),
     (StoreError, FailureKind.STORAGE),
+    (StorageError, FailureKind.STORAGE),
+    (TaskFailed, FailureKind.REJECTED),
     (Busy, FailureKind.BUSY),
     (ZenmeshError, FailureKind.FAILED),
 )
@@ -73,8 +75,7 @@ def complaint_of(error: Exception) -> Complaint:
             return Complaint(kind=FailureKind.USAGE, message=f"{field} is {value}: {rule}")
         case ZenmeshError():
             kind = next(kind for known, kind in KINDS if isinstance(error, known))
-            retry = error.retry_after_s if isinstance(error, Unavailable) else None
-            return Complaint(kind=kind, message=str(error), retry_after_s=retry)
+            return Complaint(kind=kind, message=str(error), retry_after_s=error.retry_after_s)
         case FileNotFoundError(filename=None) if _lost():
             return Complaint(kind=FailureKind.FAILED, message="this directory was removed: change into another one")
         case OSError(strerror=str(reason)):
