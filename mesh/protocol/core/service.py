@@ -78,3 +78,15 @@ class Service:
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Blocks were decided: members, terms or policies may have changed."""
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        """Its fields of `zenmesh status`."""
+        return {}
+
+    def warnings(self, now: Instant) -> Iterable[str]:
+        """What the operator should look at, one sentence each."""
+        return ()
+
+    def workload(self) -> Mapping[str, int]:
+        """Its counts of tasks, agents and tokens: for `work` in `status`, for metrics, and for members that ask."""
+        return {}

@@ -62,6 +62,7 @@ def work(node: Node) -> dict[str, int | bool]:
         "agents": len(lending.rows()),
         "agents_busy": len(lending.at_work()),
         "draining": lending.draining,
+        **{name: count for service in node.services for name, count in service.workload().items()},
     }
 
 
@@ -149,6 +150,11 @@ class Operations:
             forgetful=node.startup.forgetful and node.deciding.abstaining,
             now=now,
         )
+        warnings = shown["warnings"]
+        assert isinstance(warnings, list)
+        for service in node.services:
+            shown |= service.status(now)
+            warnings += service.warnings(now)
         return {**shown, "work": work(node)}
 
     def _pending_joins(self) -> list[dict[str, str]]:

@@ -5,7 +5,7 @@ One row here makes a service part of every node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
 
 import msgspec
@@ -55,6 +55,9 @@ class Services:
         self.messages: Mapping[MessageType, Inbound] = _joined(service.messages() for service in self._all)
         self.commands: Mapping[type, OnCommand] = _joined(service.commands() for service in self._all)
         self.notices: Mapping[type[msgspec.Struct], OnNotice] = _joined(service.notices() for service in self._all)
+
+    def __iter__(self) -> Iterator[Service]:
+        return iter(self._all)
 
     def find(self, kind: type[ServiceT]) -> ServiceT:
         """The service of a class."""
