@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import Meta, Raw, Struct
 
 from consensus.governance.actions import Priority
 from mesh.protocol.commands import ServiceOperation, operation
+from mesh.protocol.work.messages import MAX_VALUE
 
 MAX_WAIT_S = 60
+MAX_BATCH = 1000  # tasks in one call
+MAX_PAGE = 12_000  # rows of one list: more than a full queue
+MAX_SWARMS = 32
+MAX_DEPTH = 4
 MAX_MOVE_S = 3600.0
 PRIORITIES = tuple(Priority)  # ascending
+
+_NULL = Raw(b"null")
 
 Type = Annotated[str, Meta(min_length=1, max_length=64)]
 Cost = Annotated[float, Meta(ge=0, le=1e9)]
@@ -20,27 +28,85 @@ Wait = Annotated[int, Meta(ge=0, le=MAX_WAIT_S)]
 Root = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 Id = Annotated[str, Meta(pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
+Key = Annotated[str, Meta(min_length=1, max_length=128)]
+Data = Annotated[bytes, Meta(max_length=MAX_VALUE)]  # base64 in JSON, while a plain `bytes` field is JSON text
+Ids = Annotated[tuple[Id, ...], Meta(max_length=MAX_BATCH)]
+Cursor = Annotated[int, Meta(ge=0, le=1 << 53)]
+
+
+class TaskState(StrEnum):
+    """Where a task is in its life."""
+
+    QUEUED = "QUEUED"
+    RUNNING = "RUNNING"
+    DONE = "DONE"
+    FAILED = "FAILED"
+    CANCELLED = "CANCELLED"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskOptions(ServiceOperation):
+    """The fields that one task and a batch of tasks have in common."""
+
+    type: Type | None = None  # only a task that continues another may leave it out
+    files: Root | None = None
+    want_files: bool = False
+    repo: bool = False  # `files` is a repository
+    priority: Priority = Priority.NORMAL
+    budget: Cost | None = None
+    lease: Id | None = None
+    swarm: str | None = None
+    swarms: Annotated[tuple[Type, ...], Meta(max_length=MAX_SWARMS)] = ()  # with `swarm`: who may run it
+    retries: Annotated[int, Meta(ge=0, le=100)] = 0
+    deadline_s: Period | None = None
+    max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
+    memory_prefix: Key | None = None  # the task may use the shared keys that begin with it
+    subtask_depth: Annotated[int, Meta(ge=0, le=MAX_DEPTH)] = 0  # levels of subtasks that it may submit
 
 
 @operation("task/submit")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskSubmit(ServiceOperation):
-    """Have an agent of `type` work on `input` (JSON). Answered once the task is durable, or with `wait_s` once it has
-    ended or so much time has passed. A second task of the same `key` is not made: the first one is the answer,
-    unless it failed or was cancelled. What it had done once is not done again."""
+class TaskSubmit(TaskOptions):
+    """Have an agent of `type` work on `input` (JSON), `data` (exact bytes) or `input_files` (a large input). The
+    answer comes when the task is durable, or with `wait_s` when it has ended or that time has passed. A known `key`
+    returns its task, unless that failed or was cancelled. Once-only effects of a key are never granted again."""
 
-    type: Type
     input: bytes = b"null"
-    files: Root | None = None
-    want_files: bool = False
-    priority: Priority = Priority.NORMAL
-    budget: Cost | None = None
-    key: Annotated[str, Meta(min_length=1, max_length=128)] | None = None
-    lease: Id | None = None
-    swarm: str | None = None
-    retries: Annotated[int, Meta(ge=0, le=100)] = 0
-    deadline_s: Period | None = None
+    data: Data | None = None
+    input_files: Root | None = None  # a directory with the single file `input`
+    key: Key | None = None
+    continues: Id | None = None  # the last turn of a conversation
     wait_s: Wait = 0
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
+
+
+class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The fields in which the tasks of a batch differ."""
+
+    input: Raw = _NULL
+    data: Data | None = None
+    input_files: Root | None = None
+    key: Key | None = None
+
+
+@operation("task/submit-many")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskSubmitMany(TaskOptions):
+    """Submit one task for each item, all or none, with one write to disk. The rows come without results. The size
+    limit of the archive never removes a result of these tasks before it was fetched."""
+
+    items: Annotated[tuple[TaskItem, ...], Meta(min_length=1, max_length=MAX_BATCH)]
+
+
+@operation("task/wait-many")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskWaitMany(ServiceOperation):
+    """Return those of `tasks` that have ended, up to 4 MiB of results. Waits up to `wait_s` for the first."""
+
+    tasks: Ids
+    wait_s: Wait = 30
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -49,7 +115,52 @@ class TaskSubmit(ServiceOperation):
 @operation("task/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskList(ServiceOperation):
-    """The tasks that this node submitted, the oldest first."""
+    """The newest `limit` tasks that match, the oldest first. For the page before them, pass `next` as `before`."""
+
+    state: TaskState | None = None
+    type: Type | None = None
+    swarm: Type | None = None
+    parent: Id | None = None
+    limit: Annotated[int, Meta(ge=1, le=MAX_PAGE)] = MAX_PAGE
+    before: Cursor | None = None
+    results: bool = True  # false: `result` is null in each row
+
+
+@operation("task/rm")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskRemove(ServiceOperation):
+    """Remove ended tasks with their results, keys and effects: those that match all given fields, or `all`."""
+
+    tasks: Ids = ()
+    state: TaskState | None = None
+    type: Type | None = None
+    older_than_s: Annotated[int, Meta(ge=0, le=10**9)] | None = None
+    fetched: bool = False  # only those whose result was fetched
+    all: bool = False
+
+    def patience_s(self) -> float:
+        return float(MAX_WAIT_S)
+
+
+@operation("task/output")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskGetOutput(ServiceOperation):
+    """The exact bytes that an ended task wrote, or the directory that holds a large output."""
+
+    task: Id
+
+
+@operation("task/events")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskEvents(ServiceOperation):
+    """The live output of a task after the cursor `after`. Waits up to `wait_s` for a line or a change of the task."""
+
+    task: Id
+    after: Cursor = 0
+    wait_s: Wait = 0
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
 
 
 @operation("task/show")

@@ -17,7 +17,6 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from enum import StrEnum
 
 import msgspec
 from msgspec import Struct
@@ -39,6 +38,7 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
     TaskWait,
 )
+from mesh.protocol.work.commands import TaskState as TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import (
     EffectAnswer,
@@ -65,16 +65,6 @@ MAX_QUEUE = 10_000
 KEEP_ENDED = 2_000  # tasks that have ended
 KEEP_FILES_MS = 7 * 24 * 3600 * 1000  # that they made
 YEAR_S = 366 * 24 * 3600
-
-
-class TaskState(StrEnum):
-    """What is known of a task."""
-
-    QUEUED = "QUEUED"
-    RUNNING = "RUNNING"
-    DONE = "DONE"
-    FAILED = "FAILED"
-    CANCELLED = "CANCELLED"
 
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
@@ -555,7 +545,7 @@ class Tasks(Service):
             id=id_,
             number=self._number,
             key=operation.key or id_,
-            type=operation.type,
+            type=operation.type or "",
             input=operation.input,
             submitted_ms=wall_ms,
             priority=PRIORITIES.index(operation.priority),
@@ -586,7 +576,7 @@ class Tasks(Service):
         if operation.lease is not None and self._borrowing.find_held(operation.lease) is None:
             message = f"no lease {operation.lease} is held here: see `zenmesh leases`"
             return Failure(kind=FailureKind.USAGE, message=message)
-        return self._borrowing.refusal(operation.type, operation.swarm, now)
+        return self._borrowing.refusal(operation.type or "", operation.swarm, now)
 
     def _plan_deadline(self, task: Task, at: Instant) -> None:
         def passed(now: Instant, out: Outbox) -> None:
