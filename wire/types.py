@@ -93,6 +93,11 @@ class MessageType(IntEnum):
     MOVE_HANDOFF = 124
     MOVE_ACTIVE = 125
     MOVE_ABORT = 126
+    TASK_OUTPUT = 128
+    OUTPUT_ACK = 129
+    TASK_CALL = 130
+    CALL_ANSWER = 131
+    TASK_MOVED = 132
 
 
 class ContentType(StrEnum):
@@ -119,6 +124,7 @@ class ContentType(StrEnum):
     BATCH = "application/zenmesh.batch+cbor;v=1"
     HEARTBEAT = "application/zenmesh.heartbeat+cbor;v=1"
     DISCOVERY = "application/zenmesh.discovery+cbor;v=1"
+    PERMIT = "application/zenmesh.permit+cbor;v=1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,4 +202,9 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.MOVE_HANDOFF: Spec((Channel.MESH,), 1 * KIB, _LINK),
     MessageType.MOVE_ACTIVE: Spec((Channel.MESH,), 1 * KIB, _LINK),
     MessageType.MOVE_ABORT: Spec((Channel.MESH,), 1 * KIB, _LINK),
+    MessageType.TASK_OUTPUT: Spec((Channel.MESH,), 1 * MIB, _LINK),
+    MessageType.OUTPUT_ACK: Spec((Channel.MESH,), 1 * KIB, _LINK),
+    MessageType.TASK_CALL: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK),
+    MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK),
+    MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
 }

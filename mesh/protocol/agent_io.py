@@ -15,12 +15,15 @@ from enum import StrEnum
 
 import msgspec
 
+TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
+
 
 class Mode(StrEnum):
     """How an agent takes its tasks."""
 
     ONCE = "once"  # a plain program, started for each task
     LINES = "lines"  # a process that stays, and speaks JSON lines
+    ACP = "acp"  # a coding agent behind the adapter, which speaks JSON lines for it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +43,21 @@ class Pool:
     runs_code: bool = False  # it executes what the borrower sends
     environment: tuple[str, ...] = ()  # names of variables of the node's environment that it gets
     readable: tuple[str, ...] = ()  # paths that its sandbox shows
+    preset: str = ""  # the name of a known coding agent; runs and conversations move to the same preset only
+    closed: bool = False  # its sandbox shows nothing of the lender's, and has no network
+    knows: str = ""  # a project of the lender; the agent gets a read-only copy
+    move_to: tuple[str, ...] | None = None  # swarms that its work may move to; None: any, but none with `knows`
+    key_file: str = ""  # has the key that the gateway adds
+    key_env: str = ""  # or this variable of the node has it
+    model_url: str = ""
+    model_api: str = ""
+    models: tuple[str, ...] = ()  # that the gateway allows
+    vendor_tools: bool = False  # the gateway allows tools that run at the vendor, such as web search
+    allow_hosts: tuple[str, ...] = ()  # that the gateway connects to
+    tokens_per_day: int = TOKENS_PER_DAY  # for each other swarm; 0: no limit
+    available: str = ""  # when others may borrow it (`mesh.protocol.schedule`); empty: always
+    max_processes: int = 0  # for each agent; 0: no limit
+    disk_mib: int = 0  # for each agent; 0: no limit
 
     def agents(self) -> tuple[str, ...]:
         """The names of its agents."""
@@ -61,12 +79,28 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     task: str
     key: str  # the same for all attempts at the task
-    input: bytes  # JSON text
+    input: bytes  # JSON text, unless `raw`
     files: bytes | None = None  # root of a directory in the chunk store that the agent gets
     want_files: bool = False  # the borrower wants the files back that the agent made
     epoch: int = 1  # of the agent's ownership
     duration_s: int = 2 * 3600  # after this it is ended
     checkpoint: bytes | None = None  # root of what the agent left elsewhere: it goes on from there
+    borrower: str = ""  # the id of the borrower's swarm, in hex
+    raw: bool = False  # the input is exact bytes
+    input_files: bytes | None = None  # root of a directory whose file `input` replaces `input`; also after a move
+    repo: bool = False  # `files` is a repository
+    conversation: str = ""  # if set, `RunEnded.state` is wanted
+    state: bytes | None = None  # root of the state directory that the last turn left
+    max_tokens: int | None = None  # that it may spend here; `LimitRun` changes it
+    exact_output: bool = False  # the borrower reads `output` and `output_files`
+    calls: bool = False  # it gets a task socket
+
+
+class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
+    """Replace the run's `max_tokens`, which includes what it has spent: parallel runs share one quota."""
+
+    run: str
+    max_tokens: int | None
 
 
 class StopRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,7 +142,44 @@ class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
     before: str = ""
 
 
+class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to `RunCall`: a result (JSON text), or the value of a `FailureKind` and a sentence."""
+
+    run: str
+    call: int
+    result: bytes = b"null"
+    failure: str = ""
+    message: str = ""
+
+
+class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):
+    """Find out which of these the agents of a type lack here. Ends with `DependenciesChecked`."""
+
+    check: bytes
+    type: str
+    dependencies: tuple[str, ...]
+
+
 # reports: from the runtime to the node
+
+
+class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
+    """All pools from now on. It comes before `AgentReady` of new agents. Removed agents finish their runs."""
+
+    pools: tuple[Pool, ...]
+
+
+class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
+    """How far the machine's local time is ahead of UTC. Sent first after `ReportAgents`, and when it changes."""
+
+    utc_offset_s: int
+
+
+class DependenciesChecked(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to `CheckDependencies`."""
+
+    check: bytes
+    missing: tuple[str, ...] = ()
 
 
 class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,6 +188,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     agent: str
     type: str
     version: str = ""
+    dependencies: tuple[str, ...] = ()  # of its checkpoints: "program:git", "variable:TOKEN"
 
 
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
@@ -132,6 +204,30 @@ class RunProgress(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     permille: int
     note: str = ""
+
+
+class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
+    """Live output as (kind, line without its end). Kinds: stdout, stderr, text, thought, tool."""
+
+    run: str
+    lines: tuple[tuple[str, str], ...]
+
+
+class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """All tokens since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
+
+    run: str
+    input_tokens: int
+    output_tokens: int
+
+
+class RunCall(msgspec.Struct, frozen=True, kw_only=True):
+    """The agent called an operation on its task socket, and waits for `AnswerCall`."""
+
+    run: str
+    call: int  # unique in the run
+    operation: str
+    body: bytes  # JSON text
 
 
 class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
@@ -167,3 +263,10 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may do better
     files: bytes | None = None  # root of what it made, in the chunk store
     log: str = ""  # the end of what it wrote that was no message
+    exit_status: int | None = None  # of a plain program; negative: the signal that ended it
+    output: bytes | None = None  # exact bytes where `value` does not give them; both together take at most 1 MiB
+    output_files: bytes | None = None  # root of a directory with the single file `output`, for larger output
+    retry_after_s: float = 0  # the next attempt should wait so long
+    trouble: bool = False  # the error is the lender's own: a 429, a bad key, a model server that is down
+    out_of_tokens: bool = False  # it reached `max_tokens`; the node knows whose limit that was
+    state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there

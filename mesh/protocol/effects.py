@@ -36,6 +36,12 @@ class RecordKind(IntEnum):
     RUN_RESULT = 11
     MOVE = 12
     ARRIVAL = 13
+    USAGE = 18
+    CONVERSATION = 19
+    DRAIN = 20
+    RESULT_TAKEN = 21
+    NAME = 22
+    KEY = 23
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -51,6 +51,7 @@ class Hello(Struct, frozen=True, array_like=True):
     yours: HeldRow | None
     name: Name
     software: Annotated[str, Meta(max_length=64)]
+    features: Annotated[str, Meta(max_length=1024)] = ""  # names with spaces between: old nodes allow few more items
 
 
 class Refusal(Struct, frozen=True, array_like=True):

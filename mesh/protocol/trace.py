@@ -43,6 +43,10 @@ class TraceKind(StrEnum):
     DAMAGE = "damage"
     FORGOT = "forgot"
     CHAIN_FORKED = "chain_forked"
+    TASK = "task"
+    LEASE = "lease"
+    MOVE = "move"
+    UNSENDABLE = "unsendable"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

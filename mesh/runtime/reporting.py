@@ -50,6 +50,10 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.DAMAGE: logging.ERROR,
     TraceKind.FORGOT: logging.ERROR,
     TraceKind.CHAIN_FORKED: logging.ERROR,
+    TraceKind.TASK: logging.INFO,
+    TraceKind.LEASE: logging.INFO,
+    TraceKind.MOVE: logging.INFO,
+    TraceKind.UNSENDABLE: logging.ERROR,
 }
 
 Show = Callable[[TraceRecord], None]

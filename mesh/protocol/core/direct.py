@@ -13,6 +13,7 @@ import msgspec
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -54,6 +55,11 @@ class Direct:
             return False
         out.send(peer, Channel.MESH, kind, body)
         return True
+
+    def knows(self, peer: PeerId, feature: Feature) -> bool:
+        """Return True if `peer` is this node, or is linked and named the feature."""
+        link = self._context.links.get(peer)
+        return peer == self._context.me.peer or (link is not None and feature in link.features)
 
     def reaches(self, peer: PeerId) -> bool:
         """Whether something that is sent to `peer` now has a way."""

@@ -24,6 +24,7 @@ from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.versions import outdated
 from mesh.protocol.discovery.state_sync import CHAIN_BYTES, Leaping
 from mesh.protocol.effects import RecordKind, Trust
+from mesh.protocol.features import FEATURES
 from mesh.protocol.messages import (
     PROTOCOL_VERSION,
     BlockRecord,
@@ -99,6 +100,7 @@ class Greeting:
             yours=self._held_of(link.swarm),
             name=context.me.name,
             software=SOFTWARE,
+            features=" ".join(FEATURES),
         )
         out.send(link.peer, Channel.PRIORITY, MessageType.HELLO, hello)
 

@@ -24,6 +24,7 @@ from mesh.protocol.work.migration_source import Moves
 from mesh.protocol.work.migration_target import Arrivals
 from mesh.protocol.work.tasks import Tasks
 from mesh.protocol.work.transfers import Transfers
+from mesh.protocol.work.usage import Ledger
 from wire import cbor
 from wire.errors import DecodeError
 from wire.time import Instant
@@ -39,12 +40,13 @@ MAX_SNAPSHOT = 1 << 28  # bytes of one service
 def make_services(context: Context, writer: Writer) -> tuple[Service, ...]:
     """The services of one node."""
     direct, files = Direct(context), Transfers(context)
+    ledger = Ledger(context)
     lending = Lending(context, direct, files)
     borrowing = Borrowing(context, direct, lending)
     moves = Moves(context, direct, lending, borrowing, files)
     arrivals = Arrivals(context, direct, lending, files, moves)
     tasks, shared = Tasks(context, direct, borrowing, files), SharedMemory(context, writer)
-    return files, lending, borrowing, tasks, moves, arrivals, shared
+    return files, ledger, lending, borrowing, tasks, moves, arrivals, shared
 
 
 class Services:

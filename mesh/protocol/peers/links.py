@@ -56,6 +56,7 @@ class Link:
     swarm: SwarmId | None = None
     queen: bool = False
     hello: Hello | None = None
+    features: tuple[str, ...] = ()  # that its HELLO named
     greeted: bool = False
     greeted_at: Instant = 0
     greeted_early: bool = False  # as soon as the chain named it, before it said anything
@@ -143,7 +144,7 @@ class Links:
 
     def heard(self, link: Link, hello: Hello) -> None:
         """The other side said HELLO."""
-        link.hello = hello
+        link.hello, link.features = hello, tuple(hello.features.split())
         link.answered = max(link.answered, link.greeted_at if link.greeted else link.since)
         self._sort(link)
 

@@ -6,6 +6,7 @@
       │ ◄──────── LEASE_GRANT or LEASE_REFUSAL │
       │ TASK ────────────────────────────────► │  on a lease; again after each new link, until there is an answer
       │ ◄─ TASK_PROGRESS, EFFECT, TASK_RESULT  │  the result is kept until TASK_ACK
+      │ ◄────────────── TASK_OUTPUT, TASK_CALL │  repeated until OUTPUT_ACK, CALL_ANSWER
       │ TASK_ACK ────────────────────────────► │
       │ LEASE_RENEW, LEASE_RELEASE ──────────► │
       │ ◄────────────────────────  LEASE_STATE │
@@ -19,17 +20,51 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 
 MAX_VALUE = 1024 * 1024  # bytes of a task's input, and of its result
 MAX_LOG = 32 * 1024  # characters of an agent's log that come with its result
 MAX_LEASES = 1000  # agents in one request
+MAX_PERMIT = 2048  # bytes
+MAX_LINE = 8192  # characters in one line of live output; a longer line is split
+MAX_LINES = 10_000  # in one TASK_OUTPUT
+MAX_TOKENS = 1 << 53
+CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after its last turn
 
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
 Sentence = Annotated[str, Meta(max_length=512)]
 Run = Annotated[str, Meta(min_length=1, max_length=64)]
 EffectKey = Annotated[str, Meta(min_length=1, max_length=256)]
+Conversation = Annotated[str, Meta(max_length=64)]  # the id of its first task; empty: none
+Peer = Annotated[str, Meta(max_length=128)]
+Delay = Annotated[int, Meta(ge=0, le=366 * 24 * 3600)]  # seconds
+Tokens = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
+SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
+
+
+class Usage(Struct, frozen=True, array_like=True):
+    """Tokens of a model. Sums and differences stay between 0 and MAX_TOKENS."""
+
+    input_tokens: Tokens = 0
+    output_tokens: Tokens = 0
+
+    @property
+    def total(self) -> int:
+        return self.input_tokens + self.output_tokens
+
+    def __add__(self, other: Usage) -> Usage:
+        return Usage(
+            min(MAX_TOKENS, self.input_tokens + other.input_tokens),
+            min(MAX_TOKENS, self.output_tokens + other.output_tokens),
+        )
+
+    def __sub__(self, other: Usage) -> Usage:
+        return Usage(max(0, self.input_tokens - other.input_tokens), max(0, self.output_tokens - other.output_tokens))
+
+
+NO_USAGE = Usage()
 
 
 class Offer(Struct, frozen=True, array_like=True):
@@ -41,6 +76,8 @@ class Offer(Struct, frozen=True, array_like=True):
     cost_milli: Natural  # thousandths of a resource unit for an hour
     max_duration_s: Natural
     tags: Annotated[tuple[Name, ...], Meta(max_length=16)] = ()
+    paused: Sentence = ""  # why the receiver gets none for now: the pool's hours, its quota, trouble with the model
+    resumes_ms: Natural = 0  # when that ends, by the lender's wall clock
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
@@ -58,6 +95,8 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     duration_s: Seconds
     budget_milli: Natural | None = None  # what an agent may cost at most
     decision: Bytes16 | None = None  # the proposal by which the queens gave them to the sender
+    priority: Annotated[int, Meta(ge=0, le=255)] = 1  # of the task, as an index into PRIORITIES
+    conversation: Conversation = ""  # the agent is for the next turn of this conversation
 
 
 class Lease(Struct, frozen=True, array_like=True):
@@ -85,6 +124,10 @@ class LeaseRefusal(Struct, frozen=True, array_like=True):
     correlation: Bytes16
     busy: bool
     reason: Sentence
+    resumes_ms: Natural = 0  # as in `Offer`: the next window, or the next day's quota
+    cost_milli: Natural = 0  # of an agent then
+    moved_to: Peer = ""  # the conversation is at this node now
+    gone: bool = False  # the conversation has expired, or was never here
 
 
 class LeaseRenew(Struct, frozen=True, array_like=True):
@@ -120,6 +163,25 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     duration_s: Seconds
     files: Bytes32 | None = None  # root of the directory that goes with it
     want_files: bool = False
+    permit: SealedPermit = b""
+    raw: bool = False  # `input` is exact bytes, not JSON
+    input_files: Bytes32 | None = None  # root of a directory whose file `input` replaces `input`
+    repo: bool = False  # `files` is a repository
+    conversation: Conversation = ""  # keep the agent's state under this name
+    resumes: bool = False  # start from the state of the conversation's last turn, or not at all
+    max_tokens: Tokens | None = None  # for this run
+    calls: bool = False  # the agent gets a task socket
+
+    def needs(self) -> list[Feature]:
+        """The features without which a lender would do something else than this order says."""
+        used = {
+            Feature.BYTES: self.raw or self.input_files is not None,
+            Feature.REPOSITORIES: self.repo,
+            Feature.CONVERSATIONS: self.resumes,
+            Feature.TOKENS: self.max_tokens is not None,
+            Feature.CALLS: self.calls,
+        }
+        return [feature for feature, needed in used.items() if needed]
 
 
 class TaskProgress(Struct, frozen=True, array_like=True):
@@ -128,6 +190,7 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     run: Run
     permille: Annotated[int, Meta(ge=0, le=1000)]
     note: Sentence = ""
+    usage: Usage = NO_USAGE  # of the whole run so far, at earlier lenders too
 
 
 class TaskResult(Struct, frozen=True, array_like=True):
@@ -140,6 +203,13 @@ class TaskResult(Struct, frozen=True, array_like=True):
     files: Bytes32 | None = None
     log: Annotated[str, Meta(max_length=MAX_LOG)] = ""
     others_wait: bool = False  # for this agent: a lease that was made for one task ends with it
+    usage: Usage = NO_USAGE  # of the whole run
+    exit_status: Annotated[int, Meta(ge=-255, le=255)] | None = None
+    output: Value | None = None  # exact bytes, where `value` does not give them
+    output_files: Bytes32 | None = None  # root of a directory with the single file `output`
+    retry_after_s: Delay = 0
+    trouble: bool = False  # with `lost`: the cause is the lender's, and does not count against the task
+    conversation_s: Delay = 0  # the lender keeps the conversation so long; 0: the agent left no state
 
 
 class TaskAck(Struct, frozen=True, array_like=True):
@@ -172,3 +242,56 @@ class EffectAnswer(Struct, frozen=True, array_like=True):
     number: Natural
     granted: bool
     before: Annotated[str, Meta(max_length=16)] = ""
+
+
+class OutputLine(Struct, frozen=True, array_like=True):
+    """One line of live output. Kinds: stdout, stderr, text, thought, tool."""
+
+    kind: Annotated[str, Meta(max_length=16)]
+    text: Annotated[str, Meta(max_length=MAX_LINE)]
+
+
+class TaskOutput(Struct, frozen=True, array_like=True):
+    """All lines that the borrower has not acknowledged. Each start of the run at a lender opens a new `stream`, whose
+    lines count from 0. A gap before `first` means that the lender had to drop lines."""
+
+    run: Run
+    stream: Natural
+    first: Natural
+    lines: Annotated[tuple[OutputLine, ...], Meta(max_length=MAX_LINES)]
+
+
+class OutputAck(Struct, frozen=True, array_like=True):
+    """The borrower needs no line before `next` any more."""
+
+    run: Run
+    stream: Natural
+    next: Natural
+
+
+class TaskCall(Struct, frozen=True, array_like=True):
+    """The agent calls an operation of the borrower's node. A repeated call has the same `number`."""
+
+    run: Run
+    number: Natural
+    operation: Name
+    body: Value  # JSON text
+
+
+class CallAnswer(Struct, frozen=True, array_like=True):
+    """The result of a call (JSON text), or the value of a `FailureKind` and a sentence."""
+
+    run: Run
+    number: Natural
+    result: Value = b"null"
+    failure: Annotated[str, Meta(max_length=32)] = ""
+    message: Sentence = ""
+
+
+class TaskMoved(Struct, frozen=True, array_like=True):
+    """The run of this permit, or the conversation whose last turn it was, has moved to the sender. The highest
+    `epoch` for a run counts. The source may be switched off by the time the borrower wakes."""
+
+    permit: SealedPermit
+    epoch: Natural
+    agent: Annotated[str, Meta(max_length=64)] = ""  # empty: a conversation between two turns

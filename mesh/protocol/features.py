@@ -1,0 +1,25 @@
+"""Features: what a node can do beyond the first version of the protocol.
+
+A node ignores fields that it does not know, so an old lender would drop a token limit in silence. Each node names its
+features in HELLO. Work that needs a feature goes only to nodes that named it.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class Feature(StrEnum):
+    """The values travel in HELLO and are never reused."""
+
+    PERMITS = "permits"  # checks permits, works on while a borrower sleeps, knows TASK_MOVED
+    BYTES = "bytes"  # exact input and output, as files when they are large
+    REPOSITORIES = "repositories"
+    LIVE_OUTPUT = "live-output"
+    TOKENS = "tokens"  # counts and limits tokens, and tells a lender's trouble from a task's failure
+    CONVERSATIONS = "conversations"
+    CALLS = "calls"  # of the task socket
+    DEPENDENCIES = "dependencies"  # checks what a moving agent needs
+
+
+FEATURES = tuple(feature.value for feature in Feature)  # of this node

@@ -1,0 +1,72 @@
+"""The hours of the week in which a pool is lent: `available = "Mon-Fri 19:00-07:00; Sat,Sun"`.
+
+A window has days, hours, or both. The days are those on which it opens; it may close on the next day. All times are
+seconds since 1970 on the lender's local clock.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import lru_cache
+
+DAY_S = 24 * 3600
+WEEK_S = 7 * DAY_S
+
+_DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+_FIRST_MONDAY_S = 4 * DAY_S
+_WINDOW = re.compile(r"([a-z,-]*)(?:(\d\d?:\d\d)-(\d\d?:\d\d))?")
+_EXAMPLE = 'write it like "Mon-Fri 19:00-07:00; Sat,Sun"'
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """Weekly windows, each as (a time at which it opens, its length)."""
+
+    windows: tuple[tuple[int, int], ...]
+
+    def is_open(self, local_s: int) -> bool:
+        """Return True inside a window."""
+        return any((local_s - opens) % WEEK_S < length for opens, length in self.windows)
+
+    def changes_in_s(self, local_s: int) -> int | None:
+        """Seconds until it next opens or closes; None if it is always open."""
+        waits = [(edge - local_s) % WEEK_S for opens, length in self.windows for edge in (opens, opens + length)]
+        return min((wait for wait in waits if self.is_open(local_s + wait) != self.is_open(local_s)), default=None)
+
+
+@lru_cache(maxsize=128)
+def parse_schedule(text: str) -> Schedule:
+    """Read `available`; an empty text means always. Raises ValueError with a sentence for the user."""
+    windows = []
+    for part in [part for part in "".join(text.lower().split()).split(";") if part] or [""]:
+        match = _WINDOW.fullmatch(part)
+        if match is None:
+            raise ValueError(f"{text!r} names no days and hours: {_EXAMPLE}")
+        opens, closes = _time_s(match[2] or "0:00"), _time_s(match[3] or "24:00")
+        length = (closes - opens) % DAY_S or DAY_S
+        windows += [(_FIRST_MONDAY_S + day * DAY_S + opens, length) for day in _days(match[1] or "mon-sun")]
+    return Schedule(tuple(windows))
+
+
+def _time_s(text: str) -> int:
+    hours, minutes = map(int, text.split(":"))
+    if minutes > 59 or (hours, minutes) > (24, 0):
+        raise ValueError(f"{text} is no time of day: {_EXAMPLE}")
+    return hours * 3600 + minutes * 60
+
+
+def _days(text: str) -> list[int]:
+    days = []
+    for span in text.split(","):
+        start, dash, end = span.partition("-")
+        first, last = _day(start), _day(end if dash else start)
+        days += [(first + step) % 7 for step in range((last - first) % 7 + 1)]
+    return days
+
+
+def _day(name: str) -> int:
+    for number, day in enumerate(_DAYS):
+        if len(name) >= 3 and day.startswith(name):
+            return number
+    raise ValueError(f"{name!r} is no day of the week: {_EXAMPLE}")

@@ -1,0 +1,96 @@
+"""Permits: the borrower's signed word on who may run a task, at what cost, and until when.
+
+A permit travels with its run from lender to lender. Source and destination of a move both check it, so the borrower
+need not be awake. Only lenders of the run ever see it: showing it in TASK_MOVED proves that one of them passed it on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
+from mesh.protocol.work.messages import MAX_PERMIT, Conversation, Run, TaskOrder
+from wire import cbor, cose
+from wire.errors import RemoteError
+from wire.ids import PeerId, sha256
+from wire.time import Instant
+from wire.types import ContentType
+
+MAX_SWARMS = 64  # that one task may name
+
+
+class Permit(Struct, frozen=True, array_like=True, kw_only=True):
+    """The payload of the envelope. `swarms` None: any member may run it."""
+
+    run: Run
+    lease: Bytes16
+    type: Name
+    conversation: Conversation
+    work: Bytes32
+    swarms: Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_SWARMS)] | None
+    budget_milli: Natural | None
+    until_ms: Natural
+
+    def covers(self, order: TaskOrder) -> bool:
+        """Return True if the borrower signed it for this order."""
+        signed = self.run, self.lease, self.conversation, self.work
+        return signed == (order.run, order.lease, order.conversation, _digest(order))
+
+    def admits(self, swarm: bytes | None) -> bool:
+        """Return True if this swarm may have the task."""
+        return swarm is not None and (self.swarms is None or swarm in self.swarms)
+
+
+def with_permit(
+    context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
+) -> TaskOrder:
+    """Sign a complete order. `swarms` has the names of `--to`; if it is empty, any member may run the task."""
+    named = (context.chain.state.membership.by_name(name) for name in swarms)
+    permit = Permit(
+        run=order.run,
+        lease=order.lease,
+        type=type_,
+        conversation=order.conversation,
+        work=_digest(order),
+        swarms=tuple(member.swarm for member in named if member is not None) if swarms else None,
+        budget_milli=budget_milli,
+        until_ms=context.chain_ms(now) + order.duration_s * 1000,
+    )
+    sealed = cose.seal(ContentType.PERMIT, cbor.encode_struct(permit), context.me.queen_key, context.federation)
+    return msgspec.structs.replace(order, permit=sealed)
+
+
+def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:
+    """Return the permit if the node `borrower` signed it. A bad one blames nobody: lenders only pass it on."""
+    try:
+        envelope = cose.open_as(
+            sealed, ContentType.PERMIT, context.federation, limit=MAX_PERMIT, verify=context.verify
+        )
+        permit = cbor.decode_as(envelope.payload, Permit)
+    except RemoteError:
+        return None
+    return permit if envelope.kid in _keys_of(context, borrower) else None
+
+
+def shown_by(context: Context, peer: PeerId, sealed: bytes) -> Permit | None:
+    """Return the permit of a TASK_MOVED if this node signed it and it admits the sender."""
+    permit = open_permit(context, sealed, context.me.peer)
+    return permit if permit is not None and permit.admits(context.swarm_of(peer)) else None
+
+
+def _keys_of(context: Context, peer: PeerId) -> list[bytes]:
+    swarm = context.swarm_of(peer)
+    member = None if swarm is None else context.chain.member(swarm)
+    if member is None:
+        return []
+    nodes = [(member.peer, member.queen_key), *((backup.peer, backup.key) for backup in member.backups)]
+    return [key for node, key in nodes if node == peer]
+
+
+def _digest(order: TaskOrder) -> bytes:
+    return sha256(cbor.encode([order.task, order.key, order.input, order.max_tokens, order.calls]))

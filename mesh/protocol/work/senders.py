@@ -1,0 +1,94 @@
+"""Who may send each message about work.
+
+The link proves which member speaks. This table says which member may. A service registers its messages through
+`guarded`, so no handler sees a message of anybody else. Such a message blames nobody: it may just be late.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from enum import StrEnum
+from typing import Any
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Handle, Heard
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import MessageType
+
+
+class Sender(StrEnum):
+    """A party to the request, lease, run or move that a message names."""
+
+    MEMBER = "any member, for itself"
+    ASKED = "the node that got the request"
+    LEASE_LENDER = "the lender of the lease"
+    LEASE_BORROWER = "the borrower of the lease"
+    RUN_LENDER = "a node that was given the run"
+    RUN_BORROWER = "the borrower of the run"
+    PERMITTED = "a node that the borrower's permit admits"
+    SOURCE = "the source of the move"
+    DESTINATION = "the destination of the move"
+
+
+SENDERS: Mapping[MessageType, Sender] = {
+    MessageType.AGENT_OFFERS: Sender.MEMBER,
+    MessageType.LEASE_REQUEST: Sender.MEMBER,
+    MessageType.LEASE_GRANT: Sender.ASKED,
+    MessageType.LEASE_REFUSAL: Sender.ASKED,
+    MessageType.LEASE_RENEW: Sender.LEASE_BORROWER,
+    MessageType.LEASE_STATE: Sender.LEASE_LENDER,
+    MessageType.LEASE_RELEASE: Sender.LEASE_BORROWER,
+    MessageType.TASK: Sender.LEASE_BORROWER,
+    MessageType.TASK_PROGRESS: Sender.RUN_LENDER,
+    MessageType.TASK_RESULT: Sender.RUN_LENDER,
+    MessageType.TASK_ACK: Sender.RUN_BORROWER,
+    MessageType.TASK_CANCEL: Sender.RUN_BORROWER,
+    MessageType.EFFECT: Sender.RUN_LENDER,
+    MessageType.EFFECT_ANSWER: Sender.RUN_BORROWER,
+    MessageType.TASK_OUTPUT: Sender.RUN_LENDER,
+    MessageType.OUTPUT_ACK: Sender.RUN_BORROWER,
+    MessageType.TASK_CALL: Sender.RUN_LENDER,
+    MessageType.CALL_ANSWER: Sender.RUN_BORROWER,
+    MessageType.TASK_MOVED: Sender.PERMITTED,
+    MessageType.MOVE_REQUEST: Sender.PERMITTED,
+    MessageType.MOVE_ANSWER: Sender.DESTINATION,
+    MessageType.MOVE_COPY: Sender.SOURCE,
+    MessageType.MOVE_COPIED: Sender.DESTINATION,
+    MessageType.MOVE_HANDOFF: Sender.SOURCE,
+    MessageType.MOVE_ACTIVE: Sender.DESTINATION,
+    MessageType.MOVE_ABORT: Sender.SOURCE,
+}
+
+IsSender = Callable[[PeerId, Any], bool]  # gets the peer and the body of its message
+
+
+def guarded(
+    context: Context,
+    heard: Mapping[MessageType, Heard],
+    parties: Mapping[Sender, IsSender],
+    otherwise: Mapping[MessageType, Handle] | None = None,
+) -> dict[MessageType, Heard]:
+    """Put the check of its sender before each handler.
+
+    `parties` says how the service recognises each kind of sender. `otherwise` answers messages that fail the check,
+    where an honest sender would repeat them for ever.
+    """
+
+    def guard(kind: MessageType, handle: Handle) -> Handle:
+        if SENDERS[kind] is Sender.MEMBER:
+            return handle
+        is_sender, turn_away = parties[SENDERS[kind]], (otherwise or {}).get(kind)
+
+        def checked(peer: PeerId, body: Any, now: Instant, out: Outbox) -> None:
+            if is_sender(peer, body):
+                handle(peer, body, now, out)
+                return
+            context.counters["work_messages_refused"] += 1
+            if turn_away is not None:
+                turn_away(peer, body, now, out)
+
+        return checked
+
+    return {kind: Heard(row.body, guard(kind, row.handle)) for kind, row in heard.items()}

@@ -1,0 +1,33 @@
+"""Tables of transitions for tasks, leases and moves.
+
+    LEASES = Transitions(TraceKind.LEASE, {None: (IDLE,), IDLE: (BUSY, ENDED), BUSY: (IDLE, ENDED)})
+    loan.state = LEASES.step(loan.id, loan.state, BUSY, out, task=order.task)
+
+Each step leaves a trace record with `id`, `was` and `state`. A search of the log for an id tells its story.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Generic, TypeVar
+
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.trace import TraceKind
+
+State = TypeVar("State", bound=StrEnum)
+
+
+@dataclass(frozen=True)
+class Transitions(Generic[State]):
+    """The states that may follow each state. The row of None has the first states; a final state has no row."""
+
+    kind: TraceKind
+    allowed: Mapping[State | None, tuple[State, ...]]
+
+    def step(self, id_: str, was: State | None, state: State, out: Outbox, **fields: str | int | None) -> State:
+        """Check one transition, trace it, and return the new state."""
+        assert state in self.allowed.get(was, ()), f"{self.kind} {id_} cannot go from {was} to {state}"
+        out.trace(self.kind, id=id_, was=None if was is None else was.value, state=state.value, **fields)
+        return state

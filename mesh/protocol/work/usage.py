@@ -1,0 +1,127 @@
+"""The ledger of tokens: what others spent on this node's agents, and what this node spent on theirs.
+
+There is one row for each day (UTC), side, swarm and type of agent. A row is written whenever it grows, so a restart
+gives nobody a fresh quota. The lender counts at its gateway; the borrower has the lender's word.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from mesh.protocol.commands import ServiceOperation, Success, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.effects import RecordKind, Reply
+from mesh.protocol.messages import Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.messages import NO_USAGE, Usage
+from wire import cbor
+from wire.ids import PeerId
+from wire.time import Instant
+
+DAY_MS = 24 * 3600 * 1000
+KEEP_DAYS = 90
+
+
+@operation("usage")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetUsage(ServiceOperation):
+    """Tokens spent in the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
+
+    days: Annotated[int, Meta(ge=1, le=KEEP_DAYS)] = 30
+
+
+class Account(Struct, frozen=True, array_like=True, order=True):
+    """What a row of the ledger counts. `swarm` is the other party."""
+
+    day: Natural
+    lent: bool
+    swarm: bytes
+    type: str
+
+
+class Spent(Struct, frozen=True, array_like=True):
+    """One row; the body of a USAGE record. `quota`: the pool's `tokens_per_day` at that time, or 0."""
+
+    account: Account
+    name: str
+    usage: Usage
+    quota: Natural = 0
+
+
+class Ledger(Service):
+    """Tokens by day, swarm and type."""
+
+    name = "usage"
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._rows: dict[Account, Spent] = {}
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {GetUsage: self._show}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.USAGE:
+            return False
+        row = cbor.decode_as(body, Spent)
+        self._rows[row.account] = row
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.USAGE, cbor.encode_struct(row)) for row in self._rows.values()]
+
+    def lent(self, borrower: PeerId, type_: str, more: Usage, quota: int, now: Instant, out: Outbox) -> None:
+        """Book tokens that `borrower` spent here."""
+        self._book(self._account(True, borrower, type_, now), borrower, more, quota, out)
+
+    def borrowed(self, lender: PeerId, type_: str, more: Usage, now: Instant, out: Outbox) -> None:
+        """Book tokens that this node spent at `lender`."""
+        self._book(self._account(False, lender, type_, now), lender, more, 0, out)
+
+    def spent_today(self, borrower: PeerId, type_: str, now: Instant) -> int:
+        """Tokens that all nodes of the borrower's swarm spent on one pool today."""
+        row = self._rows.get(self._account(True, borrower, type_, now))
+        return 0 if row is None else row.usage.total
+
+    def lent_today(self, now: Instant) -> Usage:
+        """Tokens that this node's agents used today."""
+        today = self._context.wall_ms(now) // DAY_MS
+        return sum((row.usage for key, row in self._rows.items() if key.lent and key.day == today), NO_USAGE)
+
+    def _account(self, lent: bool, peer: PeerId, type_: str, now: Instant) -> Account:
+        return Account(self._context.wall_ms(now) // DAY_MS, lent, self._context.swarm_of(peer) or b"", type_)
+
+    def _book(self, account: Account, peer: PeerId, more: Usage, quota: int, out: Outbox) -> None:
+        if not more.total:
+            return
+        before = self._rows.get(account)
+        if before is None:
+            self._rows = {key: row for key, row in self._rows.items() if key.day > account.day - KEEP_DAYS}
+        usage = more if before is None else before.usage + more
+        row = self._rows[account] = Spent(account, self._context.name_of_peer(peer), usage, quota)
+        out.persist(RecordKind.USAGE, cbor.encode_struct(row))
+
+    def _show(self, request_id: int, operation: GetUsage, now: Instant, out: Outbox) -> None:
+        today = self._context.wall_ms(now) // DAY_MS
+        rows = [self._rows[key] for key in sorted(self._rows) if key.day > today - operation.days]
+        result = {
+            "lent": [_shown(row) for row in rows if row.account.lent],
+            "borrowed": [_shown(row) for row in rows if not row.account.lent],
+        }
+        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+
+
+def _shown(row: Spent) -> dict[str, object]:
+    return {
+        "day_ms": row.account.day * DAY_MS,
+        "swarm": row.name,
+        "type": row.account.type,
+        "input_tokens": row.usage.input_tokens,
+        "output_tokens": row.usage.output_tokens,
+        "tokens_per_day": row.quota or None,
+    }
