@@ -123,6 +123,9 @@ def conforms(value: object, name: str) -> None:
 
 
 def _unlisted(value: object, rule: Any, where: str) -> Iterator[str]:
+    if "anyOf" in rule and isinstance(value, list | dict):
+        fitting = [one for one in rule["anyOf"] if jsonschema.Draft202012Validator(one).is_valid(value)]
+        yield from min((list(_unlisted(value, one, where)) for one in fitting), key=len)
     if isinstance(value, list):
         for item in value:
             yield from _unlisted(item, rule.get("items", {}), f"{where}[]")

@@ -1,0 +1,16 @@
+"""The reference page and the published schemas say what the types of the operations say."""
+
+from __future__ import annotations
+
+from mesh.api.routes import OPERATIONS
+from tests.support.api_reference import generated
+from zenmesh.results import RESULTS
+
+
+def test_every_operation_has_a_typed_result() -> None:
+    assert sorted(RESULTS) == sorted(OPERATIONS)
+
+
+def test_the_generated_files_are_current() -> None:
+    stale = [path.name for path, text in generated().items() if not path.exists() or path.read_text() != text]
+    assert not stale, "run: python -m tests.support.api_reference"

@@ -1,0 +1,134 @@
+"""Generates docs/api.md, and the schemas of the commands that print an operation's result, from `zenmesh.results`.
+
+python -m tests.support.api_reference
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Literal
+
+from mesh.api.routes import OPERATIONS
+from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
+from zenmesh import results
+from zenmesh.results import RESULTS
+
+ROOT = Path(__file__).parents[2]
+PAGE = ROOT / "docs" / "api.md"
+MARK = "<!-- The rest is generated: python -m tests.support.api_reference -->\n"
+
+
+class Opened(results.Proposed):
+    """Without --wait."""
+
+    status: Literal["OPEN"]
+
+
+class DecisionsSince(results.Decisions):
+    """The decisions from a height on."""
+
+    since: int
+
+
+class DecisionInFile(results.CertifiedDecision):
+    """With --output: the proof is in the file."""
+
+    file: str
+
+
+class TakeoverRequest(results.TakeoverPlan):
+    """The file holds the block to sign."""
+
+    file: str
+
+
+COMMANDS: dict[str, tuple[type, ...]] = {
+    **dict.fromkeys(("task submit", "task show", "task wait", "task cancel"), (results.TaskInfo,)),
+    "task list": (results.TaskList,),
+    "task logs": (results.TaskLog,),
+    "agents": (results.Agents,),
+    "leases": (results.Leases,),
+    "request": (results.HeldLeases,),
+    "release": (results.Lease,),
+    **dict.fromkeys(("migrate", "migration show", "migration cancel", "migration reclaim"), (results.Move,)),
+    "migration list": (results.Moves,),
+    "drain": (results.Drain,),
+    **dict.fromkeys(("memory put", "memory add", "memory discard", "memory rm"), (results.Written,)),
+    "memory incr": (results.Counted,),
+    "memory ls": (results.Keys,),
+    **dict.fromkeys(("propose", "expel", "reinstate"), (Opened, results.ProvenDecision)),
+    "proposals": (results.Proposals,),
+    "vote": (results.Voted,),
+    "decisions": (DecisionsSince, results.ProvenDecision, DecisionInFile),
+    "status": (results.Status,),
+    "peers": (results.Peers,),
+    "members": (results.Members,),
+    "invite": (results.Invitation,),
+    "federation admit": (results.Admitted,),
+    "leave": (results.Left,),
+    "renew": (results.Renewed,),
+    "takeover request": (TakeoverRequest,),
+    "takeover submit": (results.TakenOver,),
+}
+
+
+def generated() -> dict[Path, str]:
+    """The text that each generated file must have."""
+    files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(_reference()) + "\n"}
+    for command, kinds in COMMANDS.items():
+        schema = {"$schema": "https://json-schema.org/draft/2020-12/schema", **schema_of(*kinds)}
+        path = ROOT / "bootstrap" / "schemas" / f"{command.replace(' ', '-')}.json"
+        files[path] = json.dumps(schema | {"title": f"zenmesh {command}"}, indent=2) + "\n"
+    return files
+
+
+def _reference() -> Iterator[str]:
+    objects: dict[str, Schema] = {}
+    yield "\n## Operations"
+    for name in filter(OPERATIONS.__contains__, RESULTS):
+        request = request_schema(name)
+        yield f"\n### `{name}`\n\n{request['description']}\n\nReturns {_type(result_schema(name), objects)}."
+        if request["properties"]:
+            yield "\n| field | type | default |\n|---|---|---|"
+        for field, rule in request["properties"].items():
+            default = "required" if field in request["required"] else f"`{json.dumps(rule.get('default'))}`"
+            yield f"| `{field}` | {_type(rule, objects)} | {default} |"
+    yield "\n## Objects"
+    done: set[str] = set()
+    while left := [name for name in objects if name not in done]:
+        schema = objects[left[0]]
+        done.add(left[0])
+        yield f"\n### {left[0]} object\n\n{schema.get('description', '')}"
+        yield "\n| field | type | meaning |\n|---|---|---|"
+        for field, rule in schema["properties"].items():
+            optional = "" if field in schema["required"] else ", optional"
+            meaning = "" if "title" in rule else rule.get("description", "")
+            yield f"| `{field}` | {_type(rule, objects)}{optional} | {meaning} |"
+
+
+def _type(rule: Schema, objects: dict[str, Schema]) -> str:
+    """A type in words. The objects that it links to are added to `objects`."""
+    match rule:
+        case {"anyOf": choices}:
+            return " or ".join(sorted((_type(one, objects) for one in choices), key="null".__eq__))
+        case {"enum": values}:
+            return ", ".join(f"`{json.dumps(value)}`" for value in values)
+        case {"title": name, "properties": _}:
+            objects.setdefault(name, rule)
+            return f"[{name}](#{name.lower()}-object)"
+        case {"items": dict(item)}:
+            return f"list of {_type(item, objects)}"
+        case {"additionalProperties": dict(value)}:
+            return f"object of {_type(value, objects)}"
+        case {"contentEncoding": encoding}:
+            return f"bytes in {encoding}"
+        case {"type": kind, "minimum": low, "maximum": high}:
+            return f"{kind} from {int(low):,} to {int(high):,}"
+    return str(rule.get("type", "any JSON"))
+
+
+if __name__ == "__main__":
+    for file, text in generated().items():
+        file.write_text(text)

@@ -1,0 +1,715 @@
+"""What the operations of a node return, as typed dictionaries.
+
+These are the objects that commands print with `--json`. The JSON schemas and the reference page are generated from
+this file. New versions add fields and never change them.
+"""
+
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
+
+from msgspec import Meta
+
+
+def _doc(text: str) -> Meta:
+    return Meta(description=text)
+
+
+Id = Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
+Hash = Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
+Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})+$")]
+PeerId = Annotated[str, Meta(pattern="^12D3Koo[1-9A-HJ-NP-Za-km-z]+$")]
+Cost = Annotated[float, _doc("resource units an hour")]
+TaskState = Literal["QUEUED", "RUNNING", "DONE", "FAILED", "CANCELLED"]
+Priority = Literal["low", "normal", "high", "critical"]
+Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY"]
+Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
+
+# tasks
+
+
+class Tokens(TypedDict):
+    """What a task spent at its model."""
+
+    input_tokens: int
+    output_tokens: int
+
+
+class Attempt(TypedDict):
+    """One stay of a task with one agent. A move begins a new one."""
+
+    swarm: str
+    agent: str
+    started_ms: int
+    ended_ms: int | None
+    cause: Annotated[str | None, _doc("why it ended")]
+
+
+class TaskInfo(TypedDict):
+    """A task that this node submitted."""
+
+    id: str
+    type: str
+    state: TaskState
+    swarm: Annotated[str | None, _doc("the swarm that runs it, or ran it last")]
+    agent: str | None
+    progress: Annotated[float, _doc("from 0 to 1")]
+    note: Annotated[str, _doc("what the agent says about its progress")]
+    result: Annotated[Any, _doc("the agent's answer; null until then")]
+    want_files: NotRequired[Annotated[bool, _doc("the agent's files come back")]]
+    files: Annotated[str | None, _doc("root of the files that came back")]
+    error: Annotated[str | None, _doc("why it failed")]
+    reason: Annotated[str | None, _doc("why it waits, or why it began again")]
+    priority: Priority
+    key: Annotated[str, _doc("the same key is the same task")]
+    attempt: Annotated[int, _doc("how often it began")]
+    submitted_ms: int
+    ended_ms: int | None
+    revision: Annotated[int, _doc("changes whenever the task changes")]
+    # Older nodes lack the fields below.
+    summary: NotRequired[Annotated[str, _doc("the beginning of its input")]]
+    usage: NotRequired[Tokens | None]
+    attempts: NotRequired[Annotated[list[Attempt], _doc("the last 20")]]
+    exit_status: NotRequired[Annotated[int | None, _doc("of a plain program")]]
+    conversation: NotRequired[str | None]
+    continues: NotRequired[Annotated[str | None, _doc("the task of the turn before")]]
+    parent: NotRequired[Annotated[str | None, _doc("the task whose agent submitted it")]]
+    repo: NotRequired[Annotated[bool, _doc("the files that were sent are a repository")]]
+    sent_files: NotRequired[Annotated[str | None, _doc("root of the files that were sent")]]
+    output_files: NotRequired[Annotated[str | None, _doc("root of an output that was too large for `result`")]]
+    output_exact: NotRequired[Annotated[bool, _doc("false: only `task/output` has the exact bytes")]]
+    output: NotRequired[Annotated[str | None, _doc("the end of what a failed task printed")]]
+    not_before_ms: NotRequired[Annotated[int | None, _doc("the earliest time of the next attempt")]]
+    warnings: NotRequired[list[str]]
+
+
+class TaskList(TypedDict):
+    """Tasks that this node submitted."""
+
+    tasks: list[TaskInfo]
+    next: NotRequired[Annotated[int | None, _doc("pass it as `before` to get the page of older tasks")]]
+
+
+class TaskOutput(TypedDict):
+    """The exact bytes that a task's program printed."""
+
+    id: str
+    output: Annotated[str | None, _doc("in base64")]
+    output_files: Annotated[str | None, _doc("for large output: root of a directory with the file `output`")]
+
+
+class TaskEvent(TypedDict):
+    """One piece of live output."""
+
+    seq: Annotated[int, _doc("rises, with gaps")]
+    kind: str
+    text: str
+
+
+class TaskEvents(TypedDict):
+    """Live output after a cursor."""
+
+    id: str
+    events: list[TaskEvent]
+    next: Annotated[int, _doc("pass it as `after` to get what follows")]
+    ended: Annotated[bool, _doc("nothing follows")]
+    task: TaskInfo
+
+
+class Removed(TypedDict):
+    """Ended tasks that were deleted."""
+
+    removed: int
+    bytes: int
+
+
+class TaskLog(TypedDict):
+    """The end of what an agent wrote beside its answer."""
+
+    id: str
+    log: str
+
+
+# agents, leases and moves
+
+# A class cannot have fields that are named as keywords.
+_For = TypedDict("_For", {"for": Annotated[str | None, _doc("the swarm that borrowed it")]})
+_From = TypedDict("_From", {"from": str})
+
+
+class Agent(_For):
+    """An agent of this node."""
+
+    swarm: str
+    agent: str
+    type: str
+    state: Literal["starting", "free", "leased", "busy"]
+    task: str | None
+    cost: Cost
+    problem: NotRequired[Annotated[str | None, _doc("why it cannot work; the node tries again")]]
+
+
+class Offer(TypedDict):
+    """Agents of one type that another swarm lends."""
+
+    swarm: str
+    type: str
+    total: Annotated[int, _doc("0 while its node drains")]
+    free: int
+    cost: Cost
+    tags: list[str]
+
+
+class Agents(TypedDict):
+    """This node's agents, and those that others offer it."""
+
+    agents: list[Agent]
+    draining: NotRequired[Annotated[bool, _doc("this node takes no new work")]]
+    offers: list[Offer]
+
+
+class Lease(TypedDict):
+    """The right to use one agent."""
+
+    lease: Annotated[str, _doc("its id")]
+    type: str
+    swarm: Annotated[str, _doc("the lender; in `lent` the borrower")]
+    agent: str
+    task: Annotated[str | None, _doc("the task that the agent works on")]
+    cost: Cost
+    ends_ms: int | None
+
+
+class HeldLeases(TypedDict):
+    """Agents that this node holds."""
+
+    leases: list[Lease]
+
+
+class Leases(HeldLeases):
+    """Agents that this node holds, and agents that it lent."""
+
+    lent: list[Lease]
+
+
+class Move(_From):
+    """An agent that moves to another swarm, or did."""
+
+    id: str
+    agent: str
+    to: Annotated[str | None, _doc("the swarm that gets the agent")]
+    state: Literal["MOVING", "DONE", "ABORTED", "UNCERTAIN"]
+    step: Literal[
+        "REQUEST", "VALIDATE", "ACCEPT", "PREPARE", "CHECKPOINT", "TRANSFER", "CONFIRM", "RELEASE", "ACTIVE"
+    ]
+    bytes: Annotated[int, _doc("bytes that have arrived")]
+    total: int
+    pause_ms: Annotated[int | None, _doc("how long the agent did not work")]
+    cause: Annotated[str | None, _doc("why it ended so")]
+
+
+class Moves(TypedDict):
+    """Moves away from this node."""
+
+    migrations: list[Move]
+
+
+class Drain(Moves):
+    """How far this node is in handing over its work."""
+
+    draining: bool
+    working: Annotated[int, _doc("agents that still work here")]
+
+
+# memory
+
+
+class Written(TypedDict):
+    """The receipt for a write."""
+
+    key: str
+    swarm: str
+    term: int
+    seq: Annotated[int, _doc("its position in the swarm's log")]
+    durable: Annotated[Literal[True], _doc("it is on disk here")]
+    replicated: Annotated[bool, _doc("enough other members hold it too")]
+
+
+class Counted(Written):
+    """The receipt for an addition."""
+
+    value: Annotated[int, _doc("the count, as this node knows it")]
+
+
+class Values(TypedDict):
+    """The values of a key in all swarms."""
+
+    key: str
+    values: Annotated[dict[str, Any], _doc("by swarm")]
+
+
+class Value(TypedDict):
+    """The value of a key in one swarm."""
+
+    key: str
+    swarm: str
+    value: Any
+
+
+class SharedValue(TypedDict):
+    """What all swarms share under a key."""
+
+    key: str
+    kind: Literal["value", "set", "count"]
+    value: Any
+
+
+class Keys(TypedDict):
+    """Keys that begin with a prefix."""
+
+    prefix: str
+    keys: Annotated[dict[str, list[str]], _doc("sorted, by swarm; shared keys by kind: count, set, value")]
+
+
+# proposals
+
+
+class Tally(TypedDict):
+    """Weights of the votes. The target of an expulsion does not count in the total."""
+
+    approve: int
+    reject: int
+    abstain: int
+    total: int
+
+
+class _Proposal(TypedDict):
+    proposal: Id
+    proposer_id: Id
+    subject: Subject
+    action: str
+    details: Annotated[dict[str, Any], _doc("depends on the action; swarms by their ids")]
+    created_ms: Annotated[int, _doc("by the proposer's clock")]
+    deadline_ms: int
+    tally: Tally
+
+
+class OpenProposal(_Proposal):
+    """A proposal that waits for votes."""
+
+    proposer: str
+    left_s: NotRequired[Annotated[float, _doc("until the deadline, by the clock of the chain")]]
+    status: Literal["OPEN"]
+    height: Annotated[int, _doc("of the block that opened it")]
+    ballots: Annotated[dict[str, Choice], _doc("by swarm")]
+
+
+class Proposals(TypedDict):
+    """The open proposals."""
+
+    proposals: list[OpenProposal]
+
+
+class Proposed(TypedDict):
+    """A proposal that the chain has taken."""
+
+    proposal: Id
+    height: Annotated[int, _doc("of the block that opened it")]
+
+
+class _Decided(_Proposal):
+    status: Literal["APPROVED", "REJECTED", "EXPIRED"]
+    void: Annotated[str | None, _doc("why an approved action changed nothing")]
+    height: Annotated[int, _doc("of the block that decided it")]
+    decided_ms: int
+
+
+class Decision(_Decided):
+    """A proposal that was decided."""
+
+    proposer: str
+    certificate: Annotated[Hex | None, _doc("what a quorum signed; null if this node skipped that block")]
+
+
+class Decisions(TypedDict):
+    """The last 1,024 decisions, the oldest first."""
+
+    decisions: list[Decision]
+
+
+class ProofStep(TypedDict):
+    """One block of a proof."""
+
+    block: Hex
+    certificate: Hex
+    state: NotRequired[Annotated[Hex, _doc("the state before the block, in place of the blocks left out")]]
+
+
+class CertifiedDecision(_Decided):
+    """A decision with the certificate of its block."""
+
+    federation_id: Hash
+    federation_name: str
+    certificate: Annotated[Hex, _doc("what a quorum signed")]
+
+
+class ProvenDecision(CertifiedDecision):
+    """A decision that `zenmesh verify` can check against the genesis."""
+
+    proof: list[ProofStep]
+
+
+class Voted(TypedDict):
+    """This queen's vote."""
+
+    proposal: Id
+    choice: Choice
+    reason: str | None
+
+
+# members
+
+
+class Health(TypedDict):
+    """Whether a member's queen is alive. The first three states are this node's view, the others the chain's."""
+
+    state: Literal["active", "suspected", "failed", "suspended", "taking over", "quarantined", "expired"]
+    since_ms: Annotated[int | None, _doc("null while it is active")]
+    accused_by: list[str]
+
+
+class Quorum(TypedDict):
+    """What the reachable members can decide."""
+
+    rule: Literal["majority", "two-thirds"]
+    state: Literal["QUORATE", "DEGRADED", "MINORITY"]
+    reason: str
+    can: Annotated[
+        list[Literal["decide", "promise", "own"]],
+        _doc("decide: get proposals decided; promise: agree to what needs no decision; own: write and share memory"),
+    ]
+    remedy: str | None
+    weight: Annotated[int, _doc("reachable, this node included")]
+    needed: Annotated[int, _doc("the weight that decides")]
+    total: int
+    crash_faults_tolerated: int
+    byzantine_faults_tolerated: int
+
+
+class Backup(TypedDict):
+    """A node that may replace a failed queen."""
+
+    peer_id: str
+    key: Hash
+    rank: int
+    expires_ms: int
+
+
+class Swarm(TypedDict):
+    """A swarm's name and id."""
+
+    swarm: str
+    swarm_id: Id
+
+
+class _Member(Swarm):
+    project: str
+    health: Annotated[Health | None, _doc("null if it has no vote, or the creator governs")]
+    weight: int
+    term: int
+    peer_id: PeerId
+
+
+class Member(_Member):
+    """A swarm that belongs to the federation, or did."""
+
+    state: Literal["LEARNER", "ACTIVE", "LEFT", "SUSPENDED", "QUARANTINED", "EXPELLED", "TAKING_OVER", "EXPIRED"]
+    backups: Annotated[list[Backup], _doc("the first in line first")]
+    certified_weight: Annotated[int, _doc("before the cap on weights")]
+    inviter: Annotated[str | None, _doc("null if it needed no ticket")]
+    expires_ms: Annotated[int, _doc("of its certificate")]
+    in_reach: Annotated[bool, _doc("it answered this node lately")]
+    queen_key: Annotated[Hash, _doc("signs for the swarm in this term")]
+
+
+class Members(TypedDict):
+    """The federation and its members."""
+
+    federation_id: Hash
+    federation_name: str
+    governed_by: Literal["creator", "queens"]
+    epoch: int
+    height: int
+    quorum: Quorum
+    members: list[Member]
+    warnings: list[str]
+
+
+class Invitation(TypedDict):
+    """A ticket that admits one swarm."""
+
+    ticket: Annotated[str, Meta(pattern="^zm1[1-9A-HJ-NP-Za-km-z]+$")]
+    federation: str
+    expires_ms: int
+    votes: Annotated[bool, _doc("the new member votes at once")]
+    note: Annotated[str | None, _doc("what it must wait for otherwise")]
+
+
+class Joining(TypedDict):
+    """This node's request to join."""
+
+    state: Literal["asking", "pending", "rejected"]
+    reason: str
+
+
+class Admitted(TypedDict):
+    """This operator's yes to a swarm."""
+
+    admitted: str
+    state: Annotated[Literal["admitted", "approved"], _doc("approved: the other queens must approve too")]
+    height: int
+
+
+class Left(Swarm):
+    """This swarm has left."""
+
+    state: Literal["LEFT"]
+    height: int
+    others_know: Annotated[bool, _doc("another member has that block, so this node can be stopped")]
+
+
+class Renewed(TypedDict):
+    """This swarm's new certificate."""
+
+    swarm: str
+    term: int
+    state: str
+    expires_ms: int
+    height: int
+    backups: NotRequired[list[Backup]]
+
+
+class TakeoverPlan(TypedDict):
+    """How the members would take over from a lost creator."""
+
+    federation_id: Hash
+    federation_name: str
+    height: int
+    parent: Annotated[Hash, _doc("the hash of the block before it")]
+    hash: Annotated[Hash, _doc("the same on every node, for the same supporters")]
+    creator: str
+    supporters: Annotated[list[str], _doc("swarms that govern afterwards")]
+    learners: Annotated[list[str], _doc("swarms without a vote until their nodes prove alive")]
+    out_of_reach: Annotated[list[str], _doc("unreachable members, which may hold a later block")]
+    needed: Annotated[int, _doc("how many members must sign")]
+    members: Annotated[list[Swarm], _doc("swarms whose root keys may sign")]
+
+
+class TakeoverDraft(TakeoverPlan):
+    """The block by which the members take over, for their root keys to sign."""
+
+    block: Hex
+
+
+class TakenOver(TypedDict):
+    """The queens govern now."""
+
+    height: int
+    signed_by: list[str]
+    voters: list[str]
+
+
+# status
+
+
+class Peer(TypedDict):
+    """A link, or an attempt to make one."""
+
+    peer_id: PeerId
+    swarm: Annotated[str | None, _doc("null for a peer that is no member")]
+    state: Annotated[
+        Literal["connected", "established", "dialing", "waiting", "no-address"],
+        _doc("connected: no handshake yet; waiting: for the next try"),
+    ]
+    address: str | None
+    inbound: bool
+    carried_by: Annotated[str | None, _doc("the member that relays the link")]
+    rtt_ms: float | None
+    clock_offset_ms: Annotated[int | None, _doc("its clock minus ours")]
+    since_s: int | None
+    score: Annotated[float, _doc("0 is blameless; banned at -50")]
+    error: Annotated[str | None, _doc("why the last dial failed")]
+
+
+class Peers(TypedDict):
+    """This node's links."""
+
+    peers: list[Peer]
+
+
+class Capabilities(TypedDict):
+    """What a swarm announces about itself."""
+
+    worker_types: list[str]
+    max_workers: int
+    current_load: Annotated[float, _doc("from 0 to 1")]
+    memory_available: Annotated[int, _doc("bytes")]
+
+
+class MemberStatus(_Member):
+    """A member, as this node sees it."""
+
+    state: Annotated[
+        Literal["LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED"],
+        _doc("LEARNER: admitted, without a vote yet"),
+    ]
+    connected: bool
+    seq: Annotated[int, _doc("the last record of its log that this node holds")]
+    height: Annotated[int | None, _doc("of the chain, as it last said")]
+    capabilities: Capabilities | None
+
+
+class LogHead(TypedDict):
+    """The end of a swarm's log, in its newest term."""
+
+    term: int
+    seq: int
+    head: Hash
+    state: Literal["LIVE", "CLOSED", "FORKED"]
+
+
+class Handover(TypedDict):
+    """Why the creator still governs."""
+
+    reason: str
+    remedy: str
+
+
+class Consensus(TypedDict):
+    """This node's part in ordering blocks."""
+
+    governed_by: Literal["creator", "queens"]
+    handover: Handover | None
+    view: int
+    leader: Annotated[str, _doc("the swarm that proposes the next block")]
+    voting: bool
+    pending: Annotated[int, _doc("transactions that wait here to be ordered")]
+    submitted: Annotated[int, _doc("this node's transactions that are not ordered yet")]
+    open_proposals: int
+    protocol_version: int
+
+
+class Applicant(TypedDict):
+    """A swarm that waits for this node's operator."""
+
+    swarm: str
+
+
+class WithoutVote(TypedDict):
+    """A member that has no vote until the others run `zenmesh federation admit`."""
+
+    swarm: str
+    reason: str
+
+
+class Sync(TypedDict):
+    """Progress of the first sync, in records."""
+
+    received: int
+    expected: int
+
+
+class Work(TypedDict):
+    """Counts of this node's tasks and agents."""
+
+    tasks_queued: int
+    tasks_running: int
+    tasks_done: int
+    tasks_failed: int
+    tasks_cancelled: int
+    agents: int
+    agents_busy: int
+    draining: bool
+
+
+class Status(Swarm):
+    """The whole visible state of a node."""
+
+    project: str
+    peer_id: PeerId
+    addresses: Annotated[list[str], _doc("multiaddrs that end with /p2p/PEER_ID")]
+    lifecycle: Literal["INIT", "DISCOVERING", "CONNECTING", "SYNCING", "OPERATIONAL", "RECOVERING"]
+    lifecycle_reason: str
+    federation_id: Hash | None
+    federation_name: str | None
+    role: Annotated[Literal["queen", "backup", "observer", "applicant"], _doc("applicant: in no federation yet")]
+    term: int
+    read_only: Annotated[str | None, _doc("why this node does not write")]
+    members: list[MemberStatus]
+    peers: list[Peer]
+    state_root: Hash | None
+    version_vector: Annotated[dict[str, LogHead], _doc("by swarm")]
+    epoch: int
+    height: int
+    quorum: Quorum | None
+    consensus: NotRequired[Consensus | None]
+    pending_join: Joining | None
+    pending_joins: list[Applicant]
+    without_vote: list[WithoutVote]
+    sync: Sync
+    uptime_s: int
+    counters: dict[str, int]
+    warnings: list[str]
+    rss_bytes: int
+    cpu_s: Annotated[float, _doc("CPU time since the node started")]
+    pid: int
+    mdns_problems: list[str]
+    work: NotRequired[Work]
+
+
+# The result of each operation. With several, the request decides which.
+RESULTS: dict[str, tuple[type, ...]] = {
+    "task/submit": (TaskInfo,),
+    "task/show": (TaskInfo,),
+    "task/wait": (TaskInfo,),
+    "task/cancel": (TaskInfo,),
+    "task/list": (TaskList,),
+    "task/logs": (TaskLog,),
+    "task/events": (TaskEvents,),
+    "task/output": (TaskOutput,),
+    "task/submit-many": (TaskList,),
+    "task/wait-many": (TaskList,),
+    "task/rm": (Removed,),
+    "agents": (Agents,),
+    "leases": (Leases,),
+    "lease/request": (HeldLeases,),
+    "lease/release": (Lease,),
+    "migrate": (Move,),
+    "migrations": (Moves,),
+    "migration/cancel": (Move,),
+    "migration/reclaim": (Move,),
+    "drain": (Drain,),
+    "memory/put": (Written,),
+    "memory/get": (Values, Value),
+    "memory/list": (Keys,),
+    "memory/remove": (Written,),
+    "shared/put": (Written,),
+    "shared/add": (Written,),
+    "shared/discard": (Written,),
+    "shared/increment": (Counted,),
+    "shared/remove": (Written,),
+    "shared/get": (SharedValue,),
+    "shared/list": (Keys,),
+    "propose": (Proposed, Decision),
+    "proposals": (Proposals,),
+    "vote": (Voted,),
+    "decisions": (Decisions, ProvenDecision),
+    "status": (Status,),
+    "peers": (Peers,),
+    "members": (Members,),
+    "invite": (Invitation,),
+    "join": (Joining,),
+    "admit": (Admitted,),
+    "leave": (Left,),
+    "renew": (Renewed,),
+    "takeover/request": (TakeoverDraft,),
+    "takeover/submit": (TakenOver,),
+}
