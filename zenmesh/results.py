@@ -675,7 +675,6 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/logs": (TaskLog,),
     "task/events": (TaskEvents,),
     "task/output": (TaskOutput,),
-    "task/submit-many": (TaskList,),
     "task/wait-many": (TaskList,),
     "task/rm": (Removed,),
     "agents": (Agents,),
