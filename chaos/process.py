@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from chaos.disk import Crash
 from chaos.scenario import Policy
 from chaos.trace import Kind
-from chaos.workers import POOL, Workers
+from chaos.workers import POOL, Seeded, Site, Workers
 from consensus.bft.desk import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
@@ -36,7 +36,7 @@ from mesh.protocol.effects import (
     Trace,
     Trust,
 )
-from mesh.protocol.events import AddressesChanged, InEvent, PeerFound, WallClock
+from mesh.protocol.events import AddressesChanged, InEvent, Notice, PeerFound, WallClock
 from mesh.protocol.node.assembly import Recovered, assemble
 from mesh.protocol.node.node import Node
 from mesh.storage.store import Doubt, Record, Store
@@ -81,7 +81,7 @@ class Process:
         self.host = host
         self.store = store
         self.node = node
-        self.workers = Workers(self)
+        self.workers = self._make_workers()
         self.inbox: deque[InEvent] = deque()
         self.paused = False
         self.in_doubt = False  # its disk may have forgotten what it signed, and no clean end says what that was
@@ -128,6 +128,18 @@ class Process:
             process.feed(PeerFound(source="bootstrap", peer=neighbour.peer, addresses=(neighbour.first_address,)))
         process._tell_wall()
         return process
+
+    def _make_workers(self) -> Workers:
+        world, host = self.world, self.host
+        site = Site(
+            host=host.name,
+            disk=host.disk,
+            now=lambda: world.now,
+            later=lambda delay, act: world.later(delay, lambda: self.attempt(act)),
+            tell=lambda body: self.feed(Notice(body=body)) if self.alive else None,
+        )
+        behaviour = Seeded(world.rng.split(f"{host.name}/agents/{host.boots}"))
+        return Workers(site, self.node.context.config.agents, behaviour)
 
     # events
 

@@ -1,21 +1,22 @@
-"""Agents of a simulated host: they take time instead of processors, and end with their node.
+"""Simulated agents: they take time instead of processors, and end with their node.
 
-What an agent does follows from the task: how long it takes, what it answers (`answer_to`), and one thing that must
-happen once, for which it asks. Now and then one breaks in the middle, and is back after a while.
+`Workers` carries out the orders of `mesh.protocol.agent_io`. A `Behaviour` decides how long a run takes and what
+comes of it: scenarios draw that from their seed, and tests set it.
 
-An agent that goes on elsewhere takes two files along: how far it is, and a seal on that. One that finds two files of
-different times goes on from nonsense, and its answer is wrong.
+A run that moves takes two files along: its progress, and a seal on that. If the two are of different times, its
+answer is wrong.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
+from typing import NamedTuple, Protocol
 
 import msgspec
 
+from chaos.disk import SimulatedDisk
 from chaos.shelf import Shelf
 from mesh.protocol.agent_io import (
     AgentGone,
@@ -36,220 +37,249 @@ from mesh.protocol.agent_io import (
     StopRun,
     ThawRun,
 )
-from mesh.protocol.events import Notice
 from wire.errors import ZenmeshError
 from wire.ids import sha256
+from wire.rng import Rng
 from wire.time import SECOND
 
-if TYPE_CHECKING:
-    from chaos.process import Process
-
 POOL = Pool(type="coder", command=("simulated",), count=2, mode=Mode.LINES)
-ONCE = "once"  # the key of what must happen once
+ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # of the runs
-_LOAD = SECOND // 5
 _MEND = SECOND
 _DISK = 2_000  # until it has done something
 _COPY = SECOND // 50
-_LAST_STEP = SECOND // 10  # an agent that is to end does so after this at most
 
 
-def answer_to(task: str) -> bytes:
-    """The only right result of a task, as JSON."""
-    return b'"%s"' % sha256(task.encode()).hex()[:16].encode()
+@dataclass(slots=True)
+class Run:
+    """One attempt on one agent. Times are microseconds."""
+
+    host: str
+    order: RunTask
+    takes: int = 0
+    effects: Sequence[str] = ()  # keys that it has yet to ask for, when half of the work is done
+    breaks: bool = False  # its process ends at that point instead
+    done: int = 0  # of its work, at the time `began`
+    began: int = 0
+    ended: int | None = None
+    granted: list[tuple[str, bool, str]] = field(default_factory=list)  # key, granted, before
+    sane: bool = True
+    life: int = 0  # of its process: what an earlier one was about to do never happens
+    works: bool = False
+    frozen: bool = False  # its process has ended, and the node decides what becomes of it
+
+    def done_at(self, now: int) -> int:
+        """How much of its work is done."""
+        done = self.done + (now - self.began if self.works else 0)
+        return min(done, self.takes // 2 if self.effects else self.takes)
+
+    def files(self, now: int) -> dict[str, bytes]:
+        """What it needs to go on elsewhere."""
+        plan = msgspec.json.encode((self.takes, self.done_at(now), self.effects))
+        return {"plan": plan, "seal": _seal(self.order.task, plan)}
 
 
 def _seal(task: str, plan: bytes) -> bytes:
     return sha256(task.encode() + plan)
 
 
-@dataclass(slots=True)
-class _Run:
-    order: RunTask
-    took: int  # microseconds of work
-    done: int = 0  # of these, when it began to work the last time
-    began: int = 0
-    asked: bool = False  # and answered: what must happen once is behind it
-    sane: bool = True
-    life: int = 0  # of its process: what an earlier one was about to do never happens
-    works: bool = True
-    frozen: bool = False  # its process has ended, and the node decides what becomes of it
+class Behaviour(Protocol):
+    """What agents make of their tasks."""
 
-    def files(self, now: int) -> dict[str, bytes]:
-        """What it needs to go on elsewhere."""
-        done = self.done + (now - self.began if self.works else 0)
-        plan = msgspec.json.encode((self.took, min(done, self.took if self.asked else self.took // 2), self.asked))
-        return {"plan": plan, "seal": _seal(self.order.task, plan)}
+    load: int  # time until a new process is ready
+
+    def plan(self, run: Run) -> None:
+        """Set `takes`, `effects` and `breaks` of a new run. A checkpoint overrides the first two."""
+
+    def last_step(self) -> int:
+        """The time that an agent needs to stop for a move."""
+
+    def outcome(self, run: Run) -> RunEnded:
+        """The report of a run that has done all its work."""
+
+
+def answer_to(task: str) -> bytes:
+    """The only right result of a task in a scenario, as JSON."""
+    return b'"%s"' % sha256(task.encode()).hex()[:16].encode()
+
+
+@dataclass(slots=True)
+class Seeded:
+    """Agents of scenarios: each run has one effect, and a few break."""
+
+    rng: Rng
+    load: int = SECOND // 5
+
+    def plan(self, run: Run) -> None:
+        if run.order.checkpoint is None:
+            run.takes, run.effects = SECOND // 5 + self.rng.randbelow(3 * SECOND), (ONCE,)
+            run.breaks = self.rng.random() < _BREAKS
+
+    def last_step(self) -> int:
+        return self.rng.randbelow(SECOND // 10)
+
+    def outcome(self, run: Run) -> RunEnded:
+        return RunEnded(run=run.order.run, value=answer_to(run.order.task) if run.sane else b'"nonsense"')
+
+
+class Site(NamedTuple):
+    """The process that has the agents. `later` and `tell` do nothing once it has ended."""
+
+    host: str
+    disk: SimulatedDisk
+    now: Callable[[], int]
+    later: Callable[[int, Callable[[], None]], None]
+    tell: Callable[[msgspec.Struct], None]
 
 
 class Workers:
     """The agents of one process."""
 
-    def __init__(self, process: Process) -> None:
-        self._process = process
-        self._rng = process.world.rng.split(f"{process.host.name}/agents/{process.host.boots}")
-        self._pools = process.node.context.config.agents
-        self._runs: dict[str, _Run] = {}  # by agent
+    def __init__(self, site: Site, pools: Sequence[Pool], behaviour: Behaviour) -> None:
+        self._site = site
+        self._pools = pools
+        self._behaviour = behaviour
+        self._runs: dict[str, Run] = {}  # by agent
         self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
-        self._loaded = False
 
     @cached_property
     def shelf(self) -> Shelf:
         """The directories of this host; most scenarios have none."""
-        return Shelf(self._process.host.disk)
+        return Shelf(self._site.disk)
 
     def take(self, order: msgspec.Struct) -> None:
         """Do what the node orders."""
+        site, load = self._site, self._behaviour.load
         match order:
-            case ReportAgents() if not self._loaded:
-                self._loaded = True
-                for agent in self._agents():
-                    self._later(_LOAD, AgentReady(agent=agent, type=POOL.type))
             case ReportAgents():
-                pass
+                for pool in self._pools:
+                    for agent in pool.agents():
+                        self._ready(load, agent)
             case RunTask(agent=agent, run=name, epoch=epoch) if epoch < self._epochs.get(agent, 0):
-                self._tell(RunEnded(run=name, error=f"agent {agent} has moved on", lost=True))
+                site.tell(RunEnded(run=name, error=f"agent {agent} has moved on", lost=True))
             case RunTask(agent=agent, epoch=epoch, checkpoint=checkpoint):
                 self._epochs[agent] = epoch
-                run = self._runs[agent] = _Run(order, 0)
+                run = self._runs[agent] = Run(site.host, order)
+                self._behaviour.plan(run)
                 if checkpoint is None:
-                    run.took = SECOND // 5 + self._rng.randbelow(3 * SECOND)
-                    self._work(run, breaks=self._rng.random() < _BREAKS)
+                    self._work(run)
                 else:
-                    run.works = False
-                    self._after(_LOAD, run, partial(self._restore, run, checkpoint))
-            case AnswerEffect(run=name, granted=granted):
+                    run.takes = 0
+                    self._after(load, run, partial(self._restore, run, checkpoint))
+            case AnswerEffect(run=name):
                 for run in self._of(name):
-                    if run.works and not run.asked:
-                        if granted:
-                            self._tell(EffectDone(run=name, key=ONCE))
-                        run.asked, run.done, run.began = True, run.took // 2, self._now
-                        self._end_later(run)
+                    self._answered(run, order)
             case StopRun(run=name):
                 for run in self._of(name):
-                    self._end(run, None, "stopped")
+                    self._end(run, RunEnded(run=name, error="stopped"))
             case CopyRun(run=name):
-                self._with_disk(_COPY, lambda: self._copy(name, final=False))
+                site.later(_COPY, lambda: self._copy(name, final=False))
             case FreezeRun(run=name):
-                self._with_disk(self._rng.randbelow(_LAST_STEP), lambda: self._freeze(name))
+                site.later(self._behaviour.last_step(), lambda: self._freeze(name))
             case ThawRun(run=name):
                 for run in self._of(name):
                     if run.frozen:
                         run.frozen = False
-                        self._after(_LOAD, run, partial(self._work, run))
+                        self._after(load, run, partial(self._work, run))
             case DropRun(run=name):
                 for run in self._of(name):
-                    del self._runs[run.order.agent]
-                    self._later(_LOAD, AgentReady(agent=run.order.agent, type=POOL.type))
+                    self._end(run, pause=load)
             case _:
-                self._with_disk(_DISK, lambda: self._carry_out(order))
+                site.later(_DISK, lambda: self._carry_out(order))
 
     def at_work(self, name: str) -> bool:
         """Whether a process of an agent is on this run, or about to be."""
         return any(not run.frozen for run in self._of(name))
 
-    @property
-    def _now(self) -> int:
-        return self._process.world.now
+    def busy(self, agent: str) -> bool:
+        """Whether the agent has a run."""
+        return agent in self._runs
 
-    def _agents(self) -> list[str]:
-        return [agent for pool in self._pools for agent in pool.agents()]
-
-    def _of(self, name: str) -> list[_Run]:
+    def _of(self, name: str) -> list[Run]:
         return [run for run in self._runs.values() if run.order.run == name]
 
     # work
 
-    def _work(self, run: _Run, breaks: bool = False) -> None:
+    def _work(self, run: Run) -> None:
         """Begin to work, or go on."""
-        name, half = run.order.run, run.took // 2
-        run.began, run.works = self._now, True
-        if run.asked:
-            self._end_later(run)
-        elif breaks:
-            self._after(half, run, lambda: self._break(run))
+        name, half, tell = run.order.run, run.takes // 2, self._site.tell
+        run.began, run.works = self._site.now(), True
+        if run.breaks:
+            ended = RunEnded(run=name, error="it ended with exit status 1", lost=True)
+            gone = AgentGone(agent=run.order.agent, reason="it ended")
+            self._after(half, run, lambda: self._end(run, ended, gone, pause=_MEND))
+            return
+        if run.done < half:
+            self._after(half - run.done, run, lambda: tell(RunProgress(run=name, permille=500, note="half")))
+        if run.effects:
+            self._after(half - run.done, run, partial(tell, EffectAsked(run=name, key=run.effects[0])))
         else:
-            if run.done < half // 2:
-                self._after(half // 2 - run.done, run, lambda: self._tell(RunProgress(run=name, permille=250)))
-            self._after(half - run.done, run, lambda: self._tell(EffectAsked(run=name, key=ONCE)))
+            self._after(run.takes - run.done, run, lambda: self._end(run, self._behaviour.outcome(run)))
 
-    def _end_later(self, run: _Run) -> None:
-        value = answer_to(run.order.task) if run.sane else b'"nonsense"'
-        self._after(max(0, run.took - run.done), run, lambda: self._end(run, value, ""))
+    def _answered(self, run: Run, answer: AnswerEffect) -> None:
+        if run.works and answer.key in run.effects[:1]:
+            run.granted.append((answer.key, answer.granted, answer.before))
+            if answer.granted:
+                self._site.later(_DISK, partial(self._site.tell, EffectDone(run=answer.run, key=answer.key)))
+            run.effects, run.done = run.effects[1:], run.takes // 2
+            self._work(run)
 
-    def _end(self, run: _Run, value: bytes | None, error: str) -> None:
+    def _end(self, run: Run, *reports: msgspec.Struct, pause: int = 500) -> None:
         del self._runs[run.order.agent]
-        self._tell(RunEnded(run=run.order.run, value=value, error=error))
-        self._later(1_000, AgentReady(agent=run.order.agent, type=POOL.type))
+        run.ended = self._site.now()
+        for report in reports:
+            self._site.tell(report)
+        self._ready(pause, run.order.agent)
 
-    def _break(self, run: _Run) -> None:
-        del self._runs[run.order.agent]
-        self._tell(RunEnded(run=run.order.run, error="it ended with exit status 1", lost=True))
-        self._tell(AgentGone(agent=run.order.agent, reason="it ended"))
-        self._later(_MEND, AgentReady(agent=run.order.agent, type=POOL.type))
+    def _ready(self, delay: int, agent: str) -> None:
+        self._site.later(delay, partial(self._site.tell, AgentReady(agent=agent, type=agent.rpartition("-")[0])))
+
+    def _after(self, delay: int, run: Run, act: Callable[[], None]) -> None:
+        """Do something with a run, if its process still lives by then."""
+        life = run.life
+
+        def due() -> None:
+            if self._runs.get(run.order.agent) is run and run.life == life:
+                act()
+
+        self._site.later(delay, due)
 
     # directories
 
     def _carry_out(self, order: msgspec.Struct) -> None:
         answer = self.shelf.carry_out(order)
         if answer is not None:
-            self._tell(answer)
+            self._site.tell(answer)
 
     def _freeze(self, name: str) -> None:
         """Its step is over, and its process has ended."""
         for run in self._of(name):
-            if run.order.checkpoint is not None and not run.took:  # it moves on before it has begun
+            if run.order.checkpoint is not None and not run.takes:  # it moves on before it has begun
                 self._restore(run, run.order.checkpoint)
         for run in self._of(name):
-            files = run.files(self._now)
-            run.done, _ = msgspec.json.decode(files["plan"])[1:]
-            run.life, run.works, run.frozen = run.life + 1, False, True
+            run.done = run.done_at(self._site.now())
+            run.life, run.works, run.frozen, run.breaks = run.life + 1, False, True, False
         self._copy(name, final=True)
 
     def _copy(self, name: str, *, final: bool) -> None:
-        found = self._of(name)
+        found, tell = self._of(name), self._site.tell
         if not found:
-            self._tell(RunCopied(run=name, error="the run has ended", final=final))
+            tell(RunCopied(run=name, error="the run has ended", final=final))
             return
         try:
-            files = found[0].files(self._now)
+            files = found[0].files(self._site.now())
             root, size = self.shelf.pack(files), sum(map(len, files.values()))
         except ZenmeshError as error:
-            self._tell(RunCopied(run=name, error=str(error), final=final))
+            tell(RunCopied(run=name, error=str(error), final=final))
         else:
-            self._tell(RunCopied(run=name, root=root, size=size, final=final))
+            tell(RunCopied(run=name, root=root, size=size, final=final))
 
-    def _restore(self, run: _Run, checkpoint: bytes) -> None:
+    def _restore(self, run: Run, checkpoint: bytes) -> None:
         try:
             files = self.shelf.unpack(checkpoint)
         except ZenmeshError as error:
-            del self._runs[run.order.agent]
-            self._tell(RunEnded(run=run.order.run, error=str(error), lost=True))
-            self._later(_LOAD, AgentReady(agent=run.order.agent, type=POOL.type))
+            self._end(run, RunEnded(run=run.order.run, error=str(error), lost=True), pause=self._behaviour.load)
         else:
-            run.took, run.done, run.asked = msgspec.json.decode(files["plan"])
+            run.takes, run.done, run.effects = msgspec.json.decode(files["plan"])
             run.sane = files["seal"] == _seal(run.order.task, files["plan"])
             self._work(run)
-
-    # time
-
-    def _with_disk(self, delay: int, act: Callable[[], None]) -> None:
-        """Do something that needs the disk, on which the process may end."""
-        self._process.world.later(delay, lambda: self._process.attempt(act))
-
-    def _after(self, delay: int, run: _Run, act: Callable[[], None]) -> None:
-        """Do something with a run, if its process still lives by then."""
-        life = run.life
-
-        def due() -> None:
-            if self._process.alive and self._runs.get(run.order.agent) is run and run.life == life:
-                act()
-
-        self._process.world.later(delay, due)
-
-    def _later(self, delay: int, body: msgspec.Struct) -> None:
-        self._process.world.later(delay, lambda: self._tell(body))
-
-    def _tell(self, body: msgspec.Struct) -> None:
-        if self._process.alive:
-            self._process.feed(Notice(body=body))

@@ -1,62 +1,39 @@
-"""Agents for the small world: they take time instead of processors, and end with their host.
+"""Connects the agents of `chaos.workers` to the small world, with a behaviour that the test sets.
 
-    work = SimulatedAgents(town, {"beta": (Pool(type="indexer", command=("x",), count=2),)})
-    work.takes = 3 * SECOND                       # each task
-    work.runs                                     # every run that began: (host, agent, task, at)
+    agents = SimulatedAgents(town, {"beta": (Pool(type="indexer", command=("x",), count=2),)})
+    agents.takes = 3 * SECOND                       # each task
+    agents.runs                                     # every run that began
 
-What an agent has done so far is its checkpoint: one that goes on from it needs the rest of the time only.
+All hosts share one chunk store, and every directory counts as present.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 import msgspec
 
-from mesh.protocol.agent_io import (
-    AgentReady,
-    AnswerEffect,
-    CopyRun,
-    DropRun,
-    EffectAsked,
-    EffectDone,
-    FreezeRun,
-    Pool,
-    ReportAgents,
-    RunCopied,
-    RunEnded,
-    RunProgress,
-    RunTask,
-    StopRun,
-    ThawRun,
-)
-from mesh.protocol.chunk_io import FindMissing, MissingFound
+from chaos.disk import SimulatedDisk
+from chaos.shelf import Shelf
+from chaos.workers import Run, Site, Workers
+from mesh.protocol.agent_io import Pool, RunEnded, RunTask
 from mesh.protocol.events import Notice
 from tests.support.small_swarms import Town
 from tests.support.small_world import Host
-from wire.ids import sha256
+from wire.rng import Rng
 from wire.time import SECOND
 
-COPY = SECOND // 100
-DRAIN = SECOND // 20
 
-
-@dataclass
-class Run:
-    host: str
-    order: RunTask
-    machine: object
-    began: int
-    done: int = 0  # microseconds of work, when it began to work the last time
-    works: bool = True
-    ended: int | None = None
-    granted: list[tuple[str, bool, str]] = field(default_factory=list)
+class _SharedShelf(Shelf):
+    def missing(self, root: bytes) -> list[bytes]:
+        return []
 
 
 class SimulatedAgents:
-    """Carries out what nodes order, for all hosts of a town."""
+    """The agents of all hosts of a town."""
+
+    load = 1000
 
     def __init__(self, town: Town, pools: dict[str, tuple[Pool, ...]]) -> None:
         self.town = town
@@ -65,106 +42,44 @@ class SimulatedAgents:
         self.runs: list[Run] = []
         self.work: Callable[[Run], bytes] = lambda run: json.dumps({"by": run.host}).encode()
         self.fails: Callable[[Run], str] = lambda run: ""
+        self.ends: Callable[[Run], dict] = lambda run: {}  # more fields of RunEnded
         self.dies = False  # a run that fails took its agent with it
         self.effects: tuple[str, ...] = ()  # each run asks for these before it ends
-        self.checkpoints: dict[bytes, int] = {}
+        self._disk = SimulatedDisk(rng=Rng(0))
+        self._shelf = _SharedShelf(self._disk)
+        self._workers: dict[object, Workers] = {}  # by machine
         town.world.instruct = self.take
 
+    def plan(self, run: Run) -> None:
+        run.takes, run.effects = self.takes, self.effects
+        self.runs.append(run)
+
+    def last_step(self) -> int:
+        return SECOND // 20
+
+    def outcome(self, run: Run) -> RunEnded:
+        error = self.fails(run)
+        value = None if error else self.work(run)
+        ended = RunEnded(run=run.order.run, value=value, error=error, lost=self.dies, log="done\n")
+        return msgspec.structs.replace(ended, **self.ends(run))
+
     def take(self, host: Host, order: msgspec.Struct) -> None:
-        machine = host.machine
-        match order:
-            case ReportAgents():
-                for pool in self.pools.get(host.name, ()):
-                    for agent in pool.agents():
-                        self._tell(host, machine, 1000, AgentReady(agent=agent, type=pool.type))
-            case RunTask():
-                busy = [run for run in self.runs if run.machine is machine and run.ended is None]
-                assert order.agent not in [run.order.agent for run in busy], "an agent does one run at a time"
-                run = Run(host.name, order, machine, self.town.world.now)
-                run.done = self.checkpoints.get(order.checkpoint or b"", 0)
-                self.runs.append(run)
-                if self.effects:
-                    self._tell(host, machine, self.takes // 2, EffectAsked(run=order.run, key=self.effects[0]))
-                else:
-                    self._tell(host, machine, self.takes // 2, RunProgress(run=order.run, permille=500, note="half"))
-                    self._end_later(host, run)
-            case AnswerEffect(run=name, key=key, granted=granted, before=before):
-                run = self._run(machine, name)
-                run.granted.append((key, granted, before))
-                if granted:
-                    self._tell(host, machine, 1000, EffectDone(run=name, key=key))
-                left = self.effects[self.effects.index(key) + 1 :]
-                if left:
-                    self._tell(host, machine, 2000, EffectAsked(run=name, key=left[0]))
-                else:
-                    run.done, run.began = self.takes // 2, self.town.world.now
-                    self._end_later(host, run)
-            case StopRun(run=name):
-                for run in self.runs:
-                    if run.order.run == name and run.ended is None and run.machine is machine:
-                        self._end(host, run, RunEnded(run=name, error="stopped"))
-            case CopyRun(run=name):
-                self._copy(host, name, COPY, final=False)
-            case FreezeRun(run=name):
-                self._copy(host, name, DRAIN, final=True)
-            case ThawRun(run=name):
-                run = self._run(machine, name)
-                run.works, run.began = True, self.town.world.now
-                self._end_later(host, run)
-            case DropRun(run=name):
-                for run in self.runs:
-                    if run.order.run == name and run.ended is None and run.machine is machine:
-                        run.ended = self.town.world.now
-                        self._ready(host, run)
-            case FindMissing(root=root):
-                self._tell(host, machine, COPY, MissingFound(root=root))
+        workers = self.of(host)
+        assert not (isinstance(order, RunTask) and workers.busy(order.agent)), "an agent does one run at a time"
+        workers.take(order)
 
-    def _run(self, machine: object, name: str) -> Run:
-        return next(
-            run for run in self.runs if run.order.run == name and run.ended is None and run.machine is machine
-        )
+    def of(self, host: Host) -> Workers:
+        """The agents of the process that runs on `host` now."""
+        world, machine = self.town.world, host.machine
 
-    def _copy(self, host: Host, name: str, delay: int, *, final: bool) -> None:
-        run, machine = self._run(host.machine, name), host.machine
+        def later(delay: int, act: Callable[[], None]) -> None:
+            world.later(delay, lambda: act() if host.machine is machine else None)
 
-        def copy() -> None:
-            if run.ended is not None or host.machine is not machine:
-                return
-            now = self.town.world.now
-            done = run.done + now - run.began
-            if final:
-                run.works, run.done = False, done
-            root = sha256(f"{name}/{done}".encode())
-            self.checkpoints[root] = done
-            self._tell(host, machine, 0, RunCopied(run=name, root=root, size=done, final=final))
+        def tell(body: msgspec.Struct) -> None:
+            later(0, lambda: world.deliver(host, Notice(body=body)))
 
-        self.town.world.later(delay, copy)
-
-    def _end_later(self, host: Host, run: Run) -> None:
-        began = run.began
-
-        def end() -> None:
-            if run.ended is None and run.works and run.began == began and host.machine is run.machine:
-                error = self.fails(run)
-                value = None if error else self.work(run)
-                self._end(
-                    host, run, RunEnded(run=run.order.run, value=value, error=error, lost=self.dies, log="done\n")
-                )
-
-        self.town.world.later(max(0, self.takes - run.done), end)
-
-    def _end(self, host: Host, run: Run, ended: RunEnded) -> None:
-        run.ended = self.town.world.now
-        self._tell(host, run.machine, 0, ended)
-        self._ready(host, run)
-
-    def _ready(self, host: Host, run: Run) -> None:
-        agent = run.order.agent
-        self._tell(host, run.machine, 500, AgentReady(agent=agent, type=agent.rpartition("-")[0]))
-
-    def _tell(self, host: Host, machine: object, delay: int, body: msgspec.Struct) -> None:
-        def tell() -> None:
-            if host.machine is machine:  # else it was started anew meanwhile, and its agents are others
-                self.town.world.deliver(host, Notice(body=body))
-
-        self.town.world.later(delay, tell)
+        if machine not in self._workers:
+            site = Site(host.name, self._disk, lambda: world.now, later, tell)
+            self._workers[machine] = Workers(site, self.pools.get(host.name, ()), self)
+            self._workers[machine].shelf = self._shelf
+        return self._workers[machine]

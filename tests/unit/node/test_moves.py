@@ -163,7 +163,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
 def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two gigabytes took more than two minutes, and could never move."""
     town, agents, _ = busy_town()
-    agents.runs[0].began += 1  # it does not end
+    agents.runs[0].life += 1  # it does not end
     town.world.instruct = lambda host, order: town.world.later(
         300 * SECOND if isinstance(order, FindMissing) else 0, lambda: agents.take(host, order)
     )
@@ -198,8 +198,8 @@ def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
     town.world.start(town["gamma"])
     while ask(town, "alpha", TaskShow(task=task["id"]))["state"] != "DONE":
         town.world.run(SECOND // 10)
-        at_work = [run for run in agents.runs if run.ended is None and run.works]
-        assert len([run for run in at_work if run.machine is town[run.host].machine]) <= 1
+        runs = {(run.host, run.order.run) for run in agents.runs}
+        assert sum(agents.of(town[host]).at_work(run) for host, run in runs) <= 1
     assert agents.runs[-1].order.checkpoint is not None or away_s == 30
 
 
@@ -249,7 +249,7 @@ def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
 def test_an_agent_that_moved_ends_with_its_lease() -> None:
     """Its borrower was away for too long, comes back, and does not wait for it."""
     town, agents, task = busy_town()
-    agents.takes = 100 * SECOND
+    agents.runs[0].takes = 100 * SECOND
     assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
     town.world.run(SECOND)
     town.world.crash(town["alpha"])

@@ -6,7 +6,6 @@ import json
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from mesh.protocol.agent_io import AgentGone, Pool
 from mesh.protocol.chunk_io import FindMissing
@@ -332,8 +331,7 @@ def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) ->
     """They stayed as long as the task was listed: for 2,000 tasks."""
     monkeypatch.setattr("mesh.protocol.work.tasks.LOOK_FOR_OLD", 60 * SECOND)
     town, agents = town_of({"beta": (pool(),)})
-    end = agents._end
-    monkeypatch.setattr(agents, "_end", lambda host, run, ended: end(host, run, replace(ended, files=b"r" * 32)))
+    agents.ends = lambda run: {"files": b"r" * 32}
     task = submit(town, want_files=True, wait_s=30)
     assert task["files"] == (b"r" * 32).hex()
     kept = town.node("alpha").services.find(Transfers)._kept
