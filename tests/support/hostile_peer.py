@@ -19,6 +19,7 @@ from libp2p.abc import INetStream
 
 from consensus.tickets import Ticket, parse_ticket
 from mesh.protocol.messages import Capabilities, Discovery, Ping
+from mesh.runtime.hardening.pubsub import BURST
 from tests.support.bad_frames import BAD_FRAMES
 from tests.support.bare_libp2p import MESHSUB
 from tests.support.hostile import MALFORMED, prefixed, signed_by, tcp_to
@@ -31,7 +32,7 @@ HOUR_MS = 3_600_000
 TURN_S = 0.05  # between two strokes, where many a second prove no more than a few
 STRANGERS = 24
 IDLE_CONNECTIONS = 400
-COSTLY = 100  # messages to one RPC
+COSTLY = 3 * BURST  # messages in one RPC: a flood by itself, however slowly this process runs
 Stroke = Callable[["Rogue"], Awaitable[None]]
 
 

@@ -74,7 +74,9 @@ class MeshPubsub(Pubsub):
         if debt >= REST_S:
             self.on_flood(forwarder)
             await trio.sleep(debt)
-        return await read(*args)
+        data = await read(*args)
+        self._pace(forwarder).take(0, trio.current_time())
+        return data
 
     def _pace(self, forwarder: Any) -> Tokens:
         pace = self._paces.get(forwarder)
@@ -85,9 +87,13 @@ class MeshPubsub(Pubsub):
         return pace
 
     async def push_msg(self, msg_forwarder: Any, msg: Any) -> None:
-        """What is too much is dropped before its signature costs anything: gossip is lossy by contract."""
-        own = msg_forwarder == self.my_id
-        if not own and self._pace(msg_forwarder).take(1, trio.current_time()):
+        """What is too much is dropped before its signature costs anything: gossip is lossy by contract.
+
+        A message counts at the time of its arrival. Otherwise the bucket of a slow node would refill while it checks
+        signatures, and that node would never see a flood.
+        """
+        pace = self._pace(msg_forwarder)
+        if msg_forwarder != self.my_id and pace.take(1, pace.at):
             self._offences["dropped_gossip"] += 1
             return
         try:
@@ -109,6 +115,7 @@ class MeshGossipSub(GossipSub):
 
     def gossip_heartbeat(self) -> Any:
         self.recent_message_deliveries.clear()  # grows without bound when adaptive gossip is off
+        self.equivocation_detection.clear()  # keeps whole messages; signed logs detect forks by themselves
         return super().gossip_heartbeat()
 
     async def handle_prune(self, prune_msg: Any, sender_peer_id: Any) -> None:

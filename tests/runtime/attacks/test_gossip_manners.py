@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -40,7 +42,12 @@ async def test_forged_gossip_is_an_offence_of_the_forwarder() -> None:
                 assert not [event for event in victim.events if getattr(event, "message", b"") == b"forged"]
 
 
-async def test_a_flood_of_gossip_is_dropped_slowed_and_charged(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("signature_s", [0.0, 0.02], ids=["fast node", "slow node"])
+async def test_a_flood_of_gossip_is_dropped_slowed_and_charged(monkeypatch: pytest.MonkeyPatch, signature_s) -> None:
+    checked, check, now = [], pubsub.pubsub.signature_validator, trio.current_time
+    clock = SimpleNamespace(current_time=lambda: now() + signature_s * len(checked), sleep=trio.sleep)
+    monkeypatch.setattr(pubsub.pubsub, "signature_validator", lambda message: checked.append(1) or check(message))
+    monkeypatch.setattr(pubsub, "trio", clock)
     monkeypatch.setattr(pubsub, "BURST", 50)
     monkeypatch.setattr(pubsub, "MESSAGES_S", 50)
     with within(PATIENCE_S):
