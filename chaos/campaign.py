@@ -17,9 +17,10 @@ from dataclasses import dataclass
 from itertools import islice
 from multiprocessing import get_context
 
-from chaos.canaries import CANARIES, Catch, hunt
+from chaos.canaries import CANARIES
 from chaos.checkers import Violation
 from chaos.generator import NAME
+from chaos.hunting import Catch, hunt
 from chaos.named import FAULTS_S, named
 from chaos.runner import run
 from chaos.scenario import Scenario

@@ -13,17 +13,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from chaos.host import Host
-from chaos.links import MAX_WAITING
+from chaos.links import MAX_WAITING, Links
+from chaos.simulation import Simulation
 from chaos.trace import Kind, type_name
 from mesh.protocol.events import GossipReceived, StreamOffence
 from wire.errors import RemoteError
 from wire.ids import PeerId
-
-if TYPE_CHECKING:
-    from chaos.world import World
 
 DEGREE, DEGREE_LOW, DEGREE_HIGH, LAZY = 6, 4, 12, 6
 HEARTBEAT = 1_000_000
@@ -54,7 +51,8 @@ class _Subscriber:
 class Gossip:
     """Every topic of a world (there is one per federation)."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Simulation, links: Links) -> None:
+        self._links = links
         self._world = world
         self._rng = world.rng.split("gossip")
         self._subscribers: dict[str, _Subscriber] = {}
@@ -83,7 +81,7 @@ class Gossip:
     def _spread(self, subscriber: _Subscriber, letter: Letter, source: str | None) -> None:
         if len(subscriber.mesh) < DEGREE_LOW:
             self._fill(subscriber)
-        host, linked = subscriber.host, self._world.links.linked
+        host, linked = subscriber.host, self._links.linked
         for name, neighbour in subscriber.mesh.items():
             other = self._subscribers.get(name)
             has = other is not None and letter.number in other.seen  # then it says IDONTWANT
@@ -91,7 +89,7 @@ class Gossip:
                 self._pass(host, neighbour, letter)
 
     def _pass(self, source: Host, target: Host, letter: Letter) -> None:
-        world, way = self._world, self._world.links.conditions(source, target)
+        world, way = self._world, self._links.conditions(source, target)
         if way.clogs:
             if len(way.behind) < MAX_WAITING:
                 way.behind.append(partial(self._pass, source, target, letter))
@@ -102,7 +100,7 @@ class Gossip:
                 letter if message is letter.message else Letter(world.number(), letter.author, letter.topic, message)
             )
             for _ in range(copies):
-                delay = world.links.delay(way, len(message))
+                delay = self._links.delay(way, len(message))
                 if delay is None or (way.corrupt and self._rng.random() < way.corrupt):
                     continue
                 if way.reorder and self._rng.random() < way.reorder:
@@ -114,7 +112,7 @@ class Gossip:
         process = host.process
         if subscriber is None or process is None or letter.number in subscriber.seen:
             return
-        if process.paused or letter.author == host.peer or not self._world.links.trusts(host, source):
+        if process.paused or letter.author == host.peer or not self._links.trusts(host, source):
             return
         self._remember(subscriber, letter, relayed=False)
         self._world.trace.note(self._world.now, host.name, Kind.ARRIVED, letter.number, source.name)
@@ -140,12 +138,12 @@ class Gossip:
     def _fill(self, subscriber: _Subscriber) -> None:
         """Drop who is gone; when few are left, graft others, who take us into their mesh too."""
         host, mesh = subscriber.host, subscriber.mesh
-        passes = self._world.links.gossip_passes
+        passes = self._links.gossip_passes
         for name in [n for n, other in mesh.items() if n not in self._subscribers or not passes(host, other)]:
             del mesh[name]
         if len(mesh) >= DEGREE_LOW:
             return
-        neighbours = self._world.links.neighbours(host)
+        neighbours = self._links.neighbours(host)
         others = [other for other in neighbours if other.name not in mesh and other.name in self._subscribers]
         for other in self._rng.sample(others, DEGREE - len(mesh)):
             peer_mesh = self._subscribers[other.name].mesh
@@ -168,11 +166,11 @@ class Gossip:
             listener = self._subscribers.get(other.name)
             if listener is None or numbers <= listener.seen.keys():
                 continue  # as a rule it has seen them all
-            if self._world.links.gossip_passes(subscriber.host, other):
+            if self._links.gossip_passes(subscriber.host, other):
                 for letter in (letter for letter in letters if letter.number not in listener.seen):
                     self._pass(subscriber.host, other, letter)
 
     def _listeners(self, subscriber: _Subscriber) -> Iterator[Host]:
         """A few hosts linked outside the mesh, to tell what was seen lately."""
-        drawn = self._world.links.some_ends(subscriber.host, self._rng, LAZY + len(subscriber.mesh))
+        drawn = self._links.some_ends(subscriber.host, self._rng, LAZY + len(subscriber.mesh))
         return islice((other for other in drawn if other.name not in subscriber.mesh), LAZY)

@@ -2,15 +2,40 @@
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from chaos.actions import Left
 from chaos.clocks import Clocks
 from chaos.colony import Home
 from chaos.disk import SimulatedDisk
-from chaos.process import Process
+from chaos.workers import Workers
 from mesh.protocol.commands import Outcome
+from mesh.protocol.events import InEvent
+from mesh.protocol.node.node import Node
+from mesh.storage.store import Store
 from wire.ids import PeerId
+
+
+class Running(Protocol):
+    """A process, as the network, faults and checkers see it. `chaos.process` implements it."""
+
+    host: Host
+    store: Store
+    node: Node
+    workers: Workers
+    inbox: deque[InEvent]
+    paused: bool
+    in_doubt: bool
+    fuse: int | None
+
+    @property
+    def alive(self) -> bool: ...
+    def feed(self, event: InEvent) -> None: ...
+    def resume(self) -> None: ...
+    def reschedule(self) -> None: ...
+    def stop(self) -> None: ...
 
 
 @dataclass(eq=False, slots=True)
@@ -22,7 +47,7 @@ class Host:
     address: str
     disk: SimulatedDisk
     clocks: Clocks = field(default_factory=Clocks)
-    process: Process | None = None
+    process: Running | None = None
     boots: int = 0
     height: int = 0  # of its chain, as its last step left it
     lag: int = 0  # microseconds by which every event is handled late

@@ -14,9 +14,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
 
 from chaos.host import Host
+from chaos.simulation import Simulation
 from chaos.trace import Kind, type_name
 from mesh.protocol.events import AddressesChanged, DialFailed, MessageReceived, PeerDown, PeerUp
 from mesh.protocol.peers.relaying import carrier_of
@@ -24,9 +24,6 @@ from wire.frame import code_of
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import Channel, MessageType
-
-if TYPE_CHECKING:
-    from chaos.world import World
 
 DIAL_TIMEOUT = 5_000_000
 ADDRESS_POLL = 1_000_000  # by when a host notices that its address is another
@@ -95,7 +92,7 @@ class Connection:
 class Links:
     """All connections of a world."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Simulation) -> None:
         self._world = world
         self._rng = world.rng.split("links")
         self._conditions: dict[tuple[str, str], Conditions] = {}

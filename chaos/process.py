@@ -10,11 +10,17 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from chaos.colony import Colony
 from chaos.disk import Crash
-from chaos.scenario import Policy
+from chaos.gossip import Gossip
+from chaos.host import Host, Running
+from chaos.links import Links
+from chaos.rules import Rules
+from chaos.scenario import Policy, Scenario
 from chaos.trace import Kind
+from chaos.trace import Trace as WorldTrace
 from chaos.workers import POOL, Seeded, Site, Workers
 from consensus.bft.desk import ReplicaConfig
 from consensus.governance.proposals import Choice
@@ -27,6 +33,7 @@ from mesh.protocol.effects import (
     Effect,
     Halt,
     Instruct,
+    Persist,
     Publish,
     Reply,
     SaveFile,
@@ -41,10 +48,8 @@ from mesh.protocol.node.assembly import Recovered, assemble
 from mesh.protocol.node.node import Node
 from mesh.storage.store import Doubt, Record, Store
 from wire.errors import StoreError
-
-if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.world import World
+from wire.keys import Verify
+from wire.rng import Rng
 
 _CHOICES = {
     Policy.APPROVE: (Choice.APPROVE,),
@@ -58,7 +63,31 @@ _ENDS = (Crash, StoreError, AssertionError)  # what ends a process: a plan, its 
 _WALL_PERIOD = 1_000_000  # the daemon reads its wall clock once a second
 
 
-def _config(world: World, host: Host) -> NodeConfig:
+class Environment(Protocol):
+    """What a process needs of the world (`chaos.world`)."""
+
+    now: int
+    scenario: Scenario
+    rng: Rng
+    rules: Rules
+    trace: WorldTrace
+    verify: Verify
+    colony: Colony
+    links: Links
+    gossip: Gossip
+
+    def at(self, time: int, action: Callable[[], None]) -> None: ...
+    def later(self, delay: int, action: Callable[[], None]) -> None: ...
+    def count(self, what: str) -> None: ...
+    def bootstrap(self, host: Host) -> list[Host]: ...
+    def crashed(self, host: Host, why: str) -> None: ...
+    def fallen(self, process: Running, invariant: str) -> None: ...
+    def watch(self, process: Running, event: InEvent) -> None: ...
+    def kept(self, process: Running, record: Persist) -> None: ...
+    def release(self, process: Running, effect: Effect) -> None: ...
+
+
+def _config(world: Environment, host: Host) -> NodeConfig:
     """As the scenario has it. Where queens vote each in its own way, a queen's way is the same after each start."""
     scenario = world.scenario
     choice = world.rng.split(f"{host.name}/policy").choice(_CHOICES[scenario.policy])
@@ -76,7 +105,7 @@ def _config(world: World, host: Host) -> NodeConfig:
 class Process:
     """A running node. Made by `boot`; gone when its host forgets it."""
 
-    def __init__(self, world: World, host: Host, store: Store, node: Node) -> None:
+    def __init__(self, world: Environment, host: Host, store: Store, node: Node) -> None:
         self.world = world
         self.host = host
         self.store = store
@@ -90,7 +119,7 @@ class Process:
         self._deadline: int | None = None  # of the node, after its last step, on its own clock
 
     @classmethod
-    def boot(cls, world: World, host: Host) -> Process:
+    def boot(cls, world: Environment, host: Host) -> Process:
         """Start on what is on the disk. Raises Crash, or StoreError when the disk cannot be used."""
         host.boots += 1
         store, read = Store.open(STATE, host.disk, expected=True)

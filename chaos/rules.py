@@ -8,17 +8,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, ClassVar, Protocol
+from typing import ClassVar, Protocol
 
 from chaos.deceits import Deceiver
+from chaos.host import Running
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit, commits
 from mesh.storage.store import Recovered
 from wire.ids import sha256
 from wire.rng import Rng
-
-if TYPE_CHECKING:
-    from chaos.process import Process
 
 _REPLAYS = 64  # messages that a liar keeps to say again
 _SAYINGS = 1 << 16  # of which it is known how often they were said
@@ -69,7 +67,7 @@ class Rules:
         """What a start makes of what is on its disk."""
         return found
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         """A node was made; a canary may cripple it."""
 
     def spoken(self, host: Speaker, message: bytes, to: str = "") -> Iterable[bytes]:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import PurePath
 
+from chaos.canaries import CANARIES
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
 from chaos.checkers.convergence import converged, forked
 from chaos.checkers.lending import unfinished
@@ -91,8 +92,6 @@ def run(
 
 def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
     """The rules of a world with that planted fault; the honest ones without."""
-    from chaos.canaries import CANARIES
-
     if canary is None:
         return Rules
     if canary not in CANARIES:

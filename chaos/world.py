@@ -10,22 +10,21 @@ called after every event that a node handled and before every effect that is rel
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from chaos.actions import Left, Roam
-from chaos.agenda import Agenda
+from chaos.actions import Left
 from chaos.colony import Colony, Home, found
 from chaos.disk import Crash, SimulatedDisk
 from chaos.gossip import Gossip
-from chaos.host import Host
+from chaos.host import Host, Running
 from chaos.ledger import Ledger, quorum
 from chaos.links import Links
 from chaos.process import STATE, Process
 from chaos.rules import Rules
 from chaos.scenario import Scenario
-from chaos.trace import Kind, Trace
+from chaos.simulation import Simulation
+from chaos.trace import Kind
 from mesh.protocol.commands import Operation
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.effects import Effect, Persist
@@ -43,23 +42,23 @@ BOOTSTRAPS = 3  # addresses that each host is told of
 class Observer(Protocol):
     """Somebody who watches every step and changes nothing."""
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> None:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         """A node has handled `event`, and what followed is done."""
 
-    def asking(self, world: World, process: Process, request: int, operation: Operation) -> None:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         """A user is about to ask a node."""
 
-    def persisted(self, world: World, process: Process, record: Persist) -> None:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         """A record is durable."""
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> None:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         """An effect is about to leave a process."""
 
-    def fallen(self, world: World, process: Process, invariant: str) -> None:
+    def fallen(self, world: World, process: Running, invariant: str) -> None:
         """A node stopped itself: an invariant of its own is broken."""
 
 
-class World:
+class World(Simulation):
     """Everything that a scenario happens in."""
 
     def __init__(
@@ -69,13 +68,8 @@ class World:
         rules: Callable[[Rng], Rules] = Rules,
         keep: bool = False,
     ) -> None:
-        self.scenario = scenario
-        self.rng = Rng(scenario.seed)
-        self.now = 0
-        self.trace = Trace(keep)
-        self.counters: Counter[str] = Counter()
+        super().__init__(scenario, rules, keep)
         self.verify: keys.Verify = MemoVerifier() if scenario.memo else keys.verify
-        self.rules = rules(self.rng.split("rules"))
         self.observers = tuple(observers)
         names = [f"s{number}" for number in range(1, scenario.swarms + 1)]
         self.colony: Colony = found(
@@ -89,17 +83,10 @@ class World:
             expire_s=scenario.expire_s,
         )
         self.ledger = Ledger(self.colony.verified, self.verify)
-        self.hosts: dict[str, Host] = {}
         self.links = Links(self)
-        self.gossip = Gossip(self)
-        self._addresses: dict[str, Host] = {}
+        self.gossip = Gossip(self, self.links)
         self._owners: dict[bytes, Host] = {}
-        self._peers: dict[PeerId, Host] = {}
-        self._agenda = Agenda()
-        self.scattered = bool(scenario.closed) or any(isinstance(action, Roam) for action in scenario.actions)
         self.core: Sequence[Host] = ()  # who is healed; nobody before the faults are over
-        self._numbers = 0
-        self.events = 0
         for home in self.colony.homes:
             self.settle_in(home, home.name)
 
@@ -130,10 +117,6 @@ class World:
         self._addresses[host.address] = host
         self.links.roamed(host)
 
-    def host_of(self, peer: PeerId) -> Host | None:
-        """The first host of a peer."""
-        return self._peers.get(peer)
-
     def instances(self, peer: PeerId) -> list[Host]:
         """All hosts of a peer, none of which others can tell from the rest: twins have one key."""
         return [host for host in self.hosts.values() if host.peer == peer]
@@ -141,11 +124,6 @@ class World:
     def owner(self, swarm: bytes) -> Host:
         """The first host of a swarm."""
         return self._owners[swarm]
-
-    def at_address(self, address: str) -> Host | None:
-        """Who listens there, or would."""
-        host = self._addresses.get(address)
-        return host if host is not None and host.address == address else None
 
     def bootstrap(self, host: Host) -> list[Host]:
         """Whose addresses the configuration of `host` names: its neighbours in a ring, enough to find all others, or
@@ -227,56 +205,15 @@ class World:
             host.process.feed(Command(request_id=request, operation=operation))
         return request
 
-    # time
-
-    def at(self, time: int, action: Callable[[], None]) -> None:
-        """Let something happen at a time (not in the past)."""
-        self._numbers += 1
-        self._agenda.add((max(time, self.now), self._numbers, action))
-
-    def later(self, delay: int, action: Callable[[], None]) -> None:
-        """Let something happen after a while."""
-        self.at(self.now + delay, action)
-
-    def run(self, until: int) -> None:
-        """Let everything happen that happens before `until`, and be there."""
-        due = self._agenda.due
-        while (entry := due(until)) is not None:
-            self.now = entry[0]
-            self.events += 1
-            entry[2]()
-        self.now = max(self.now, until)
-
-    def run_until(self, condition: Callable[[], bool], limit: int) -> bool:
-        """Let things happen until `condition` holds; False when it did not before `limit`."""
-        while not condition():
-            entry = self._agenda.due(limit)
-            if entry is None:
-                self.now = max(self.now, limit)
-                return condition()
-            self.now = entry[0]
-            self.events += 1
-            entry[2]()
-        return True
-
-    def number(self) -> int:
-        """A number that no other thing in this world has."""
-        self._numbers += 1
-        return self._numbers
-
     # what others hear of
 
-    def count(self, what: str) -> None:
-        """One more of something that the summary tells."""
-        self.counters[what] += 1
-
-    def fallen(self, process: Process, invariant: str) -> None:
+    def fallen(self, process: Running, invariant: str) -> None:
         """A node found an invariant of its own broken, and stops."""
         self.crashed(process.host, f"a broken invariant of its own: {invariant}")
         for observer in self.observers:
             observer.fallen(self, process, invariant)
 
-    def watch(self, process: Process, event: InEvent) -> None:
+    def watch(self, process: Running, event: InEvent) -> None:
         """Tell the observers of a step; who was late starts once a chain names it."""
         chain = process.node.context.chain
         process.host.height = chain.height
@@ -288,12 +225,12 @@ class World:
         for observer in self.observers:
             observer.stepped(self, process, event)
 
-    def kept(self, process: Process, record: Persist) -> None:
+    def kept(self, process: Running, record: Persist) -> None:
         """Tell the observers of a record that is durable."""
         for observer in self.observers:
             observer.persisted(self, process, record)
 
-    def release(self, process: Process, effect: Effect) -> None:
+    def release(self, process: Running, effect: Effect) -> None:
         """Tell the observers of an effect."""
         for observer in self.observers:
             observer.releasing(self, process, effect)

@@ -1,7 +1,7 @@
 """Planted faults that the harness must catch: a canary is a set of rules of the world that breaks one promise.
 
 No product code knows of them: `Scenario.canary` names one, and the world follows its rules, not the honest ones.
-Whatever breaks the promise in earnest would be caught in the same way. `hunt` counts how many seeds that takes.
+Whatever breaks the promise in earnest would be caught in the same way.
 """
 
 from __future__ import annotations
@@ -46,7 +46,6 @@ from chaos.canaries.voting import (
     Splitting,
     Undercounting,
 )
-from chaos.checkers import ALL, OWN_INVARIANTS, Violation
 from chaos.generator import generate
 from chaos.rules import Rules
 from chaos.scenario import Policy, Scenario
@@ -55,7 +54,6 @@ from wire.rng import Rng
 FEWEST = 3  # swarms of a federation in which something can go wrong
 WITH_A_LIAR, WITH_A_FORK = 4, 5  # and in which one of them may be hostile
 WITH_MUCH_TO_SAY = 10  # few of a liar's words are batches, and few of its bits are signatures
-MOST_SEEDS = 100
 HOSTILE = (Deceive, Lie, Silence, Twin)  # whose host is not to be healed
 REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, writes what nobody hears, is replaced, and comes back
     Cut(at_ms=8_000, sources=("s1",), targets=("s2", "s3", "s1b"), for_ms=25_000),
@@ -125,15 +123,6 @@ class Canary:
         actions = sorted([*drawn.actions, *self.plot], key=lambda action: action.at_ms)
         planted = replace(drawn, canary=self.name, actions=tuple(actions), core=self.core)
         return replace(planted, late=(), policy=Policy.APPROVE) if self.plain else planted
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Catch:
-    """How a canary was caught: after so many seeds, by which scenario, with which violation."""
-
-    seeds: int
-    scenario: Scenario
-    violation: Violation
 
 
 CANARIES: dict[str, Canary] = {
@@ -309,29 +298,3 @@ CANARIES: dict[str, Canary] = {
         ),
     )
 }
-
-
-_WITNESSES = {OWN_INVARIANTS, *(checker.name for checker in ALL)}
-
-
-def hunt(canary: Canary) -> Catch | None:
-    """Run seed after seed until a checker speaks; None when none of them sees it."""
-    for seed in range(1, MOST_SEEDS + 1):
-        scenario = canary.scenario(seed)
-        if scenario is None:
-            continue
-        violation = noticed(canary, scenario)
-        if violation is not None:
-            return Catch(seeds=seed, scenario=scenario, violation=violation)
-    return None
-
-
-def noticed(canary: Canary, scenario: Scenario) -> Violation | None:
-    """What a checker says of `scenario` with this fault.
-
-    Code that raises what nobody foresaw is no catch: it may be the canary that fits the node's code no more.
-    """
-    from chaos.runner import run
-
-    violation = run(scenario, rules=canary.rules).violation
-    return violation if violation is not None and violation.checker in _WITNESSES else None

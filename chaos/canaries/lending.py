@@ -10,13 +10,13 @@ from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.tasks import Tasks, TaskState
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class Generous(Rules):
     """A lender forgets that an agent is lent, and lends it to the next one."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         lending = process.node.services.find(Lending)
         ask = lending._on_request
 
@@ -31,14 +31,14 @@ class Generous(Rules):
 class Amnesic(Rules):
     """After a start nobody knows what was granted before it."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.services.find(Tasks)._effects.clear()
 
 
 class Careless(Rules):
     """After a start the tasks are gone that were under way."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         tasks = process.node.services.find(Tasks)
         for task in [task for task in tasks.all() if task.state is TaskState.RUNNING]:
             del tasks._tasks[task.id]
@@ -47,12 +47,12 @@ class Careless(Rules):
 class Faithful(Rules):
     """A lender that is gone is waited for, for ever."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         borrowing: Any = process.node.services.find(Borrowing)
         borrowing._lose = lambda *lost: None
 
 
-def _replace(process: Process, service: Any, known: Any, other: Any) -> None:
+def _replace(process: Running, service: Any, known: Any, other: Any) -> None:
     """Have messages handled by another function: from other nodes, and from this one."""
     for kind, handle in service._direct._local.items():
         if handle == known:

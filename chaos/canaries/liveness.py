@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from chaos.rules import Rules
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class Sleeping(Rules):
     """A node wants no session with anybody: it lives on what it is told in passing."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         doubts = process.node.syncing.doubts
         doubts.certain = lambda peer: None  # type: ignore[method-assign]
         doubts.differs = lambda peer, root, now, patient=False: None  # type: ignore[method-assign]

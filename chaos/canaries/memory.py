@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from chaos.rules import Rules
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from mesh.protocol.messages import Ping
     from mesh.protocol.peers.links import Link
     from wire.time import Instant
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class Hoarding(Rules):
     """A link keeps every sample of the other side's clock."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         links = process.node.context.links
         answer_of = links.pong
 

@@ -18,7 +18,7 @@ from mesh.storage.store import Recovered
 from wire.manifest import Entry
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class Rash(Hasty):
@@ -30,7 +30,7 @@ class Rash(Hasty):
 class Eager(Rules):
     """An agent is started as soon as its last copy is here."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         arrivals: Any = process.node.services.find(Arrivals)
 
         def start(arrival: Any, now: int) -> None:
@@ -68,7 +68,7 @@ class _Stale(Shelf):
 class Mixing(Rules):
     """A copy that goes on where an earlier one ended keeps a chunk of that."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.workers.shelf = _Stale(process.host.disk)
 
 
@@ -78,7 +78,7 @@ class Ancient(Rules):
     def opened(self, found: Recovered) -> Recovered:
         return replace(found, records=[record for record in found.records if record.kind != RecordKind.MOVE])
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         arrivals: Any = process.node.services.find(Arrivals)
         for arrival in arrivals._arrivals.values():
             arrivals._context.timers.set(("go on", arrival.request.move), 1, partial(arrivals._go_on, arrival))

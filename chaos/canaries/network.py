@@ -19,7 +19,7 @@ from wire.ids import PeerId, SwarmId
 from wire.types import Channel, MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class _Direct(Deciding):
@@ -34,7 +34,7 @@ class _Direct(Deciding):
 class Shortsighted(Rules):
     """What queens say to decide travels over direct links alone."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.deciding.__class__ = _Direct
 
 
@@ -69,7 +69,7 @@ class _Unshared(Shares):
 class Mingling(Rules):
     """What several peers send of one log is taken for the words of each."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.syncing._staging.__class__ = _Single
         process.node.syncing._shares.__class__ = _Unshared
 
@@ -84,5 +84,5 @@ class _Loyal(Dialer):
 class Loyal(Rules):
     """Who was carried once is carried by the same member for ever."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.context.dialer.__class__ = _Loyal

@@ -14,7 +14,7 @@ from wire.errors import ProtocolViolation
 from wire.time import Instant
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class _Meek(Startup):
@@ -27,7 +27,7 @@ class _Meek(Startup):
 class Meek(Rules):
     """A claim that nobody shows keeps a queen from signing, for as long as she runs."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.startup.__class__ = _Meek
 
 
@@ -46,5 +46,5 @@ class _Sure(Deciding):
 class Sure(Rules):
     """A ballot on a proposal that a node was not shown is an offence of the voter."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.deciding.__class__ = _Sure

@@ -13,7 +13,7 @@ from crdt.replica import Receipt, ReceiptStatus
 from crdt.scan import effect_of
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class _Hoard(OwnerLog):
@@ -26,7 +26,7 @@ class _Hoard(OwnerLog):
 class Forgetful(Rules):
     """To merge a batch forgets what it removes, on every node alike."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         replica = process.node.context.replica
         room_for = replica.room_for
 
@@ -43,7 +43,7 @@ class Forgetful(Rules):
 class Repeating(Rules):
     """A batch that comes again is taken for news."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         replica = process.node.context.replica
         receive = replica.receive
 

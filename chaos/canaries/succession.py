@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from chaos.rules import Rules
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class Undead(Rules):
     """What an old queen writes after another one took over counts all the same."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         chain = process.node.context.chain
         chain.close_of = lambda swarm, term: None  # type: ignore[method-assign]
 
@@ -21,5 +21,5 @@ class Undead(Rules):
 class Shy(Rules):
     """A backup never takes over."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.understudy._take_over = lambda *arguments: None  # type: ignore[method-assign]

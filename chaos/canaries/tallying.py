@@ -17,7 +17,7 @@ from consensus.validators import ValidatorSet
 from wire.ids import Digest, SwarmId
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 _BOAST = 1_000
 _BOASTER = "s1"
@@ -66,7 +66,7 @@ class _Unpunctual(_Otherwise):
 class Unpunctual(Rules):
     """A ballot counts after the deadline of its proposal."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.context.chain.__class__ = _Unpunctual
 
 
@@ -107,7 +107,7 @@ class _Gullible(_Otherwise):
 class Gullible(Rules):
     """What a ballot weighs is what it says; and one queen boasts."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.context.chain.__class__ = _Gullible
         if process.host.name == _BOASTER:
             voting: Any = process.node.voting

@@ -12,7 +12,7 @@ from crdt.sync.messages import Hello, VectorRow, Want, Wants
 from crdt.sync.session import SyncEvent, SyncSession, _Heard
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from mesh.protocol.replication.anti_entropy import _Active
     from wire.ids import PeerId
     from wire.time import Instant
@@ -23,14 +23,14 @@ Said = TypeVar("Said", VectorRow, Want)
 class Credulous(Rules):
     """Whatever is signed at all is signed by whom it says."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.context.replica.verify = lambda public, message, signature: True
 
 
 class Timeless(Rules):
     """Whatever clock a batch goes by is taken for right: one's own stamps follow it."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         replica, clock = process.node.context.replica, process.node.writer._clock
         receive = replica.receive
 
@@ -64,7 +64,7 @@ class _Numb(SyncSession):
 class Numb(Rules):
     """To compare version vectors is to compare numbers."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         syncing = process.node.syncing
         prepared = syncing._prepared
 

@@ -26,7 +26,7 @@ from wire.ids import Digest, SwarmId
 from wire.time import Instant
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
 
 
 class Hasty(Rules):
@@ -60,7 +60,7 @@ class _Heedless(Views):
 class Oblivious(Rules):
     """Who begins a view, and who enters it, ignores what may have been decided before."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         views = process.node.deciding.replica._views
         views.__class__ = _Heedless
         views._elections.__class__ = _Careless
@@ -90,7 +90,7 @@ class _Stubborn(Ordering):
 class Clinging(Rules):
     """COMMIT is said in a view that was left."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         replica = process.node.deciding.replica
         replica._ordering.__class__ = _Stubborn
         replica._desk.rules.__class__ = _Lax
@@ -108,7 +108,7 @@ class _Tired(Pacemaker):
 class Dragging(Rules):
     """The timer of views never begins anew."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         process.node.deciding.replica._desk.pacemaker.__class__ = _Tired
 
 
@@ -133,7 +133,7 @@ class _Lenient(Chain):
 class Undercounting(Rules):
     """One weight less than a quorum decides."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         _take_over(process, _Lenient)
 
 
@@ -165,7 +165,7 @@ class _Shrinking(Chain):
 class Splitting(Rules):
     """A quorum is one of the members in reach."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         context = process.node.context
 
         def reachable() -> set[SwarmId]:
@@ -198,13 +198,13 @@ class _Stale(Chain):
 class Belated(Rules):
     """A certificate of the epoch before is one."""
 
-    def booted(self, process: Process) -> None:
+    def booted(self, process: Running) -> None:
         chain = process.node.context.chain
         chain.__dict__["sets"] = [chain.validators()]
         _take_over(process, _Stale)
 
 
-def _take_over(process: Process, chain: type[Chain]) -> None:
+def _take_over(process: Running, chain: type[Chain]) -> None:
     """The node's chain is of another kind, and its replica counts by that from now on."""
     process.node.context.chain.__class__ = chain
     replica: Replica = process.node.deciding.replica

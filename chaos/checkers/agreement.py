@@ -15,7 +15,7 @@ from crdt.owner_log import Flag
 from crdt.replica import Row
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -30,7 +30,7 @@ class Agreement(Checker):
         self._roots: dict[tuple[Author, int, bytes], bytes] = {}
         self._held: PerProcess[dict[Author, Row]] = PerProcess(dict)
 
-    def changed(self, world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         held = self._held.of(process)
         for row in rows:
             if held.get(row.author) == row:

@@ -20,7 +20,7 @@ from mesh.protocol.events import InEvent, MessageReceived
 from wire.ids import PeerId
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 _PROMISES = (Propose, Vote, Leave)
@@ -37,7 +37,7 @@ class Alone(Checker):
         self._alone: PerProcess[dict[int, str]] = PerProcess(dict)  # asked, and no quorum in reach since
         self._any = False  # somebody was asked, ever: in most worlds nobody is
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if isinstance(event, MessageReceived):
             self._heard.of(process)[event.peer] = process.host.clocks.monotonic(world.now)
         alone = self._alone.of(process) if self._any else None
@@ -45,13 +45,13 @@ class Alone(Checker):
             alone.clear()
         return iter(())
 
-    def asking(self, world: World, process: Process, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, _PROMISES) and self._lacks(world, process):
             self._alone.of(process)[request] = type(operation).__name__.lower()
             self._any = True
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         what = self._alone.of(process).pop(effect.request_id, None) if isinstance(effect, Reply) else None
         if what is None or not isinstance(effect, Reply) or not isinstance(effect.outcome, Success):
             return
@@ -59,7 +59,7 @@ class Alone(Checker):
         if lacks and not process.host.byzantine:
             yield f"it answers {what} with yes, and {lacks} is in its reach"
 
-    def _lacks(self, world: World, process: Process) -> str:
+    def _lacks(self, world: World, process: Running) -> str:
         """How little is in reach of `process`; empty when it is a quorum."""
         context = process.node.context
         heard, now = self._heard.of(process), process.host.clocks.monotonic(world.now)

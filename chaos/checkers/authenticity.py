@@ -17,7 +17,7 @@ from wire import keys
 from wire.errors import RemoteError
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -29,7 +29,7 @@ class Authentic(Checker):
     def __init__(self) -> None:
         self._verified: dict[bytes, bytes] = {}  # envelope to the root that it signs
 
-    def changed(self, world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         for row in rows:
             head = process.node.context.replica.head(row.author)
             if head is None or row.flag is not Flag.LIVE:

@@ -16,8 +16,7 @@ from mesh.protocol.effects import Effect, Persist
 from mesh.protocol.events import InEvent
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 T = TypeVar("T")
@@ -41,9 +40,9 @@ class PerProcess(Generic[T]):
 
     def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
-        self._known: dict[str, tuple[Process, T]] = {}  # by host
+        self._known: dict[str, tuple[Running, T]] = {}  # by host
 
-    def of(self, process: Process) -> T:
+    def of(self, process: Running) -> T:
         """What is remembered of `process`; made when it is met."""
         known = self._known.get(process.host.name)
         if known is None or known[0] is not process:
@@ -60,27 +59,27 @@ class Checker:
     judges: ClassVar[tuple[type[Effect], ...]] = ()  # the effects that `releasing` is about
     words: ClassVar[frozenset[int] | None] = None  # of a Send, the types of message that it is about; None: all
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         """`process` has handled `event`."""
         return iter(())
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         """The chain of `process` has another head than before, or is looked at for the first time."""
         return iter(())
 
-    def asking(self, world: World, process: Process, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         """A user is about to ask the node of `process`."""
         return iter(())
 
-    def changed(self, world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         """The replicated state of `process` is another: those of its rows that changed."""
         return iter(())
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         """A record is durable."""
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         """An effect, one of those that this checker `judges`, is about to leave `process`."""
         return iter(())
 

@@ -23,7 +23,7 @@ from wire.ids import SwarmId
 from wire.types import MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 _LIMIT = 4 * 1024 * 1024
@@ -50,18 +50,18 @@ class Bound(Checker):
         self._begun: dict[tuple[int, int], list[_Beginning]] = {}
         self._read: dict[bytes, None] = {}
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         said = said_in(effect)
         if said is not None and said.kind is MessageType.NEW_VIEW:
             self._shown(world, process, said)
         return iter(())
 
-    def _shown(self, world: World, process: Process, said: Statement) -> None:
+    def _shown(self, world: World, process: Running, said: Statement) -> None:
         if said.body not in self._read:
             self._read[said.body] = None
             self._sees(world, process, said.body, said.epoch, said.view)
 
-    def _sees(self, world: World, process: Process, body: bytes, epoch: int, view: int) -> None:
+    def _sees(self, world: World, process: Running, body: bytes, epoch: int, view: int) -> None:
         """Somebody begins a view: what follows from the changes that it shows, if they are a quorum."""
         voters = voters_of(world, process, epoch)
         if voters is None:
@@ -82,7 +82,7 @@ class Bound(Checker):
         forced = max(locked, key=lambda change: change.prepared_view).prepared_hash if locked else None
         self._begun.setdefault((epoch, view), []).append(_Beginning(base, forced))
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         kept = kept_in(record)
         if kept is None or not process.host.honest or not promised(world):
             return

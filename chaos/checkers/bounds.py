@@ -15,13 +15,13 @@ from mesh.protocol.peers.links import CLOCK_SAMPLES
 from mesh.protocol.replication.sync_scheduler import MAX_ROOTS
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 _SAMPLES = attrgetter("clock_offsets_ms")
 
 # What is counted in a process, and its cap.
-CAPS: dict[str, tuple[Callable[[Process], int], Callable[[NodeConfig], int]]] = {
+CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = {
     "inbox": (lambda process: len(process.inbox), lambda config: MAX_INBOX),
     "links": (lambda process: len(process.node.context.links), lambda config: config.max_links),
     "strangers": (
@@ -53,7 +53,7 @@ class Bounds(Checker):
     name = "bounds"
     every = 16
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         for what, (count, cap) in CAPS.items():
             found, most = count(process), cap(process.node.context.config)
             if found > most:

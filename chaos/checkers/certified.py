@@ -19,7 +19,7 @@ from wire.frame import code_of, unpack_message
 from wire.types import ContentType, MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 _LIMIT = 4 * 1024 * 1024
@@ -40,7 +40,7 @@ class Certified(Checker):
         self._seen: PerProcess[list[int]] = PerProcess(lambda: [0])
         self._good: dict[bytes, None] = {}
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         chain, seen = process.node.context.chain, self._seen.of(process)
         if process.host.byzantine or not promised(world):
             return
@@ -58,7 +58,7 @@ class Certified(Checker):
                 yield f"block {seen[0]} is not certified: {why}"
             self._good[certificate] = None
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not isinstance(effect, Send) or process.host.byzantine:
             return
         code = code_of(effect.message)
@@ -70,7 +70,7 @@ class Certified(Checker):
             if lock is not None:
                 yield from self._sent(world, process, lock, ContentType.PREPARE)
 
-    def _sent(self, world: World, process: Process, raw: bytes, content: ContentType) -> Iterator[str]:
+    def _sent(self, world: World, process: Running, raw: bytes, content: ContentType) -> Iterator[str]:
         if raw in self._good or not promised(world):
             return
         core = core_in(raw)

@@ -18,8 +18,7 @@ from mesh.protocol.effects import Effect, Trace
 from mesh.protocol.trace import TraceKind
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 
@@ -33,7 +32,7 @@ class Convicted(Checker):
         self._evidence: dict[str, dict[str, None]] = {}  # the culprit's name to the hosts that hold it
         self._told: dict[bytes, None] = {}
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         if process.host.byzantine:
             return
         for member in process.node.context.chain.members():
@@ -45,7 +44,7 @@ class Convicted(Checker):
                 if world.owner(member.swarm).honest:
                     yield f"{member.name}, which is honest, is in quarantine"
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Trace) and effect.record.kind is TraceKind.EQUIVOCATION and process.host.honest:
             culprit = str(effect.record.fields["swarm"])
             if not _in_quarantine(process, culprit):
@@ -61,7 +60,7 @@ class Convicted(Checker):
                 yield f"{culprit} contradicted itself before {', '.join(witnesses)}, and still has a vote"
 
 
-def _in_quarantine(process: Process, name: str) -> bool:
+def _in_quarantine(process: Running, name: str) -> bool:
     """Where `process` stands, that swarm has lost its weight already."""
     members = process.node.context.chain.members()
     return any(member.name == name and member.state is MemberState.QUARANTINED for member in members)

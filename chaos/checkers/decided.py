@@ -14,7 +14,7 @@ from chaos.checkers.statements import promised
 from consensus.blocks import block_hash
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -27,7 +27,7 @@ class Decided(Checker):
         self._blocks: dict[int, bytes] = {}
         self._seen: PerProcess[list[int]] = PerProcess(lambda: [0])
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         chain, seen = process.node.context.chain, self._seen.of(process)
         if process.host.byzantine or chain.height <= seen[0] or not promised(world):
             return

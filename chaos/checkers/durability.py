@@ -26,8 +26,7 @@ from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, MessageType
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 _StructT = TypeVar("_StructT", bound=Struct)
@@ -75,9 +74,9 @@ class DurableFirst(Checker):
 
     def __init__(self) -> None:
         self._durable: dict[Author, int] = {}
-        self._met: dict[str, Process] = {}  # by host
+        self._met: dict[str, Running] = {}  # by host
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         self._meet(process)
         if record.kind is RecordKind.BATCH:
             header = parse(record.body).signed.header
@@ -86,7 +85,7 @@ class DurableFirst(Checker):
                 self._durable[author] = max(self._durable.get(author, 0), header.seq)
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         self._meet(process)
         if not isinstance(effect, Send | Publish):
             return iter(())
@@ -101,7 +100,7 @@ class DurableFirst(Checker):
             if mine and claim.seq > self._durable.get(author, 0):
                 yield f"batch {claim.seq} leaves before it is durable"
 
-    def _meet(self, process: Process) -> None:
+    def _meet(self, process: Running) -> None:
         if self._met.get(process.host.name) is not process:
             self._met[process.host.name] = process
             author = process.node.context.me.author
@@ -122,13 +121,13 @@ class Acknowledged(Checker):
         self._written: dict[_Place, tuple[int, int]] = {}  # (term, batch) of those
         self._unanswered: dict[_Place, dict[int, None]] = {}  # the writes whose outcome nobody knows
 
-    def asking(self, world: World, process: Process, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, MemoryPut | MemoryRemove):
             self._asked.of(process)[request] = operation
             self._unanswered.setdefault((process.host.name, operation.key), {})[request] = None
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Reply):
             operation = self._asked.of(process).pop(effect.request_id, None)
             if operation is not None:
@@ -139,7 +138,7 @@ class Acknowledged(Checker):
                     self._written[process.host.name, operation.key] = int(str(term)), int(str(seq))
         return iter(())
 
-    def _answered(self, process: Process, request: int, operation: MemoryPut | MemoryRemove, done: bool) -> None:
+    def _answered(self, process: Running, request: int, operation: MemoryPut | MemoryRemove, done: bool) -> None:
         place = (process.host.name, operation.key)
         self._unanswered[place].pop(request, None)
         if done:

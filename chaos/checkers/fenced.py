@@ -19,7 +19,7 @@ from mesh.protocol.effects import Effect, Reply
 from wire.ids import SwarmId
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -32,13 +32,13 @@ class Fenced(Checker):
     def __init__(self) -> None:
         self._promised: dict[SwarmId, int] = {}
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         return self._beyond(world, process, process.node.context.replica.rows())
 
-    def changed(self, world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         return self._beyond(world, process, rows)
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not isinstance(effect, Reply) or not process.host.honest:
             return
         outcome = effect.at(process.host.clocks.monotonic(world.now))
@@ -52,7 +52,7 @@ class Fenced(Checker):
         self._promised[swarm] = max(latest, term)
 
     @staticmethod
-    def _beyond(world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def _beyond(world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         """By the blocks that `process` has, as the ledger judged them."""
         height = min(process.node.context.chain.height, world.ledger.height)
         everyone = world.ledger.state(height).membership.everyone

@@ -17,7 +17,7 @@ from crdt.replica import Row
 from mesh.protocol.effects import Effect, Persist, RecordKind, Subscribe
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 _NEEDED = (".log", ".snap")  # the files that a node rests on
@@ -36,7 +36,7 @@ class Footing(Checker):
         self._signed: dict[Author, dict[int, bytes]] = {}  # number to hash, as far as that was seen
         self._in_doubt: dict[str, list[int]] = {}  # by host, what its process signed in this step
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         context = process.node.context
         self._in_doubt.pop(process.host.name, None)
         head = context.replica.head(context.me.author)
@@ -47,7 +47,7 @@ class Footing(Checker):
             if name.endswith(_NEEDED):
                 yield f"it begins with what a power cut would take: {name}"
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.BATCH:
             signed = parse(record.body).signed
             author, seq = process.node.context.me.author, signed.header.seq
@@ -55,7 +55,7 @@ class Footing(Checker):
                 self._in_doubt.setdefault(process.host.name, []).append(seq)
         return iter(())
 
-    def changed(self, world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         signed = self._in_doubt.pop(process.host.name, [])
         if process.store.doubt and process.host.honest:
             for seq in signed:

@@ -23,7 +23,7 @@ from wire.ids import SwarmId
 from wire.types import REGISTRY, MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -60,12 +60,12 @@ class Holding(Checker):
     def __init__(self) -> None:
         self._ends: dict[str, dict[Author, _End]] = {}  # by host
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.BATCH:
             self._holds(process, parse(record.body).signed)
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Send):
             words = _WORDS.get(code_of(effect.message))
             return (
@@ -79,7 +79,7 @@ class Holding(Checker):
             self._ends[process.host.name] = {row.author: _End(row.seq, row.hash) for row in rows}
         return iter(())
 
-    def _judged(self, world: World, process: Process, rows: Iterable[HeldRow]) -> Iterator[str]:
+    def _judged(self, world: World, process: Running, rows: Iterable[HeldRow]) -> Iterator[str]:
         ends = self._ends.get(process.host.name, {})
         for row in rows:
             end = ends.get(Author(SwarmId(row.swarm), row.term), _End(0, b""))
@@ -89,12 +89,12 @@ class Holding(Checker):
             elif row.seq and row.seq == end.seq and row.head != end.hash:
                 yield f"it says that it holds another batch {row.seq} of {whose} than it wrote"
 
-    def _installs(self, process: Process, blob: bytes) -> None:
+    def _installs(self, process: Running, blob: bytes) -> None:
         envelope = cbor2.loads(blob)[3]
         if envelope is not None:
             self._holds(process, parse_header(envelope))
 
-    def _holds(self, process: Process, signed: SignedHeader) -> None:
+    def _holds(self, process: Running, signed: SignedHeader) -> None:
         ends = self._ends.setdefault(process.host.name, {})
         header = signed.header
         if header.seq >= ends.get(signed.author, _End(0, b"")).seq:

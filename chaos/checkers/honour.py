@@ -21,8 +21,7 @@ from wire.errors import Offence
 from wire.time import SECOND
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 
@@ -38,7 +37,7 @@ class Honour(Checker):
     name = "honour"
     judges = (Penalize, Disconnect)
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not process.host.honest or not isinstance(effect, Penalize | Disconnect):
             return
         accused = world.host_of(effect.peer)
@@ -52,7 +51,7 @@ class Honour(Checker):
             yield f"it closes its link to {accused.name}, which is honest: {effect.reason}"
 
 
-def _excused(world: World, process: Process, effect: Disconnect) -> bool:
+def _excused(world: World, process: Running, effect: Disconnect) -> bool:
     """There is no room; or the network or a pause may have kept an answer away, or the others have none for who has
     left them."""
     if effect.reason.startswith(_SILENCE):
@@ -62,7 +61,7 @@ def _excused(world: World, process: Process, effect: Disconnect) -> bool:
     return effect.reason.startswith(_EXCUSES)
 
 
-def _strangers(world: World, process: Process, accused: Host) -> bool:
+def _strangers(world: World, process: Running, accused: Host) -> bool:
     """By the chain that one of them holds the other one does not belong, or it is unknown how far that goes."""
     if not world.scenario.govern:
         return False

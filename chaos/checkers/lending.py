@@ -18,8 +18,7 @@ from mesh.protocol.work.tasks import ENDED, Tasks, TaskState
 from wire.ids import PeerId
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 
@@ -33,14 +32,14 @@ class Lent(Checker):
         self._busy: PerProcess[dict[str, str]] = PerProcess(dict)  # agent: run
         self._granted: dict[tuple[str, str], str] = {}  # task and key: run, and where it was
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if isinstance(event, Notice) and isinstance(event.body, RunEnded):
             busy, ended = self._busy.of(process), event.body.run
             for agent in [agent for agent, run in busy.items() if run == ended]:
                 del busy[agent]
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:
             case Instruct(order=RunTask(agent=agent, run=run)):
                 other = self._busy.of(process).setdefault(agent, run)
@@ -92,7 +91,7 @@ class Finished(Checker):
     def __init__(self) -> None:
         self._accepted: dict[str, Host] = {}
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Reply) and isinstance(effect.outcome, Success) and "revision" in effect.outcome.result:
             self._accepted.setdefault(str(effect.outcome.result["id"]), process.host)
         return iter(())

@@ -9,7 +9,7 @@ from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -22,7 +22,7 @@ class OneChain(Checker):
         self._heads: dict[int, bytes] = {}
         self._members: dict[int, bytes] = {}
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         chain = process.node.context.chain
         if process.host.byzantine or not promised(world):
             return

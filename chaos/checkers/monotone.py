@@ -19,7 +19,7 @@ from mesh.protocol.effects import Persist, RecordKind
 from wire.ids import SwarmId
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -40,14 +40,14 @@ class Monotone(Checker):
         self._seen: PerProcess[_Seen] = PerProcess(_Seen)
         self._own: dict[Author, dict[int, int]] = {}  # number to stamp of the batches that authors made durable
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         height = process.node.context.chain.height
         seen = self._seen.of(process)
         if height < seen.height:
             yield f"the chain went from height {seen.height} back to {height}"
         seen.height = height
 
-    def changed(self, world: World, process: Process, rows: Sequence[Row]) -> Iterator[str]:
+    def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         heads = self._seen.of(process).heads
         for row in rows:
             before = heads.get(row.author)
@@ -55,7 +55,7 @@ class Monotone(Checker):
                 yield f"the log of {world.owner(row.swarm).name} went from {before.seq} back to {row.seq}"
             heads[row.author] = row
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is not RecordKind.BATCH:
             return
         header = parse(record.body).signed.header

@@ -22,8 +22,7 @@ from wire.ids import PeerId
 from wire.types import MessageType
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 
@@ -38,11 +37,11 @@ class Moved(Checker):
         self._written: dict[bytes, Handoff] = {}  # by move
         self._given: dict[str, Handoff] = {}  # by run: the last one
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.MOVE:
             yield from self._gives(process, cbor.decode_as(record.body, Handoff))
 
-    def _gives(self, process: Process, handoff: Handoff) -> Iterator[str]:
+    def _gives(self, process: Running, handoff: Handoff) -> Iterator[str]:
         if handoff.move in self._written:
             return
         run, before = handoff.run, self._given.get(handoff.run)
@@ -52,7 +51,7 @@ class Moved(Checker):
             yield f"it gives {run} away at epoch {handoff.epoch}, which is {before.to}'s at {before.epoch}"
         self._written[handoff.move] = self._given[run] = handoff
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:
             case Subscribe():
                 for kind, body in process.node.services.find(Moves).records():
@@ -65,7 +64,7 @@ class Moved(Checker):
             case Instruct(order=RunTask(run=run) | ThawRun(run=run) as order):
                 yield from self._begins(world, process, run, order)
 
-    def _begins(self, world: World, process: Process, run: str, order: RunTask | ThawRun) -> Iterator[str]:
+    def _begins(self, world: World, process: Running, run: str, order: RunTask | ThawRun) -> Iterator[str]:
         borrower = world.host_of(PeerId(run.partition("@")[2]))
         if borrower is None or not honest(borrower):
             return  # it may have forgotten where its task is, and ask for it in two places

@@ -10,7 +10,7 @@ from crdt.batch import parse
 from mesh.protocol.effects import Persist, RecordKind
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -22,7 +22,7 @@ class Once(Checker):
     def __init__(self) -> None:
         self._written: PerProcess[dict[bytes, None]] = PerProcess(dict)
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is not RecordKind.BATCH:
             return
         signed = parse(record.body).signed

@@ -20,7 +20,7 @@ from wire.frame import code_of, unpack_message
 from wire.types import MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -42,7 +42,7 @@ class OneVote(Checker):
         self._said: dict[tuple[object, ...], bytes] = {}
         self._blocks: dict[tuple[object, ...], bytes] = {}
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not process.host.honest or not isinstance(effect, Send):
             return
         me = process.node.context.me

@@ -17,7 +17,7 @@ from wire.ids import PublicKey
 from wire.types import MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -37,7 +37,7 @@ class Onward(Checker):
     def __init__(self) -> None:
         self._places: dict[PublicKey, _Place] = {}
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         kept = kept_in(record)
         if kept is None or not process.host.honest:
             return

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from typing import NoReturn, get_args
 
 from chaos.checkers.base import Checker, PerProcess, Violation
-from chaos.host import Host
-from chaos.process import Process
+from chaos.host import Host, Running
 from chaos.trace import Kind
 from chaos.world import World
 from crdt.replica import Row
@@ -65,7 +64,7 @@ class Panel:
         }
         self._looks: PerProcess[_Look] = PerProcess(_Look)
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> None:
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
         context, look = process.node.context, self._looks.of(process)
         for checker in self._stepped[world.scenario.govern]:
             if look.steps % checker.every == 0:
@@ -82,15 +81,15 @@ class Panel:
             for checker in self._changed:
                 self._judge(world, process.host.name, checker, checker.changed(world, process, rows))
 
-    def asking(self, world: World, process: Process, request: int, operation: Operation) -> None:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
         for checker in self.checkers:
             self._judge(world, process.host.name, checker, checker.asking(world, process, request, operation))
 
-    def persisted(self, world: World, process: Process, record: Persist) -> None:
+    def persisted(self, world: World, process: Running, record: Persist) -> None:
         for checker in self._persisted:
             self._judge(world, process.host.name, checker, checker.persisted(world, process, record))
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> None:
+    def releasing(self, world: World, process: Running, effect: Effect) -> None:
         if isinstance(effect, Send):  # most are probes, of which no checker has to know
             judges = self._of_word.get(code_of(effect.message), self._of_any)
         else:
@@ -99,7 +98,7 @@ class Panel:
             for what in checker.releasing(world, process, effect):
                 self._broken(world, process.host.name, checker.name, what)
 
-    def fallen(self, world: World, process: Process, invariant: str) -> None:
+    def fallen(self, world: World, process: Running, invariant: str) -> None:
         self._broken(world, process.host.name, OWN_INVARIANTS, invariant)
 
     def ended(self, world: World, core: Sequence[Host]) -> None:

@@ -15,8 +15,7 @@ from mesh.protocol.effects import Persist, RecordKind
 from wire.types import MessageType
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 MOST_DOUBLINGS = 16
@@ -29,7 +28,7 @@ class Patience:
     def __init__(self) -> None:
         self._failed: dict[str, int] = {}
 
-    def kept(self, process: Process, record: Persist) -> None:
+    def kept(self, process: Running, record: Persist) -> None:
         """A record of `process` is durable."""
         name = process.host.name
         if record.kind is RecordKind.BLOCK:

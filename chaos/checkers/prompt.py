@@ -21,8 +21,7 @@ from mesh.protocol.trace import TraceKind
 from wire.time import SECOND
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 _SLACK = 20 * SECOND  # to find each other again, and for clocks that were wrong when something was proposed
@@ -57,16 +56,16 @@ class Prompt(Checker):
         self._limit: int | None = None  # until when all has to be decided
         self._restless = 0
 
-    def asking(self, world: World, process: Process, request: int, operation: Operation) -> Iterator[str]:
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, Propose):
             self._deadline = max(self._deadline, world.now + operation.deadline_s * SECOND)
         return iter(())
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         self._patience.kept(process, record)
         return iter(())
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if not isinstance(effect, Trace) or effect.record.kind is not TraceKind.CONSENSUS:
             return
         fields = effect.record.fields
@@ -77,7 +76,7 @@ class Prompt(Checker):
         if given > most:
             yield f"it gives the next view {given / SECOND:.0f} s, though {failed} failed since the last decision"
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if world.core and world.scenario.govern:
             if self._limit is None:
                 self._limit = max(world.now, self._deadline) + self._patience.longest(world, world.core) + _SLACK

@@ -18,7 +18,7 @@ from mesh.protocol.effects import Persist, RecordKind
 from wire.time import hlc_wall_ms
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 MOST_MS = FUTURE_MS + 1_000  # a node may misjudge the clocks of others by so much
@@ -32,7 +32,7 @@ class Punctual(Checker):
     def __init__(self) -> None:
         self._last_ms: dict[Author, int] = {}
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is not RecordKind.BATCH:
             return
         signed = parse(record.body).signed
@@ -50,5 +50,5 @@ class Punctual(Checker):
             yield f"it stamps its batch {signed.header.seq} {ahead} ms ahead of its clock"
 
 
-def _clock_ms(world: World, process: Process) -> int:
+def _clock_ms(world: World, process: Running) -> int:
     return process.node.context.wall_ms(process.host.clocks.monotonic(world.now))

@@ -22,7 +22,7 @@ from wire.ids import PublicKey, SwarmId
 from wire.types import ContentType, MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 VOTES = (MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT)
@@ -49,7 +49,7 @@ class Statement(NamedTuple):
         """Where nobody may say two things."""
         return self.kind, self.epoch, self.view, self.height
 
-    def is_of(self, process: Process) -> bool:
+    def is_of(self, process: Running) -> bool:
         """The queen of this process said so, and does not just hand it on. (Who proposes speaks for itself.)"""
         me = process.node.context.me
         return self.voter in (None, me.swarm) and self.key in (None, me.queen_key.public)
@@ -95,7 +95,7 @@ def _vote(kind: MessageType, body: bytes, core: bytes, voter: SwarmId | None) ->
     return Statement(kind, body, voted.epoch, voted.view, voted.height, voted.block_hash, voter, None)
 
 
-def voters_of(world: World, process: Process, epoch: int) -> ValidatorSet | None:
+def voters_of(world: World, process: Running, epoch: int) -> ValidatorSet | None:
     """Who votes in an epoch that `process` has reached."""
     if not process.host.byzantine:
         world.ledger.follow(process.node.context.chain)

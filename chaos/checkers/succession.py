@@ -24,8 +24,7 @@ from wire.ids import SwarmId
 from wire.time import SECOND
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.process import Process
+    from chaos.host import Host, Running
     from chaos.world import World
 
 
@@ -85,11 +84,11 @@ class Succession(Checker):
         self._patience = Patience()
         self._since: dict[SwarmId, tuple[int, int]] = {}
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         self._patience.kept(process, record)
         return iter(())
 
-    def stepped(self, world: World, process: Process, event: InEvent) -> Iterator[str]:
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         return self._judge(world, world.core) if world.core and world.scenario.backups else iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:

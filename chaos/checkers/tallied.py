@@ -23,7 +23,7 @@ from consensus.validators import ValidatorSet
 from wire import cbor
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 _WAITS = ("expel", "reinstate", "set_weight")  # approved, these may wait until fewer voters change
@@ -64,7 +64,7 @@ class Tallied(Checker):
         self._height = 0
         self._seen: PerProcess[list[int]] = PerProcess(lambda: [0])
 
-    def grew(self, world: World, process: Process) -> Iterator[str]:
+    def grew(self, world: World, process: Running) -> Iterator[str]:
         chain, seen = process.node.context.chain, self._seen.of(process)
         if process.host.byzantine or not chain.governed or not promised(world):
             return

@@ -32,7 +32,7 @@ from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, ContentType, MessageType
 
 if TYPE_CHECKING:
-    from chaos.process import Process
+    from chaos.host import Running
     from chaos.world import World
 
 
@@ -56,7 +56,7 @@ class VoteFirst(Checker):
         self._kept: PerProcess[_Kept] = PerProcess(_Kept)
         self._public: dict[bytes, None] = {}  # beginnings of views, which anyone hands on, whoever forgot its own too
 
-    def persisted(self, world: World, process: Process, record: Persist) -> Iterator[str]:
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         kept = self._kept.of(process)
         if record.kind is RecordKind.BLOCK:
             known = cbor.decode_as(record.body, BlockRecord, 1 << 24)
@@ -71,7 +71,7 @@ class VoteFirst(Checker):
             if vote[1].kind is MessageType.COMMIT and process.host.honest and promised(world):
                 yield from self._lock(world, process, *vote)
 
-    def _lock(self, world: World, process: Process, record: Record, said: Statement) -> Iterator[str]:
+    def _lock(self, world: World, process: Running, record: Record, said: Statement) -> Iterator[str]:
         """The block and the PREPAREs that a COMMIT rests on."""
         what = f"its COMMIT at height {said.height} is kept without"
         if record.block is None or block_hash(record.block) != said.block:
@@ -85,7 +85,7 @@ class VoteFirst(Checker):
         if why or (core.view, core.height, core.block_hash) != (said.view, said.height, said.block):
             yield f"{what} those who prepared it: {why or 'the certificate is of another block'}"
 
-    def releasing(self, world: World, process: Process, effect: Effect) -> Iterator[str]:
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Subscribe):
             self._finds(process)
         if not isinstance(effect, Send) or process.host.byzantine:
@@ -111,7 +111,7 @@ class VoteFirst(Checker):
                 if said.height > kept.height + 1:
                     yield f"it votes on height {said.height}, and what is durable ends with {kept.height}"
 
-    def _finds(self, process: Process) -> None:
+    def _finds(self, process: Running) -> None:
         """What the process read from its disk."""
         kept, node = self._kept.of(process), process.node
         kept.height = node.context.chain.height

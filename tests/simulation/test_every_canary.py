@@ -11,7 +11,8 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from chaos.canaries import CANARIES, Canary, hunt, noticed
+from chaos.canaries import CANARIES, Canary
+from chaos.hunting import hunt, noticed
 from chaos.minimize import Minimizer
 from chaos.process import Process
 from chaos.rules import Rules
@@ -47,15 +48,14 @@ def test_a_canary_is_caught_explained_and_replayed(name: str) -> None:
 
 
 class Misfit(Rules):
-    """Replaces what the code does not call so any more."""
+    """Reaches for something that the node does not have."""
 
     def booted(self, process: Process) -> None:
-        process.node.syncing.tick = lambda: None  # type: ignore[method-assign,misc,assignment]
+        process.node.no_such_part.clear()
 
 
 def test_a_canary_that_fits_the_code_no_more_is_not_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("chaos.canaries.MOST_SEEDS", 1)
-    monkeypatch.setattr("chaos.canaries.CANARIES", {"misfit": Canary(name="misfit", what="-", rules=Misfit)})
+    monkeypatch.setattr("chaos.hunting.MOST_SEEDS", 1)
     assert hunt(Canary(name="misfit", what="-", rules=Misfit)) is None
 
 

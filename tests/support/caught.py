@@ -13,7 +13,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from chaos.canaries import CANARIES, hunt
+from chaos.canaries import CANARIES
+from chaos.hunting import hunt
 from chaos.minimize import Minimizer
 from chaos.scenario import Scenario, dump, load
 

@@ -15,7 +15,8 @@ import pytest
 from bootstrap.cli import chaos_hunts
 from bootstrap.cli.main import COMMANDS
 from chaos.campaign import Plan
-from chaos.canaries import CANARIES, hunt
+from chaos.canaries import CANARIES
+from chaos.hunting import hunt
 from chaos.named import NAMED
 from chaos.scenario import load
 from mesh.protocol.commands import FailureKind
@@ -314,6 +315,7 @@ def test_canaries_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert catch is not None
     table = {"caught": CANARIES[CANARY], "sane": CANARIES[CANARY]}
     monkeypatch.setattr("chaos.canaries.CANARIES", table)
+    monkeypatch.setattr("chaos.runner.CANARIES", table)
     monkeypatch.setattr(
         "chaos.campaign.chase_all",
         lambda names, jobs: [(name, catch if name == "caught" else None) for name in names],

@@ -1,0 +1,84 @@
+"""What a simulated network needs of the world: virtual time, seeded randomness, the trace, and the hosts."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from chaos.actions import Roam
+from chaos.agenda import Agenda
+from chaos.host import Host
+from chaos.rules import Rules
+from chaos.scenario import Scenario
+from chaos.trace import Trace
+from wire.ids import PeerId
+from wire.rng import Rng
+
+
+class Simulation:
+    """Runs one event at a time, in the order of (time, number)."""
+
+    def __init__(self, scenario: Scenario, rules: Callable[[Rng], Rules], keep: bool) -> None:
+        self.scenario = scenario
+        self.rng = Rng(scenario.seed)
+        self.now = 0
+        self.trace = Trace(keep)
+        self.counters: Counter[str] = Counter()
+        self.rules = rules(self.rng.split("rules"))
+        self.scattered = bool(scenario.closed) or any(isinstance(action, Roam) for action in scenario.actions)
+        self.hosts: dict[str, Host] = {}
+        self.events = 0
+        self._addresses: dict[str, Host] = {}
+        self._peers: dict[PeerId, Host] = {}
+        self._agenda = Agenda()
+        self._numbers = 0
+
+    def host_of(self, peer: PeerId) -> Host | None:
+        """The first host of a peer."""
+        return self._peers.get(peer)
+
+    def at_address(self, address: str) -> Host | None:
+        """Who listens there, or would."""
+        host = self._addresses.get(address)
+        return host if host is not None and host.address == address else None
+
+    def count(self, what: str) -> None:
+        """One more of something that the summary tells."""
+        self.counters[what] += 1
+
+    # time
+
+    def at(self, time: int, action: Callable[[], None]) -> None:
+        """Let something happen at a time (not in the past)."""
+        self._numbers += 1
+        self._agenda.add((max(time, self.now), self._numbers, action))
+
+    def later(self, delay: int, action: Callable[[], None]) -> None:
+        """Let something happen after a while."""
+        self.at(self.now + delay, action)
+
+    def run(self, until: int) -> None:
+        """Let everything happen that happens before `until`, and be there."""
+        due = self._agenda.due
+        while (entry := due(until)) is not None:
+            self.now = entry[0]
+            self.events += 1
+            entry[2]()
+        self.now = max(self.now, until)
+
+    def run_until(self, condition: Callable[[], bool], limit: int) -> bool:
+        """Let things happen until `condition` holds; False when it did not before `limit`."""
+        while not condition():
+            entry = self._agenda.due(limit)
+            if entry is None:
+                self.now = max(self.now, limit)
+                return condition()
+            self.now = entry[0]
+            self.events += 1
+            entry[2]()
+        return True
+
+    def number(self) -> int:
+        """A number that no other thing in this world has."""
+        self._numbers += 1
+        return self._numbers
