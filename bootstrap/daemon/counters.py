@@ -41,6 +41,7 @@ _NODE = [
     "runs_ended",
     "runs_started",
     "seeks_too_often",
+    "work_messages_refused",
     "strangers_timed_out",
     "sync_sessions",
     "sync_strays",
@@ -82,7 +83,6 @@ NODE = (
     *(f"node_received_{kind.name.lower()}" for kind in MessageType),
     *(f"node_batches_{status}" for status in ReceiptStatus if status not in _NOT_COUNTED),
     *(f"node_tasks_{state.lower()}" for state in ENDED),
-    "work_messages_refused",
 )
 NETWORK = (
     *(f"network_{name}" for name in _NETWORK),

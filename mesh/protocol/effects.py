@@ -39,9 +39,7 @@ class RecordKind(IntEnum):
     USAGE = 18
     CONVERSATION = 19
     DRAIN = 20
-    RESULT_TAKEN = 21
-    NAME = 22
-    KEY = 23
+    KEYS = 21
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):
