@@ -2,6 +2,8 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps
+INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
 JOBS ?= 2
 FAST := tests/unit tests/laws tests/golden tests/code
@@ -13,25 +15,32 @@ SEED ?= 1
 SAMPLE ?= 150
 MINUTES ?= 45
 
-.PHONY: help run test check lint bench soak mutants clean
+# Modules are compiled when they are first used, and each node would do that again.
+unexport PYTHONDONTWRITEBYTECODE
+
+.PHONY: help run test interop check lint bench soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: three swarms find each other, share state, survive a crash"
 	@echo "make check    lint, types, import contract, and the fast tests with few examples"
 	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
+	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript"
 	@echo "make bench    every performance claim, as ratios against baselines of the same run"
 	@echo "make soak     the tests with their full counts"
 	@echo "make mutants  small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
 	@echo "make clean    removes what the other targets made"
 
-$(READY): requirements-dev.lock pyproject.toml packaging/fastecdsa-shim/pyproject.toml
+$(INSTALLED): requirements.lock pyproject.toml packaging/fastecdsa-shim/pyproject.toml
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r requirements-dev.lock
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation ./packaging/fastecdsa-shim
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	$(PIP) --no-compile --require-hashes -r requirements.lock
+	$(PIP) ./packaging/fastecdsa-shim -e .
 	@touch $@
 
-run: $(READY)
+$(READY): $(INSTALLED) requirements-dev.lock
+	$(PIP) --no-compile --require-hashes -r requirements-dev.lock
+	@touch $@
+
+run: $(INSTALLED)
 	$(BIN)/zenmesh demo
 
 lint: $(READY)
@@ -49,13 +58,16 @@ test: lint
 	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
-	$(BIN)/pytest -q -n $$(($(JOBS) + 1)) --dist loadgroup tests $(addprefix --ignore=,$(CORE))
+	$(BIN)/pytest -q -n $$(($(JOBS) + 1)) --dist loadgroup tests $(addprefix --ignore=,$(CORE) tests/interop)
+
+interop: $(READY)
+	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks
 
 soak: $(READY)
-	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadgroup tests
+	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadgroup tests --ignore=tests/interop
 
 $(MUTANTS)/.ready: Makefile
 	$(PYTHON) -m venv $(MUTANTS)

@@ -82,6 +82,10 @@ NEEDS: dict[str, Need] = {
 _MISSING = "missing"
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--no-skips", action="store_true", help="fail tests that lack something on this machine")
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Skip what cannot run here, and note on each such test what it lacks (the note travels with xdist's reports)."""
@@ -110,6 +114,8 @@ def _in_virtual_time(test: Any, clock: trio.abc.Clock | None = None, **options: 
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[Any]:
     """A failing test ends with the one command that runs it again."""
     report = yield
+    if report.skipped and item.config.getoption("--no-skips"):
+        report.outcome, report.longrepr = "failed", report.longrepr[-1]
     if report.failed:
         report.sections.append(("once more", f"{'ZENMESH_SOAK=1 ' * SOAK}.venv/bin/pytest '{item.nodeid}'"))
     return report
