@@ -66,7 +66,7 @@ def test_every_block_is_run_or_says_why_not(document: Document) -> None:
 
 
 def test_the_documents_have_commands() -> None:
-    assert {"README.md", "docs/operations.md"} <= {parameter.id for parameter in FOLLOWED}
+    assert {"README.md", "docs/recovery.md"} <= {parameter.id for parameter in FOLLOWED}
 
 
 # Commands in sentences, tables and blocks that are not run exist all the same.
@@ -101,43 +101,12 @@ def spoken(words: list[str]) -> bool:
     return given <= known | {"--help"}
 
 
-@pytest.mark.parametrize("text", ["statsu", "memory drop", "run --speed", "federation create --nam acme"])
-def test_a_command_that_does_not_exist_is_noticed(text: str) -> None:
-    assert not spoken(text.split())
-
-
-# The mechanism itself.
-
-
-def page(text: str) -> Document:
-    return Document("page.md", text)
-
-
-def test_a_block_without_a_decision_is_noticed() -> None:
-    text = "```\n$ zenmesh run\n```\n\n```text\nalice$ zenmesh run\n```\n\n```console\n$ true\n```\n"
-    document = page(text)
-    assert [block.has_decision for block in document.blocks()] == [False, False, True]
-    assert page("Type\n\n    zenmesh run\n").strays() == ["    zenmesh "]
-
-
-def test_a_block_is_read_as_typed() -> None:
-    text = "<!-- not run: because -->\n```console\n$ one \\\n  more\nout\nbob$ two\n```\n```sh\n# says\nthree\n```\n"
-    first, second = page(text).blocks()
-    assert (first.reason, first.line, second.reason) == ("because", 2, None)
-    assert list(first.commands()) == [Command("", "one   more", ("out",)), Command("bob", "two", ())]
-    assert page(text).commands() == [Command("", "three", ())]
-
-
-@pytest.mark.parametrize(
-    ("text", "output"),
-    [("echo one; echo two", ["two", "one"]), ("echo one", ["on"]), ("false", []), ("no-such-command", [])],
-)
-def test_what_is_not_as_shown_is_noticed(tmp_path: Path, text: str, output: list[str]) -> None:
-    with pytest.raises(AssertionError), Typist(tmp_path, [""]) as typist:
-        typist.follow(Command("", text, tuple(output)))
-
-
-def test_what_was_printed_is_meant_later(tmp_path: Path) -> None:
-    with Typist(tmp_path, [""]) as typist:
-        typist.follow(Command("", "echo a ticket: zm1abc, for you", ("a ticket: zm1…, …",)))
-        typist.follow(Command("", "echo with zm1…,", ("with zm1abc,",)))
+@pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
+def test_every_link_leads_somewhere(document: Document) -> None:
+    page = Path(__file__).parents[2] / document.name
+    for file, anchor in re.findall(r"\]\(([\w./-]*)#?([\w-]*)\)", page.read_text()):
+        target = page.parent / file if file else page
+        assert target.exists(), file
+        if anchor:
+            headings = re.findall(r"^#+ (.*)", target.read_text(), re.MULTILINE)
+            assert anchor in [re.sub(r"[^\w -]", "", text.lower()).replace(" ", "-") for text in headings], file

@@ -18,7 +18,8 @@ from mesh.protocol.trace import TraceKind
 from mesh.runtime.reporting import LEVELS
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs" / "operations.md").read_text()
+PAGES = re.findall(r"^\| \[.*\]\((.*)\)", (ROOT / "docs" / "operations.md").read_text(), re.MULTILINE)
+GUIDE = "".join((ROOT / "docs" / page).read_text() for page in PAGES)
 SERVICE = ROOT / "examples" / "zenmesh.service"
 SOURCES = ("bootstrap", "mesh", "crdt", "consensus", "wire")
 
