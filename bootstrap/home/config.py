@@ -12,9 +12,9 @@ import json
 import re
 import tomllib
 import unicodedata
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +22,12 @@ from bootstrap.home.multiaddrs import TypedAddress, parse_typed
 from consensus.fields import NAME_RULE, is_name
 from consensus.governance.actions import ACTIONS
 from consensus.governance.proposals import Choice
-from mesh.protocol.agent_io import Mode, Pool
+from mesh.agents.gateway.apis import APIS
+from mesh.agents.presets import PRESETS
+from mesh.protocol.agent_io import TOKENS_PER_DAY, Mode, Pool
 from mesh.protocol.config import ProfileName, VotingPolicy
 from mesh.protocol.messages import Capabilities
+from mesh.protocol.schedule import parse_schedule
 from wire.errors import ConfigError
 from wire.text import clean, escape, saved_text
 
@@ -46,6 +49,8 @@ _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at mos
 
 _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_MODEL = re.compile(r"[A-Za-z0-9_./:@+\[\]-]{1,200}")
+_HOST = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9._-]*|\[(?P<ip6>[0-9A-Fa-f:.]+)\])(?::(?P<port>[0-9]{1,5}))?")
 
 # What `zenmesh init` writes at the end, for whoever has agents.
 _EXAMPLE = """\
@@ -279,11 +284,70 @@ def _variables(value: object) -> tuple[str, ...]:
     return tuple(names)
 
 
+def _optional(check: Callable[[list[str]], object], what: str) -> Callable[[object], str]:
+    """One text that `check` accepts in a list, or "" for none."""
+
+    def checked(value: object) -> str:
+        if not isinstance(value, str):
+            raise ValueError(what)
+        if value:
+            check([value])
+        return value
+
+    return checked
+
+
+def _one_of(names: Iterable[str]) -> Callable[[object], str]:
+    def check(value: object) -> str:
+        if value not in ("", *names):
+            raise ValueError("one of " + ", ".join(names))
+        return str(value)
+
+    return check
+
+
+def _model_url(value: object) -> str:
+    if value == "":
+        return ""
+    if not isinstance(value, str) or not re.fullmatch(r"https?://[^/]+[A-Za-z0-9_./:@%~+-]*", value) or "@" in value:
+        raise ValueError("an address such as http://127.0.0.1:11434, without a key or a query")
+    _hosts([value.split("/")[2]])
+    return value
+
+
+def _models(value: object) -> tuple[str, ...]:
+    names = _texts(value, 64, "names of models")
+    for name in names:
+        if not _MODEL.fullmatch(name):
+            raise ValueError(f"{name!r}: the name of a model, as its server spells it")
+    return tuple(names)
+
+
+def _hosts(value: object) -> tuple[str, ...]:
+    hosts = _texts(value, 64, "hosts")
+    for host in hosts:
+        found = _HOST.fullmatch(host)
+        if found is None or not 0 < int(found["port"] or 1) <= 0xFFFF:
+            raise ValueError(f"{host!r}: HOST or HOST:PORT, such as packages.example.org")
+        if found["ip6"]:
+            IPv6Address(found["ip6"])
+    return tuple(hosts)
+
+
+def _schedule(value: object) -> str:
+    if not isinstance(value, str):
+        raise ValueError('days and hours, such as "Mon-Fri 19:00-07:00"')
+    if value:
+        parse_schedule(value)
+    return value
+
+
 POOL_FIELDS: dict[str, _Field] = {
     "type": _Field(_agent_type, None, "What others ask for."),
+    "preset": _Field(_one_of(PRESETS), "", "A known coding agent. It sets command, mode and model_api."),
     "command": _Field(_command, None, "The program and its arguments."),
     "count": _Field(_number(1, MAX_AGENTS), 1, "Agents that work at once."),
-    "mode": _Field(_mode, "once", "once: a plain program, started for each task. lines: it stays, in JSON lines."),
+    "mode": _Field(_mode, "once", "once: a plain program. lines: it stays, in JSON lines. acp: a coding agent."),
     "cost": _Field(_cost, 0, "Resource units for an hour of one agent."),
     "tags": _Field(_names, [], "Words for whoever chooses among agents."),
     "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "One task takes no longer, or is ended."),
@@ -297,6 +361,20 @@ POOL_FIELDS: dict[str, _Field] = {
     ),
     "readable": _Field(_paths, [], "Paths that its sandbox shows, such as where its tools are."),
     "environment": _Field(_variables, [], "Variables of the node's environment that it gets, such as an API key's."),
+    "closed": _Field(_switch, False, "Its sandbox shows none of your files, and has no network."),
+    "knows": _Field(_optional(_paths, "a path"), "", "A git repository of yours. It gets a read-only copy."),
+    "move_to": _Field(lambda value: None if value is None else _swarms(value), None, "Where its work may move."),
+    "key_file": _Field(_optional(_paths, "a path"), "", "The file with the API key that the gateway adds."),
+    "key_env": _Field(_optional(_variables, "the name of a variable"), "", "Or the node's variable with the key."),
+    "model_api": _Field(_one_of(APIS), "", "The API of its model."),
+    "model_url": _Field(_model_url, "", "The model server, if it is not the vendor's."),
+    "models": _Field(_models, [], "The models that it may use, its default first; []: all."),
+    "vendor_tools": _Field(_switch, False, "Allow tools that run at the vendor, such as web search."),
+    "allow_hosts": _Field(_hosts, [], "Hosts that it may reach through the gateway, such as package registries."),
+    "tokens_per_day": _Field(_number(0, 10**15), TOKENS_PER_DAY, "What each borrower may spend; 0: no limit."),
+    "available": _Field(_schedule, "", 'When others may borrow it, such as "Mon-Fri 19:00-07:00".'),
+    "max_processes": _Field(_number(0, 2**22), 0, "Processes of one agent; 0: no limit."),
+    "disk_mib": _Field(_number(0, 2**30), 0, "Files of one agent; 0: no limit."),
 }
 
 
@@ -316,7 +394,7 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
     for name in table:
         if name not in POOL_FIELDS:
             raise _no_such_field(f"{place}.{name}", table[name], name, POOL_FIELDS)
-    given = {"lend_to": [], **table} if table.get("runs_code") else table
+    given = {**_implied(table), **table}
     checked = {}
     for name, spec in POOL_FIELDS.items():
         value = given.get(name, spec.default)
@@ -324,13 +402,56 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
             checked[name] = spec.check(value)
         except ValueError as error:
             raise ConfigError(f"{place}.{name}", value, str(error)) from None
-    if checked["standby"] and (checked["mode"] is Mode.ONCE or checked["runs_code"]):
-        rule = 'only agents with mode = "lines" can wait loaded, and none that executes what others send'
-        raise ConfigError(f"{place}.standby", checked["standby"], rule)
-    if checked["runs_code"] and ANY_SWARM in checked["lend_to"]:
-        rule = "agents that execute what a borrower sends are lent to swarms that you name, never to all"
-        raise ConfigError(f"{place}.lend_to", list(checked["lend_to"]), rule)
-    return Pool(cost_milli=checked.pop("cost"), **checked)
+    pool = Pool(cost_milli=checked.pop("cost"), **checked)
+    for name, rule in _conflicts(pool):
+        raise ConfigError(f"{place}.{name}", given.get(name), rule)
+    if pool.model_api and not pool.model_url:
+        return replace(pool, model_url=APIS[pool.model_api].url)
+    return pool
+
+
+def _implied(table: Mapping[str, object]) -> dict[str, object]:
+    """The defaults that follow from other fields of a pool."""
+    implied: dict[str, object] = {}
+    if preset := PRESETS.get(str(table.get("preset"))):
+        implied |= {"command": list(preset.command), "mode": "acp", "model_api": next(iter(preset.apis))}
+    elif table.get("model_url"):
+        vendors = [name for name, api in APIS.items() if str(table["model_url"]).removesuffix("/v1") == api.url]
+        implied["model_api"] = vendors[0] if vendors else "openai"  # what Ollama, vLLM and llama.cpp speak
+    given = {**implied, **table}
+    if given.get("mode") == "acp" or given.get("runs_code") or given.get("knows"):
+        implied["lend_to"] = []
+    if given.get("mode") == "acp" or any(given.get(name) for name in ("model_api", "allow_hosts", "knows")):
+        implied["closed"] = True
+    return implied
+
+
+def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
+    """Yield each field that does not fit the others, with its rule."""
+    confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows
+    if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
+        yield "standby", 'only agents with mode = "lines" can wait loaded, and none that executes what others send'
+    if pool.standby and confined:
+        yield "standby", "agents with a model, allow_hosts or knows cannot have standbys"
+    if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:
+        yield "lend_to", "agents that execute what a borrower sends are lent to swarms that you name, never to all"
+    if confined and not pool.closed:
+        yield "closed", "coding agents, and agents with a model, allow_hosts or knows, are always closed"
+    if pool.key_file and pool.key_env:
+        yield "key_env", "name either a key file or a variable, not both"
+    if pool.key_env in pool.environment:
+        yield "environment", f"{pool.key_env} holds the key, which only the gateway may see"
+    if not pool.model_api and (pool.key_file or pool.key_env or pool.models or pool.model_url):
+        yield "model_api", "name the API of the model: " + ", ".join(APIS)
+    if pool.model_api and not (pool.key_file or pool.key_env or pool.model_url):
+        yield "key_file", "the agent needs an API key, or the address of a model server of your own"
+    if preset := PRESETS.get(pool.preset):
+        if pool.mode is not Mode.ACP:
+            yield "mode", "a preset always has the mode acp"
+        if pool.model_api not in preset.apis:
+            yield "model_api", f"{pool.preset} speaks only " + ", ".join(preset.apis)
+        if preset.needs_model and not pool.models:
+            yield "models", f"{pool.preset} has no default model, so name one"
 
 
 FIELDS: dict[str, _Field] = {

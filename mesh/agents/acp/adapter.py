@@ -1,0 +1,91 @@
+"""The adapter's side towards the node: the `lines` contract, with one turn for each task."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import sys
+import tempfile
+from typing import Any
+
+import acp
+
+from mesh.agents.acp.transcript import Transcript
+from mesh.agents.acp.turn import MAX_MESSAGE, Agent, TurnFailed, started, take_turn
+
+CHECK_S = 60.0
+
+
+def main() -> None:
+    """Serve the node on standard input and output."""
+    parser = argparse.ArgumentParser()
+    for option in ("--name", "--mode", "--knows"):
+        parser.add_argument(option, default="")
+    parser.add_argument("command", nargs="+")
+    given = parser.parse_args()
+    asyncio.run(_serve(given.name, Agent(command=tuple(given.command), mode=given.mode, knows=given.knows)))
+
+
+def _say(op: str, **fields: object) -> None:
+    line = json.dumps({"op": op, **fields}, ensure_ascii=False)
+    sys.stdout.buffer.write(line.encode(errors="replace") + b"\n")  # JavaScript may send half of a character
+    sys.stdout.buffer.flush()
+
+
+async def _serve(name: str, agent: Agent) -> None:
+    orders = asyncio.StreamReader(limit=MAX_MESSAGE)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
+    _say("ready", version=f"acp:{name}", state=True)
+    turn: asyncio.Task[None] | None = None
+    async for line in orders:
+        order = json.loads(line)
+        match order["op"]:
+            case "task":
+                turn = asyncio.create_task(_work(agent, order))
+            case "cancel" if await _interrupt(turn):
+                _say("error", task=order["task"], message="it was stopped")
+            case "check":
+                await _check(agent)
+            case "drain":
+                break
+    await _interrupt(turn)
+
+
+async def _interrupt(turn: asyncio.Task[None] | None) -> bool:
+    """End a turn, with its history saved. Return True if it had not answered."""
+    if turn is None or not turn.cancel():
+        return False
+    await asyncio.wait([turn])
+    return turn.cancelled()
+
+
+async def _work(agent: Agent, order: dict[str, Any]) -> None:
+    task = order["id"]
+    transcript = Transcript(lambda kind, text: _say("output", task=task, kind=kind, text=text))
+    try:
+        prompt = _prompt_of(order.get("input"))
+        answer = await take_turn(agent, transcript, task=task, prompt=prompt, work=order["dir"], home=order["state"])
+    except Exception as error:  # a task without an answer would wait for its time limit
+        _say("error", task=task, message=str(error) if isinstance(error, TurnFailed) else repr(error))
+    else:
+        _say("result", task=task, value=answer)
+
+
+def _prompt_of(value: object) -> str:
+    if not value or (isinstance(value, str) and value.isspace()):
+        raise TurnFailed('a coding agent needs a prompt: submit the task with --text "what to do"')
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, indent=2)
+
+
+async def _check(agent: Agent) -> None:
+    """Start the agent and open a session, for `zenmesh lend`. This asks no model."""
+    place = tempfile.mkdtemp()
+    try:
+        async with started(agent, Transcript(lambda *_: None), place, place) as connection, asyncio.timeout(CHECK_S):
+            hello = await connection.initialize(protocol_version=acp.PROTOCOL_VERSION)
+            await connection.new_session(cwd=place, mcp_servers=[])
+    except TurnFailed as error:
+        _say("error", message=str(error))
+    else:
+        _say("result", value=hello.agent_info.version if hello.agent_info else "")

@@ -1,0 +1,180 @@
+"""One turn of a conversation: start the vendor's agent, open or load its session, and prompt it.
+
+The agent keeps its history in its home, which is the task's state directory. A small record beside it names the
+session, and the task of a turn that has not ended. Both travel with the conversation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import cast
+
+import acp
+import msgspec
+from acp import schema
+from acp.client.connection import ClientSideConnection
+
+from mesh.agents.acp.transcript import Transcript
+
+RECORD = ".zenmesh-conversation.json"
+START_S = 120.0  # until the agent has a session
+CANCEL_S = 2.5  # for it to end a turn. With EXIT_S, this is less than the node waits
+EXIT_S = 2.0  # for it to save its history and exit
+MAX_MESSAGE = 64 * 1024 * 1024
+
+UNKNOWN_OUTCOME = (
+    "Your last turn was interrupted, and all processes that it had started have ended. If a tool call was under way, "
+    "its outcome is unknown, whatever its result says: check the files before you repeat it."
+)
+_UNFINISHED = {
+    "max_tokens": "the model's answer reached its length limit",
+    "max_turn_requests": "the agent reached its limit of model requests in one turn",
+    "refusal": "the model refused the request",
+    "cancelled": "the agent cancelled the turn",
+}
+
+
+class TurnFailed(Exception):
+    """The turn has no answer. The message is for the borrower."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Agent:
+    """The vendor's program, the mode of its sessions, and the place of the lender's project."""
+
+    command: tuple[str, ...]
+    mode: str = ""
+    knows: str = ""
+
+
+class _Record(msgspec.Struct):
+    session: str = ""
+    turns: int = 0  # that have ended
+    unfinished: str = ""  # the task of a turn that has not
+
+
+@asynccontextmanager
+async def started(agent: Agent, transcript: Transcript, work: str, home: str) -> AsyncIterator[ClientSideConnection]:
+    """Run the agent's process. Raises TurnFailed for all that goes wrong with it."""
+    search = [os.path.dirname(agent.command[0]), os.environ.get("PATH", os.defpath)]  # its own Node.js comes first
+    caches = {"XDG_CACHE_HOME": "/tmp/cache", "npm_config_cache": "/tmp/cache/npm"}  # they need not travel
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *agent.command,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            cwd=work,
+            env={**os.environ, **caches, "HOME": home, "PWD": work, "PATH": os.pathsep.join(filter(None, search))},
+            limit=MAX_MESSAGE,
+            process_group=0,
+        )
+    except OSError as error:
+        raise TurnFailed(f"{agent.command[0]} cannot start in the sandbox: {error.strerror}") from None
+    assert process.stdin is not None, "it is a pipe"
+    connection = acp.connect_to_agent(cast(acp.Client, transcript), process.stdin, process.stdout)
+    try:
+        yield connection
+    except acp.RequestError as error:
+        raise TurnFailed(f"the agent failed: {_explained(error)}") from None
+    except ConnectionError:
+        raise TurnFailed("the agent exited before it answered") from None
+    except TimeoutError:
+        raise TurnFailed("the agent does not answer in the Agent Client Protocol") from None
+    finally:
+        process.stdin.close()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.wait(), EXIT_S)
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        with suppress(ConnectionError):
+            await connection.close()
+
+
+async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: str, work: str, home: str) -> str:
+    """Return the agent's answer. Raises TurnFailed. A turn that is cancelled can be taken again, anywhere."""
+    record = _load(home)
+    async with started(agent, transcript, work, home) as connection:
+        async with asyncio.timeout(START_S):
+            record.session = await _open_session(connection, record, work)
+            if agent.mode:
+                await connection.set_session_mode(session_id=record.session, mode_id=agent.mode)
+        text = "\n\n".join([*_notes(agent, record, task), prompt])
+        record.unfinished = task
+        _save(record, home)
+        reason = await _prompt(connection, transcript, record.session, text)
+    _save(_Record(record.session, record.turns + 1), home)
+    if reason != "end_turn":
+        raise TurnFailed(_UNFINISHED.get(reason, reason))
+    return transcript.answer
+
+
+def _notes(agent: Agent, record: _Record, task: str) -> list[str]:
+    notes = []
+    if agent.knows and not record.turns:
+        notes.append(f"The project that you are asked about is in {agent.knows}. You can read it, but not change it.")
+    if record.unfinished:
+        notes.append(UNKNOWN_OUTCOME)
+    if record.unfinished == task:
+        notes.append("Go on with this request, and keep the work that is already done:")
+    return notes
+
+
+async def _open_session(connection: ClientSideConnection, record: _Record, work: str) -> str:
+    hello = await connection.initialize(protocol_version=acp.PROTOCOL_VERSION)
+    can = hello.agent_capabilities or schema.AgentCapabilities()
+    if record.session:
+        try:
+            if can.session_capabilities and can.session_capabilities.resume is not None:
+                await connection.resume_session(session_id=record.session, cwd=work, mcp_servers=[])
+            else:
+                await connection.load_session(session_id=record.session, cwd=work, mcp_servers=[])
+        except acp.RequestError as error:
+            if record.turns:  # else the first turn was cut before the agent had saved anything
+                raise TurnFailed(f"the agent cannot load the conversation: {_explained(error)}") from None
+        else:
+            return record.session
+    return (await connection.new_session(cwd=work, mcp_servers=[])).session_id
+
+
+async def _prompt(connection: ClientSideConnection, transcript: Transcript, session: str, text: str) -> str:
+    """Return the reason why the turn stopped."""
+    transcript.live = True
+    blocks = [schema.TextContentBlock(type="text", text=text)]
+    answer = asyncio.ensure_future(connection.prompt(session_id=session, prompt=[*blocks]))
+    try:
+        return (await asyncio.shield(answer)).stop_reason
+    except asyncio.CancelledError:
+        transcript.live = False
+        with suppress(TimeoutError, ConnectionError, acp.RequestError):
+            await connection.cancel(session_id=session)
+            await asyncio.wait_for(answer, CANCEL_S)
+        raise
+    finally:
+        transcript.flush()
+        transcript.live = False
+
+
+def _explained(error: acp.RequestError) -> str:
+    details = error.data.get("details") or error.data.get("message") if isinstance(error.data, dict) else error.data
+    return f"{error}: {details}" if details else str(error)
+
+
+def _load(home: str) -> _Record:
+    try:
+        return msgspec.json.decode(Path(home, RECORD).read_bytes(), type=_Record)
+    except FileNotFoundError:
+        return _Record()
+    except (OSError, ValueError):
+        raise TurnFailed("an earlier turn damaged the record of this conversation; start a new one") from None
+
+
+def _save(record: _Record, home: str) -> None:
+    new = Path(home, f"{RECORD}.new")
+    new.write_bytes(msgspec.json.encode(record))
+    new.replace(Path(home, RECORD))

@@ -1,0 +1,101 @@
+"""One HTTP request of an agent and its answer. Local connections are cheap, so each carries a single request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+import h11
+import msgspec
+import trio
+
+MAX_BODY = 32 * 1024 * 1024  # the largest request that the vendors take
+STALL_S = 60.0  # an agent that neither sends nor reads for so long has gone
+LINGER_S = 2.0
+
+_ERROR_TYPES = {403: "permission_error", 404: "not_found_error", 413: "request_too_large", 502: "api_error"}
+
+
+class Refused(Exception):
+    """The gateway answers a request itself, with this HTTP status."""
+
+    def __init__(self, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Connection:
+    """Reading raises `Refused`. Writing never fails: an answer is counted to its end, even if nobody reads it."""
+
+    def __init__(self, stream: trio.SocketStream) -> None:
+        self.stream = stream
+        self._http = h11.Connection(h11.SERVER)
+        self._gone = False
+
+    @property
+    def unread(self) -> bytes:
+        """The bytes that arrived after the request."""
+        return self._http.trailing_data[0]
+
+    async def request(self) -> h11.Request:
+        """Read the request line and the headers."""
+        request = await self._next()
+        if not isinstance(request, h11.Request):
+            raise Refused("the request is empty")
+        return request
+
+    async def body(self) -> bytes:
+        """Read the body of the request."""
+        if self._http.they_are_waiting_for_100_continue:
+            await self._send(h11.InformationalResponse(status_code=100, headers=[]))
+        body = bytearray()
+        while isinstance(event := await self._next(), h11.Data):
+            body += event.data
+            if len(body) > MAX_BODY:
+                raise Refused(f"a request may have at most {MAX_BODY >> 20} MiB", 413)
+        return bytes(body)
+
+    async def begin(self, status: int, headers: Iterable[tuple[bytes, bytes]]) -> None:
+        """Send the status and the headers of the answer."""
+        await self._send(h11.Response(status_code=status, headers=[*headers, (b"connection", b"close")]))
+
+    async def write(self, data: bytes) -> None:
+        """Send a part of the answer."""
+        await self._send(h11.Data(data=data))
+
+    async def end(self) -> None:
+        """Mark the answer as complete. Without this, the agent sees that it was cut."""
+        await self._send(h11.EndOfMessage())
+
+    async def refuse(self, refused: Refused) -> None:
+        """Answer with an error, in a form that the clients of all three vendors can read."""
+        if self._http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
+            return
+        kind = _ERROR_TYPES.get(refused.status, "invalid_request_error")
+        error = {"type": kind, "code": refused.status, "message": f"zenmesh: {refused}"}
+        await self.begin(refused.status, [(b"content-type", b"application/json")])
+        with suppress(h11.LocalProtocolError):  # the answer to HEAD has no body
+            await self.write(msgspec.json.encode({"type": "error", "error": error}))
+            await self.end()
+        with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
+            await self.stream.send_eof()
+            async for _ in self.stream:  # closing with unread input would reset the connection, and lose the answer
+                pass
+
+    async def _next(self) -> object:
+        try:
+            while (event := self._http.next_event()) is h11.NEED_DATA:
+                with trio.fail_after(STALL_S):
+                    self._http.receive_data(await self.stream.receive_some())
+        except (h11.RemoteProtocolError, trio.BrokenResourceError, trio.TooSlowError):
+            raise Refused("the request is not complete and valid HTTP") from None
+        return event
+
+    async def _send(self, event: h11.Event) -> None:
+        data = self._http.send(event)
+        if data and not self._gone:
+            try:
+                with trio.fail_after(STALL_S):
+                    await self.stream.send_all(data)
+            except (trio.BrokenResourceError, trio.TooSlowError):
+                self._gone = True

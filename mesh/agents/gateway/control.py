@@ -1,0 +1,231 @@
+"""The node's side of the gateway: it keeps the process alive, and opens it for one run after another."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.agents.gateway.messages import (
+    Access,
+    Close,
+    Closed,
+    Failed,
+    Limit,
+    Open,
+    Opened,
+    Order,
+    Report,
+    Spent,
+    Trouble,
+)
+from mesh.protocol.agent_io import Pool
+from wire.text import saved_text
+
+__all__ = ["Gateway", "Trouble", "json_lines", "key_problem", "uses_gateway"]
+
+LOGGER = logging.getLogger("zenmesh.agents")
+
+ANSWER_S = 60.0  # for the process to answer an order, its own start included
+RESTART_S = 1.0
+MAX_KEY_BYTES = 16 * 1024
+_KEY = re.compile(r"[!-~]+")  # what an HTTP header can carry
+_ASSIGNMENT = re.compile(r"""(?:export\s+)?[A-Z0-9_]*(?:KEY|TOKEN)=(["']?)(.+)\1""")
+_STOPPED = Trouble(reason="the lender's model gateway stopped")
+
+
+def uses_gateway(pool: Pool) -> bool:
+    """Return True if the agents of `pool` have a model or hosts to reach."""
+    return bool(pool.model_api or pool.allow_hosts)
+
+
+def key_problem(pool: Pool) -> str:
+    """Tell the lender why the key of `pool` cannot be read. Empty if it can, or if the pool needs none."""
+    try:
+        _read_key(pool)
+    except ValueError as error:
+        return str(error)
+    return ""
+
+
+def _read_key(pool: Pool) -> str:
+    if pool.key_file:
+        source = f"the key file {pool.key_file}"
+        try:
+            with open(os.path.expanduser(pool.key_file), "rb") as file:
+                key = saved_text(file.read(MAX_KEY_BYTES)).strip()
+        except OSError as error:
+            raise ValueError(f"{source} cannot be read: {error.strerror}") from None
+        except UnicodeDecodeError:
+            raise ValueError(f"{source} is not text") from None
+    elif pool.key_env:
+        source, key = f"the variable {pool.key_env}", os.environ.get(pool.key_env, "").strip()
+    else:
+        return ""
+    if assignment := _ASSIGNMENT.fullmatch(key):  # a line of a .env file
+        key = assignment[2]
+    if not _KEY.fullmatch(key):
+        raise ValueError(f"{source} must hold one API key and nothing else" if key else f"{source} is empty")
+    return key
+
+
+async def json_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[bytes]:
+    """Yield the complete lines that come through a pipe between the node and the gateway."""
+    begun = b""
+    async for part in stream:
+        *lines, begun = (begun + part).split(b"\n")
+        for line in lines:
+            yield line
+
+
+@dataclass(slots=True)
+class _Run:
+    on_usage: Callable[[int, int], object]
+    on_trouble: Callable[[Trouble], object]
+    opened: trio.Event = field(default_factory=trio.Event)
+    closed: trio.Event = field(default_factory=trio.Event)
+    error: str = ""
+    trouble: Trouble | None = None
+
+
+class Gateway:
+    """The gateway of one pool. `serve` must run while the other methods are used."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._runs: dict[str, _Run] = {}
+        self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
+
+    async def serve(self) -> None:
+        """Keep the process alive until cancelled. Runs fail when it dies, because their count is lost."""
+        while True:
+            try:
+                await self._one_life()
+            except OSError as error:
+                LOGGER.error("the gateway of %s cannot start: %s", self._pool.type, error)
+            finally:
+                self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
+                cut = [run for run in self._runs.values() if not run.closed.is_set()]
+                working = [run for run in cut if run.opened.is_set()]
+                for run in cut:
+                    run.error, run.trouble = _STOPPED.reason, run.trouble or _STOPPED
+                    run.opened.set()
+                    run.closed.set()
+            LOGGER.warning("the gateway of %s stopped; it starts again", self._pool.type)
+            for run in working:
+                run.on_trouble(_STOPPED)
+            await trio.sleep(RESTART_S)
+
+    async def open(
+        self,
+        run: str,
+        directory: Path,
+        *,
+        max_tokens: int | None = None,
+        spent: tuple[int, int] = (0, 0),
+        on_usage: Callable[[int, int], object],
+        on_trouble: Callable[[Trouble], object],
+    ) -> None:
+        """Put a socket for `run` into `directory`. The key is read anew, so the lender can replace it at any time.
+
+        `on_usage` gets the run's input and output tokens after each request. `on_trouble` is called when the run
+        cannot go on. Raises OSError with a message that the borrower may read.
+        """
+        order = Open(
+            run=run, directory=os.fsencode(directory), access=self._access(), max_tokens=max_tokens, spent=spent
+        )
+        state = self._runs[run] = _Run(on_usage, on_trouble, error="the lender's model gateway does not answer")
+        self._orders.send_nowait(order)
+        try:
+            with trio.move_on_after(ANSWER_S):
+                await state.opened.wait()
+            if state.error:
+                raise OSError(state.error)
+        except BaseException:
+            self._runs.pop(run, None)
+            self._orders.send_nowait(Close(run=run))
+            raise
+
+    def limit(self, run: str, max_tokens: int | None) -> None:
+        """Replace the limit of `run`, which includes what it has spent."""
+        if run in self._runs:
+            self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens))
+
+    async def close(self, run: str) -> Trouble | None:
+        """Cut the requests of `run` and report their usage. Return the reason why the run must not count as done."""
+        if (state := self._runs.get(run)) is None:
+            return None
+        self._orders.send_nowait(Close(run=run))
+        try:
+            with trio.move_on_after(ANSWER_S):
+                await state.closed.wait()
+        finally:
+            self._runs.pop(run, None)
+        return state.trouble if state.closed.is_set() else _STOPPED
+
+    def _access(self) -> Access:
+        pool = self._pool
+        try:
+            key = _read_key(pool)
+        except ValueError as error:
+            LOGGER.error("agents of type %s: %s", pool.type, error)
+            raise OSError("the lender's node cannot read its API key") from None
+        return Access(
+            api=pool.model_api,
+            url=pool.model_url,
+            key=key,
+            models=pool.models,
+            vendor_tools=pool.vendor_tools,
+            hosts=pool.allow_hosts,
+        )
+
+    async def _one_life(self) -> None:
+        """The process ends with its input, so it never outlives the node."""
+        process = await trio.lowlevel.open_process(
+            [sys.executable, "-P", "-m", "mesh.agents.gateway"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        )
+        assert process.stdio is not None, "both are pipes"
+        try:
+            async with process.stdio, trio.open_nursery() as nursery:
+                nursery.start_soon(self._send_orders, process.stdio)
+                async for line in json_lines(process.stdio):
+                    self._on_report(msgspec.json.decode(line, type=Report))
+                nursery.cancel_scope.cancel()
+        finally:
+            process.kill()
+            with trio.CancelScope(shield=True):
+                await process.wait()
+
+    async def _send_orders(self, pipe: trio.abc.SendStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for order in self._unsent:
+                await pipe.send_all(msgspec.json.encode(order) + b"\n")
+
+    def _on_report(self, report: Report) -> None:
+        if (run := self._runs.get(report.run)) is None:
+            return
+        match report:
+            case Opened():
+                run.error = report.error
+                run.opened.set()
+            case Spent():
+                run.on_usage(report.input_tokens, report.output_tokens)
+            case Failed():
+                LOGGER.warning("agents of type %s: %s", self._pool.type, report.trouble.reason)
+                run.trouble = report.trouble
+                run.on_trouble(report.trouble)
+            case Closed():
+                run.trouble = report.trouble
+                run.closed.set()

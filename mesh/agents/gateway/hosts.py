@@ -1,0 +1,100 @@
+"""An HTTP proxy to the hosts that `allow_hosts` names, so that an agent can install packages.
+
+A name is resolved once, and the connection goes to an address that was checked. An address that is not public must
+stand in `allow_hosts` itself: whoever controls a name could otherwise point it into the lender's network.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from urllib.parse import urlsplit
+
+import h11
+import trio
+
+from mesh.agents.gateway.connection import Connection, Refused
+
+WEB_PORTS = (80, 443)  # of an entry without a port
+CONNECT_S = 10.0  # for each address
+
+Resolver = Callable[[str], Awaitable[list[str]]]
+
+_NAT64 = ip_network("64:ff9b::/96")
+_NOT_PASSED = (b"host", b"connection", b"proxy-connection", b"content-length", b"transfer-encoding", b"expect")
+
+
+async def _resolve(host: str) -> list[str]:
+    return [str(found[4][0]) for found in await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+
+
+async def allowed_addresses(host: str, port: int, allowed: Iterable[str], resolve: Resolver = _resolve) -> list[str]:
+    """The addresses at which `host` may be reached. Raises Refused.
+
+    Other names are not even resolved, because a DNS query can carry data out.
+    """
+    entries = [urlsplit(f"//{entry}") for entry in allowed]
+    names = {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
+    if host not in names:
+        raise Refused(f"{host}:{port} is not in the lender's allow_hosts", 403)
+    try:
+        addresses = await resolve(host)
+    except (OSError, UnicodeError):
+        raise Refused(f"{host} cannot be resolved", 502) from None
+    if usable := [address for address in addresses if address in names or _is_public(ip_address(address))]:
+        return usable
+    raise Refused(f"{host} has a private address, which is not in the lender's allow_hosts", 403)
+
+
+def _is_public(address: IPv4Address | IPv6Address) -> bool:
+    if isinstance(address, IPv6Address):
+        if address.is_site_local:
+            return False
+        translated = IPv4Address(address.packed[-4:]) if address in _NAT64 else None
+        address = address.ipv4_mapped or address.sixtofour or translated or address
+    return address.is_global and not address.is_multicast and not address.is_reserved
+
+
+async def serve_host(request: h11.Request, connection: Connection, allowed: Iterable[str]) -> None:
+    """Open a tunnel for CONNECT, or pass on one request of plain HTTP. Raises Refused."""
+    tunnel = request.method == b"CONNECT"
+    try:
+        target = urlsplit(("http://" if tunnel else "") + request.target.decode())
+        host, port = target.hostname or "", target.port or 80
+    except ValueError:
+        raise Refused("the request names no host") from None
+    if target.scheme != "http" or request.method not in (b"CONNECT", b"GET", b"HEAD"):
+        raise Refused("the proxy takes CONNECT, and GET or HEAD for http:// addresses")
+    async with await _connect(host, await allowed_addresses(host, port, allowed), port) as far:
+        near = connection.stream
+        if tunnel:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_copy, near, far, connection.unread)
+                await _copy(far, near, b"HTTP/1.1 200 Connection established\r\n\r\n")
+                nursery.cancel_scope.cancel()
+            return
+        headers = [(name, value) for name, value in request.headers if name not in _NOT_PASSED]
+        headers += [(b"host", target.netloc.rpartition("@")[2].encode()), (b"connection", b"close")]
+        path = (target.path or "/") + (f"?{target.query}" if target.query else "")
+        passed = h11.Request(method=request.method, target=path, headers=headers)
+        with suppress(trio.BrokenResourceError):
+            await far.send_all(h11.Connection(h11.CLIENT).send(passed))
+        await _copy(far, near, b"")
+
+
+async def _connect(host: str, addresses: list[str], port: int) -> trio.SocketStream:
+    for address in addresses:
+        with suppress(OSError), trio.move_on_after(CONNECT_S):
+            return await trio.open_tcp_stream(address, port)
+    raise Refused(f"{host}:{port} cannot be reached", 502)
+
+
+async def _copy(source: trio.SocketStream, sink: trio.SocketStream, first: bytes) -> None:
+    with suppress(trio.BrokenResourceError):
+        await sink.send_all(first)
+        async for part in source:
+            await sink.send_all(part)
+    with suppress(trio.BrokenResourceError):
+        await sink.send_eof()

@@ -1,0 +1,82 @@
+"""What the node and its gateway process say to each other, as JSON lines over pipes."""
+
+from __future__ import annotations
+
+import msgspec
+
+SOCKET = "socket"  # its name in the directory of a run
+
+
+class Trouble(msgspec.Struct, frozen=True, kw_only=True):
+    """Why a run could not use its model. The borrower reads `reason`, so it never quotes the model server."""
+
+    reason: str
+    limit: bool = False  # the run's tokens are used up; otherwise the lender's key or server is at fault
+    retry_after_s: int = 0
+
+
+class Access(msgspec.Struct, frozen=True, kw_only=True):
+    """What a run may reach. It has no model if `api` is empty, and may use every model if `models` is."""
+
+    api: str = ""
+    url: str = ""
+    key: str = ""
+    models: tuple[str, ...] = ()
+    vendor_tools: bool = False
+    hosts: tuple[str, ...] = ()
+
+
+class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Listen in `directory` for this run. The answer is `Opened`."""
+
+    run: str
+    directory: bytes
+    access: Access
+    max_tokens: int | None = None
+    spent: tuple[int, int] = (0, 0)  # input and output tokens so far
+
+
+class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Replace the run's limit, which includes what it has spent."""
+
+    run: str
+    max_tokens: int | None
+
+
+class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Cut the run's connections and count what they used. The answer is `Closed`."""
+
+    run: str
+
+
+class Opened(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The socket listens, unless there is an `error`."""
+
+    run: str
+    error: str = ""
+
+
+class Spent(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """All tokens that the run has used."""
+
+    run: str
+    input_tokens: int
+    output_tokens: int
+
+
+class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The gateway refuses all further requests of the run."""
+
+    run: str
+    trouble: Trouble
+
+
+class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The last report about a run. `trouble` is a failure that no later request recovered from."""
+
+    run: str
+    trouble: Trouble | None = None
+
+
+Order = Open | Limit | Close
+Report = Opened | Spent | Failed | Closed

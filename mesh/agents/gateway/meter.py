@@ -1,0 +1,113 @@
+"""Read the tokens and errors in a model's answer while it passes through.
+
+    API               input                                         output
+    Anthropic         input_tokens + both cache_…_input_tokens      output_tokens
+    OpenAI Responses  input_tokens (cached ones included)           output_tokens (reasoning included)
+    OpenAI Chat       prompt_tokens (cached ones included)          completion_tokens (reasoning included)
+    Gemini            promptTokenCount + toolUsePromptTokenCount    candidatesTokenCount + thoughtsTokenCount
+
+In a stream all counts are cumulative. Where a count is missing, because the answer was cut or the server reports
+none, it is estimated from the length of the text.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import msgspec
+
+BYTES_PER_TOKEN = 3  # code and English have 3 to 4, so an estimate is rather too high
+
+_INPUT = (
+    ("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"),
+    ("prompt_tokens",),
+    ("promptTokenCount", "toolUsePromptTokenCount"),
+)
+_OUTPUT = (("output_tokens",), ("completion_tokens",), ("candidatesTokenCount", "thoughtsTokenCount"))
+_EVENT_END = re.compile(rb"\r?\n\r?\n")
+_TEXT = re.compile(
+    rb'"(?:text|content|delta|thinking|reasoning(?:_content)?|partial_json|arguments)": ?"((?:[^"\\]++|\\.)*+)'
+)
+
+
+class Meter:
+    """Measures one answer. `error` is the error object that an answer with status 200 turned out to hold."""
+
+    def __init__(self, prompt_bytes: int, *, hide_usage: bool = False) -> None:
+        self.streamed = False  # the answer consists of server-sent events
+        self.error: dict[str, Any] = {}
+        self._prompt_bytes = prompt_bytes
+        self._hide_usage = hide_usage
+        self._unread = bytearray()
+        self._counts: dict[str, int] = {}
+        self._text_bytes = 0
+        self._uncounted_bytes = 0  # of text after the last count
+
+    def feed(self, part: bytes) -> bytes:
+        """Take a part of the answer, and return what the agent gets now."""
+        searched = max(0, len(self._unread) - 3)
+        self._unread += part
+        if not self.streamed:
+            return part
+        passed = bytearray()
+        while end := _EVENT_END.search(self._unread, searched):
+            passed += self._read_event(bytes(self._unread[: end.end()]))
+            del self._unread[: end.end()]
+            searched = 0
+        return bytes(passed)
+
+    def finish(self) -> bytes:
+        """The answer has ended. Return what the agent still gets."""
+        rest, self._unread = bytes(self._unread), bytearray()
+        if self.streamed:
+            return self._read_event(rest)
+        self._read(rest)
+        return b""
+
+    def tokens(self) -> tuple[int, int]:
+        """The input and output tokens of the request."""
+        read, written = (
+            max(sum(self._counts.get(name, 0) for name in names) for names in spellings)
+            for spellings in (_INPUT, _OUTPUT)
+        )
+        uncounted = self._uncounted_bytes if written else self._text_bytes
+        return read or _estimate(self._prompt_bytes), written + _estimate(uncounted)
+
+    def _read_event(self, event: bytes) -> bytes:
+        value = self._read(b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:")))
+        only_usage = isinstance(value, dict) and value.get("usage") and not value.get("choices")
+        return b"" if self._hide_usage and only_usage else event
+
+    def _read(self, data: bytes) -> object:
+        text_bytes = sum(map(len, _TEXT.findall(data)))
+        self._text_bytes += text_bytes
+        self._uncounted_bytes += text_bytes
+        try:
+            value = msgspec.json.decode(data)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return None
+        for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too
+            answer = as_object(event.get("message")) or as_object(event.get("response")) or event
+            self._count(as_object(answer.get("usage") or answer.get("usageMetadata")))
+            if answer.get("error") or event.get("type") == "error":
+                self.error = as_object(answer.get("error")) or event
+        return value
+
+    def _count(self, usage: dict[str, Any]) -> None:
+        # Anthropic bills all `iterations`, and leaves those that compact the history out of the totals.
+        steps = [as_object(step) for step in usage["iterations"]] if type(usage.get("iterations")) is list else []
+        for name, count in usage.items():
+            if type(count) is int:
+                in_steps = sum(step[name] for step in steps if type(step.get(name)) is int)
+                self._counts[name] = max(self._counts.get(name, 0), count, in_steps)
+                self._uncounted_bytes = 0
+
+
+def as_object(value: object) -> dict[str, Any]:
+    """`value` if it is a JSON object, else an empty one."""
+    return value if isinstance(value, dict) else {}
+
+
+def _estimate(size: int) -> int:
+    return -(-size // BYTES_PER_TOKEN)

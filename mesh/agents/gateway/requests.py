@@ -1,0 +1,181 @@
+"""Check an agent's request for inference, and build the request that the model server gets.
+
+The body is decoded and encoded again, so the server reads exactly what was checked. Names of fields are compared
+without case and underscores: Gemini takes both `fileData` and `file_data`, and Ollama takes `MODEL`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlsplit
+
+import h11
+import msgspec
+
+from mesh.agents.gateway.apis import APIS
+from mesh.agents.gateway.connection import Refused
+from mesh.agents.gateway.messages import Access
+
+MAX_VALUES = 1_000_000  # in one body; decoded, each takes about 100 bytes
+LONGEST_ANSWER = 128_000  # tokens, for a request that names no limit
+LONGEST_PROMPT = 2_000_000  # tokens, for a request with compressed media, whose size says little
+PROMPT_OVERHEAD = 2_000  # tokens that a server may add to a prompt
+
+Json = dict[str, Any]
+
+_HEADERS = (b"accept", b"user-agent", b"anthropic-version", b"anthropic-beta", b"openai-beta")
+_QUERIES = ("alt=sse", "beta=true")
+_VERSION = re.compile(r"/v\d\w*(/|$)")
+
+# Fields of a request that use what the lender's account stores, choose other models, or escape the count.
+_ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "container", "thread", "resumption")
+_UNCOUNTED = ("background", "models", "fallbacks")
+_VENDOR_TOOLS = ("mcpservers", "websearchoptions", "searchparameters", "plugins")
+_CHOICES = ("n", "ncmpl", "bestof", "candidatecount")
+_ANSWER_LIMITS = ("maxtokens", "maxcompletiontokens", "maxoutputtokens", "npredict")
+_LINKS = ("url", "imageurl", "fileurl", "videourl", "audiourl", "fileuri")
+_MEDIA = ("mediatype", "inlinedata", "filedata", "inputaudio", *_LINKS)
+# Schemas, arguments and results of the agent's own tools. The server does not act on their fields.
+_OPAQUE = frozenset(
+    {"inputschema", "inputexamples", "parameters", "parametersjsonschema", "schema", "outputschema", "jsonschema"}
+    | {"responseschema", "responsejsonschema", "args", "arguments", "response", "metadata"}
+)
+_LOCAL_TOOL = re.compile(r"function|custom|namespace|local_shell|apply_patch|(bash|text_editor|memory)_\d+")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Upstream:
+    """A request that may go to the model server. It costs at most `most_tokens`; counting tokens costs 0."""
+
+    url: str
+    headers: dict[bytes, bytes]
+    body: bytes
+    most_tokens: int
+    hide_usage: bool  # the gateway asked for a last event with the usage, and the agent does not expect it
+
+
+def check_request(request: h11.Request, content: bytes, access: Access) -> Upstream:
+    """Return what to send for `request`. Raises Refused."""
+    if not access.api:
+        raise Refused("this agent has no model", 404)
+    api = APIS[access.api]
+    path, _, query = request.target.decode().partition("?")
+    counting = re.fullmatch(api.counting, path)
+    route = counting or re.fullmatch(api.inference, path)
+    if request.method != b"POST" or route is None:
+        raise Refused(f"only requests for inference of the {access.api} API are lent", 404)
+    body = _decode(content)
+    if access.models and route.groupdict().get("model", body.get("model")) not in access.models:
+        raise Refused("this model is not lent; use " + " or ".join(access.models))
+    answer = _check_options(body, access)
+    media = _check_content(body, access)
+    hide_usage = False
+    if path.endswith("/chat/completions") and _fields(body).get("stream"):
+        options = body.get("stream_options")
+        hide_usage = not (isinstance(options, dict) and options.get("include_usage"))
+        body["stream_options"] = {"include_usage": True}
+    if path.endswith("/responses") or "store" in body:
+        body["store"] = False  # the borrower's code stays out of the lender's account
+    _fields(body)  # what was just set has no second spelling
+    headers = {name: value for name, value in request.headers if name in _HEADERS}
+    headers |= {b"content-type": b"application/json", b"accept-encoding": b"identity"}
+    if access.key:
+        headers[api.key_header.encode()] = (api.key_prefix + access.key).encode()
+    encoded = msgspec.json.encode(body)
+    prompt = LONGEST_PROMPT if media else len(encoded) + PROMPT_OVERHEAD  # a token has at least one byte
+    return Upstream(
+        url=_url(access.url, path, query),
+        headers=headers,
+        body=encoded,
+        most_tokens=0 if counting else prompt + answer,
+        hide_usage=hide_usage,
+    )
+
+
+def _url(base: str, path: str, query: str) -> str:
+    """People write the address of a model server with and without its /v1."""
+    if _VERSION.search(urlsplit(base).path):
+        path = _VERSION.sub("/", path, count=1)
+    kept = "&".join(word for word in _QUERIES if word in query.split("&"))
+    return base.rstrip("/") + path + (f"?{kept}" if kept else "")
+
+
+def _decode(content: bytes) -> Json:
+    if sum(map(content.count, (b",", b"[", b"{"))) > MAX_VALUES:
+        raise Refused(f"a request may have at most {MAX_VALUES:,} values", 413)
+    try:
+        return msgspec.json.decode(content, type=Json)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        raise Refused("the body must be a JSON object") from None
+
+
+def _plain(name: str) -> str:
+    return name.casefold().replace("_", "")
+
+
+def _fields(value: object) -> Json:
+    """The fields of an object by their plain names."""
+    if not isinstance(value, dict):
+        return {}
+    fields = {_plain(name): inner for name, inner in value.items()}
+    if len(fields) < len(value):
+        raise Refused("a field is given twice")
+    return fields
+
+
+def _check_options(body: Json, access: Access) -> int:
+    """Check the fields at the top of a request. Return the most tokens that its answer can have."""
+    forbidden = (*_ACCOUNT, *_UNCOUNTED, *(() if access.vendor_tools else _VENDOR_TOOLS))
+    for name, value in body.items():
+        if _plain(name) in forbidden and (value or value == {}):
+            raise Refused(f"the lender does not allow the field {name}")
+    fields = _fields(body)
+    options = [*fields.items(), *_fields(fields.get("generationconfig")).items()]
+    if any(name in _CHOICES and value not in (None, 1) for name, value in options):
+        raise Refused("ask for one answer in each request")
+    # A server may ignore a limit that it does not know, so a limit can only raise the reservation.
+    return max([LONGEST_ANSWER, *(value for name, value in options if name in _ANSWER_LIMITS and type(value) is int)])
+
+
+def _check_content(body: Json, access: Access) -> bool:
+    """Refuse what makes the server fetch something, and remove its tools. Return True if the prompt has media."""
+    media = False
+    for fields in _objects(body):
+        if fields.get("fileid") or fields.get("type") == "item_reference" or fields.keys() == {"id"}:
+            raise Refused("files and items that the lender's account stores are not lent")
+        media = media or not fields.keys().isdisjoint(_MEDIA)
+        if access.vendor_tools:
+            continue
+        if any(isinstance(link := fields.get(name), str) and not link.startswith("data:") for name in _LINKS):
+            raise Refused("the model server may not fetch addresses; send the content itself")
+        if tools := fields.get("tools"):
+            if not isinstance(tools, list) or not any(map(_runs_at_the_agent, tools)):
+                raise Refused("the lender does not allow tools that run at the vendor, such as web search")
+            tools[:] = filter(_runs_at_the_agent, tools)
+    return media or access.vendor_tools  # what those tools find joins the prompt
+
+
+def _objects(body: Json) -> Iterator[Json]:
+    """Yield the fields of each object that the server interprets, parents first."""
+    waiting: list[object] = [body]
+    while waiting:
+        value = waiting.pop()
+        if isinstance(value, list):
+            waiting += value
+        elif fields := _fields(value):
+            yield fields
+            if fields.get("type") == "tool_use" and value is not body:
+                fields.pop("input", None)
+            waiting += (inner for name, inner in fields.items() if name not in _OPAQUE)
+
+
+def _runs_at_the_agent(tool: object) -> bool:
+    fields = _fields(tool)
+    if fields.get("type") is None:  # Anthropic's and Gemini's functions
+        return "inputschema" in fields or fields.keys() <= {"functiondeclarations"}
+    if fields["type"] == "tool_search":
+        return fields.get("execution") == "client"
+    return _LOCAL_TOOL.fullmatch(str(fields["type"])) is not None

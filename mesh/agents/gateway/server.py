@@ -1,0 +1,116 @@
+"""The gateway process: one Unix socket for each run, from the node's `Open` to its `Close`."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+import sys
+from contextlib import chdir, suppress
+from functools import cache, partial
+
+import httpx
+import msgspec
+import trio
+
+from mesh.agents.gateway.budget import Budget
+from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.control import json_lines
+from mesh.agents.gateway.hosts import serve_host
+from mesh.agents.gateway.inference import Inference
+from mesh.agents.gateway.messages import SOCKET, Close, Closed, Failed, Limit, Open, Opened, Order, Report, Spent
+
+LOGGER = logging.getLogger("zenmesh.gateway")
+
+MAX_CONNECTIONS = 128  # of one run; more wait
+CONNECT_S = 15.0
+SILENCE_S = 900.0  # a model may think for minutes before its first byte
+KEEP_ALIVE_S = 60.0  # longer than most tool calls, to save a TLS handshake after each
+
+
+async def serve() -> None:
+    """Follow the node's orders until its pipe closes."""
+    runs: dict[str, tuple[trio.CancelScope, Budget]] = {}
+    os.chdir("/")  # the directory in which the node started may be removed
+    for remote in (False, True):  # the first request does not wait for imports and certificates
+        _client(remote)
+    async with trio.open_nursery() as nursery:
+        async for line in json_lines(trio.lowlevel.FdStream(os.dup(0))):
+            match order := msgspec.json.decode(line, type=Order):
+                case Open(run=run):
+                    runs[run] = trio.CancelScope(), Budget(order.max_tokens, order.spent, partial(_report_spent, run))
+                    nursery.start_soon(_serve_run, order, *runs[run])
+                case Limit(run=run) if run in runs:
+                    runs[run][1].limit = order.max_tokens
+                case Close(run=run) if run in runs:
+                    runs.pop(run)[0].cancel()
+        nursery.cancel_scope.cancel()
+
+
+@cache
+def _client(remote: bool) -> httpx.AsyncClient:
+    """Only HTTPS goes through the proxy that the environment names: over HTTP the proxy would see the key."""
+    return httpx.AsyncClient(
+        trust_env=remote,
+        timeout=httpx.Timeout(SILENCE_S, connect=CONNECT_S),
+        limits=httpx.Limits(max_connections=None, keepalive_expiry=KEEP_ALIVE_S),
+    )
+
+
+def _report(report: Report) -> None:
+    with suppress(BrokenPipeError):  # the node has gone, and this process follows
+        os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
+
+
+def _report_spent(run: str, input_tokens: int, output_tokens: int) -> None:
+    _report(Spent(run=run, input_tokens=input_tokens, output_tokens=output_tokens))
+
+
+async def _serve_run(order: Open, scope: trio.CancelScope, budget: Budget) -> None:
+    run = order.run
+    client = _client(order.access.url.startswith("https:"))
+    model = Inference(order.access, budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)))
+    try:
+        listener = _listen(order.directory)
+    except OSError as error:
+        _report(Opened(run=run, error=f"the lender's model gateway cannot listen: {error.strerror}"))
+        return
+    _report(Opened(run=run))
+    free = trio.Semaphore(MAX_CONNECTIONS)
+    with scope:
+        async with listener, trio.open_nursery() as nursery:
+            while not scope.cancel_called:
+                await free.acquire()
+                nursery.start_soon(_serve_connection, await listener.accept(), model, order.access.hosts, free)
+    _report(Closed(run=run, trouble=model.trouble))
+
+
+def _listen(directory: bytes) -> trio.SocketListener:
+    """Bind by a relative name, because the path of a Unix socket may have only 107 bytes."""
+    with chdir(directory), socket.socket(socket.AF_UNIX) as listening:
+        with suppress(FileNotFoundError):
+            os.unlink(SOCKET)
+        listening.bind(SOCKET)
+        os.chmod(SOCKET, 0o600)
+        listening.listen(MAX_CONNECTIONS)
+        return trio.SocketListener(trio.socket.from_stdlib_socket(listening.dup()))
+
+
+async def _serve_connection(
+    stream: trio.SocketStream, model: Inference, hosts: tuple[str, ...], free: trio.Semaphore
+) -> None:
+    connection = Connection(stream)
+    try:
+        try:
+            request = await connection.request()
+            if request.target.startswith(b"/"):
+                await model.serve(request, connection)
+            else:
+                await serve_host(request, connection, hosts)
+        except Refused as refused:
+            await connection.refuse(refused)
+    except Exception:  # one borrower's request must not end the runs of the others
+        LOGGER.exception("the gateway failed to serve a request")
+    finally:
+        stream.socket.close()
+        free.release()

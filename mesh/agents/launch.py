@@ -1,0 +1,83 @@
+"""What starts inside the sandbox for a pool: its command, behind the ACP adapter and the bridge if it needs them."""
+
+from __future__ import annotations
+
+import os
+import site
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from string import Template
+
+from mesh.agents.gateway.apis import APIS
+from mesh.agents.gateway.control import uses_gateway
+from mesh.agents.gateway.messages import SOCKET
+from mesh.agents.presets import PRESETS
+from mesh.protocol.agent_io import Mode, Pool
+
+GATEWAY_DIR = "/run/gateway"
+GATEWAY_PORT = 14150  # of the sandbox's own loopback
+GATEWAY_URL = f"http://127.0.0.1:{GATEWAY_PORT}"
+KNOWS_DIR = "/knows"
+
+_HERE = Path(__file__).resolve().parent
+_BRIDGE = _HERE / "gateway" / "bridge.py"
+# Python runs isolated: the working directory and the home hold the borrower's files.
+_PYTHON = (os.path.realpath(sys.executable), "-I", "-S")
+_ADAPTER = "import sys; sys.path += {!r}; from mesh.agents.acp.adapter import main; main()"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Launch:
+    """A command, the variables that it needs beyond the usual ones, and the paths that it must be able to read."""
+
+    command: tuple[str, ...]
+    environment: dict[str, str]
+    readable: tuple[str, ...]
+
+
+def launch_of(pool: Pool) -> Launch:
+    """How to start an agent of `pool`."""
+    command, environment = pool.command, _environment(pool)
+    readable: list[str] = []
+    if pool.mode is Mode.ACP:
+        libraries = [*site.getsitepackages(), *([site.getusersitepackages()] if site.ENABLE_USER_SITE else [])]
+        libraries = [path for path in sys.path if path in libraries]
+        command = (*_PYTHON, "-c", _ADAPTER.format([str(_HERE.parents[1]), *libraries]), *_options(pool), *command)
+        readable += [*libraries, str(_HERE.parent)]
+    if uses_gateway(pool):
+        command = (*_PYTHON, str(_BRIDGE), str(GATEWAY_PORT), f"{GATEWAY_DIR}/{SOCKET}", *command)
+        readable.append(str(_BRIDGE))
+    if readable:
+        readable = [*_python_files(), *readable]
+    return Launch(command=command, environment=environment, readable=tuple(dict.fromkeys(readable)))
+
+
+def _options(pool: Pool) -> list[str]:
+    """The adapter's options. A conversation moves only between agents of the same name."""
+    mode = PRESETS[pool.preset].mode if pool.preset else ""
+    knows = KNOWS_DIR if pool.knows else ""
+    return [f"--name={pool.preset or pool.type}", f"--mode={mode}", f"--knows={knows}", "--"]
+
+
+def _python_files() -> list[str]:
+    """The interpreter and its library, but not all of its prefix: that may be ~/.local."""
+    base = os.path.realpath(sys.base_prefix)
+    copied = [f"{sys.prefix}/pyvenv.cfg"] if Path(_PYTHON[0]).is_relative_to(sys.prefix) else []
+    return [path for path in (_PYTHON[0], f"{base}/lib", f"{base}/{sys.platlibdir}", *copied) if os.path.exists(path)]
+
+
+def _environment(pool: Pool) -> dict[str, str]:
+    templates: dict[str, str] = {}
+    if pool.model_api:
+        templates |= {"ZENMESH_MODEL_URL": "$url", "ZENMESH_MODEL": "$model", **APIS[pool.model_api].environment}
+    if pool.preset:
+        preset = PRESETS[pool.preset]
+        templates |= {**preset.environment, **(preset.apis[pool.model_api] if pool.models else {})}
+    if pool.allow_hosts:
+        proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1"}
+        templates |= proxy | {name.upper(): value for name, value in proxy.items()}
+    if pool.knows:
+        templates["ZENMESH_KNOWS"] = KNOWS_DIR
+    model = pool.models[0] if pool.models else ""
+    return {name: Template(text).substitute(url=GATEWAY_URL, model=model) for name, text in templates.items()}
