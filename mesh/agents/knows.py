@@ -1,0 +1,60 @@
+"""The copy of a lender's project that agents with `knows` may read: only the files that git does not ignore."""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import stat
+import threading
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from zenmesh import files
+
+LOGGER = logging.getLogger("zenmesh.agents")
+
+_UPDATING = threading.Lock()  # the agents of a pool share its copy
+
+
+def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_result]:
+    """The files and links of `source` that borrowers can read, by relative path. None is in or below `hidden`."""
+    top = os.path.realpath(source)
+    secrets = tuple(os.path.realpath(path) + "/" for path in hidden)
+    is_real = cache(lambda directory: os.path.realpath(directory) == directory)
+    found = {}
+    for name in map(os.fsdecode, files.repository_paths(Path(top), LOGGER.debug)):
+        path = os.path.join(top, name)
+        if is_real(os.path.dirname(path)) and not f"{path}/".startswith(secrets):
+            with suppress(FileNotFoundError, NotADirectoryError):
+                found[name] = os.lstat(path)
+    return {name: seen for name, seen in found.items() if stat.S_ISREG(seen.st_mode) or stat.S_ISLNK(seen.st_mode)}
+
+
+def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
+    """Make `copy` equal to the known files of `source`. It changes in place, because sandboxes have it mounted."""
+    with _UPDATING:
+        missing = known_files(source, hidden)
+        for directory, folders, names in os.walk(copy, topdown=False):
+            prefix = os.path.relpath(directory, copy)
+            for entry in (*folders, *names):
+                path, name = os.path.join(directory, entry), os.path.normpath(os.path.join(prefix, entry))
+                seen = os.lstat(path)
+                if stat.S_ISDIR(seen.st_mode):
+                    with suppress(OSError):  # it is not empty
+                        os.rmdir(path)
+                elif name in missing and _version(seen) == _version(missing[name]):
+                    del missing[name]
+                else:
+                    os.unlink(path)
+        for name, seen in missing.items():
+            (copy / name).parent.mkdir(parents=True, exist_ok=True)
+            with suppress(FileNotFoundError, PermissionError):  # the lender is working on it
+                shutil.copy(source / name, copy / name, follow_symlinks=False)
+                os.utime(copy / name, ns=(seen.st_atime_ns, seen.st_mtime_ns), follow_symlinks=False)
+
+
+def _version(seen: os.stat_result) -> tuple[int, int, int]:
+    return seen.st_mode, seen.st_size, seen.st_mtime_ns
