@@ -1,7 +1,4 @@
-"""Help as other programs spell it: `ID CHOICE [PREFIX] SIGNED…`, without the types of the parser.
-
-What stands behind a word says its own sentence; that it is a `<str>` helps nobody.
-"""
+"""The layout of `--help`: commands in sections, and arguments by their names, without the parser's types."""
 
 from __future__ import annotations
 
@@ -11,6 +8,17 @@ from typer.core import TyperCommand, TyperGroup
 
 from bootstrap.cli.values import validated_late
 
+# The sections of `zenmesh --help`, the daily ones first. A command without a place here is listed last.
+SECTIONS = {
+    "Get started": ("up", "invite", "status", "web", "demo"),
+    "Get work done": ("task", "agents", "memory", "usage", "request", "release", "leases"),
+    "Lend agents": ("lend", "reload", "drain", "migrate", "migration"),
+    "Connect other programs": ("mcp", "hive", "access"),
+    "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),
+    "Run a node step by step": ("init", "federation", "join", "run", "discover", "peers", "leave"),
+    "Maintain and repair": ("doctor", "home", "backup", "renew", "recover", "takeover"),
+}
+
 
 class Group(TyperGroup):
     """Commands below one word."""
@@ -18,6 +26,20 @@ class Group(TyperGroup):
     def get_params(self, ctx: Any) -> list[Any]:
         """All parameters."""
         return validated_late(super().get_params(ctx))
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """List the commands with their first sentences; at the top level, in sections."""
+        if ctx.parent is not None:
+            super().format_commands(ctx, formatter)
+            return
+        left = dict(self.commands)
+        width = max(map(len, left))
+        limit = formatter.width - 6 - width
+        for title, names in {**SECTIONS, "Other": tuple(left)}.items():
+            rows = [(name.ljust(width), left.pop(name).get_short_help_str(limit)) for name in names if name in left]
+            if rows:
+                with formatter.section(title):
+                    formatter.write_dl(rows)
 
 
 class Command(TyperCommand):

@@ -51,6 +51,7 @@ class _Commands(Mapping[str, Callable[..., int | None]]):
 
 COMMANDS = _Commands(
     {
+        "up": "up.up",
         "init": "homes.init",
         "run": "nodes.run",
         "status": "nodes.status",
@@ -103,6 +104,9 @@ COMMANDS = _Commands(
         "home export": "homes.export",
         "home restore": "homes.restore",
         "recover": "homes.recover",
+        "access grant": "access.grant",
+        "access list": "access.list_",
+        "access revoke": "access.revoke",
         "doctor": "doctor.doctor",
         "chaos list": "chaos.list_",
         "chaos run": "chaos.run",
@@ -118,14 +122,15 @@ COMMANDS = _Commands(
 )
 
 GROUPS = {
-    "migration": "Agents that go on at another swarm.",
-    "task": "Have agents of the federation do work.",
+    "access": "Let programs on other hosts use this node.",
+    "migration": "List, show and cancel moves of agents.",
+    "task": "Submit tasks, follow them, and get their results.",
     "federation": "Found a federation, admit swarms, hand out its genesis.",
-    "backup": "Who takes over when the queen of this swarm has failed.",
-    "takeover": "Govern without a creator that is lost before it handed over.",
-    "memory": "Federated memory: your own namespace, and what all share.",
-    "home": "Take a home away in one file, and bring it back.",
-    "chaos": "Torture a federation, and reproduce what breaks. In a simulated world, or live.",
+    "backup": "Manage the nodes that take over if this one fails.",
+    "takeover": "Replace the lost creator of an old federation.",
+    "memory": "Read and write the memory that the swarms share.",
+    "home": "Export this node's files, or restore them.",
+    "chaos": "Test a federation under faults, and replay what breaks. In a simulated world, or live.",
 }
 
 _HELP = "A federation of AI-agent swarms with no central coordinator."

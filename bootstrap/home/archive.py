@@ -9,7 +9,8 @@ A part of the home may lie elsewhere, as keys on an encrypted disk do, behind a 
 Programs of agents keep what they run by: hidden files, links, the right to be executed.
 
 An archive is the past. A node that went on from it would sign its log's next places a second time and turn into a
-forker. So a restored home carries a marker and starts in a new term.
+forker. So a restored home carries a marker and starts in a new term. Grants of access stay out too: an archive
+would bring back those that were revoked since.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ MANIFEST = "MANIFEST"
 
 _KIND = "home archive"
 _LEFT_OUT = re.compile(
-    r"lock|restored|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
+    r"lock|restored|access|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
     r"|(?!agents/)(.*/)?\..*"  # hidden: what was being written, and what editors and desktops leave
     r"|agents/[^/]+(/(work|task|out)|\.log(\.1)?)"
 )

@@ -11,6 +11,7 @@
     state/          journal and snapshots                        (mesh.storage.store)
     chunks/         contents of directories that travel          (mesh.storage.chunks)
     agents/         programs, directories and logs of agents     (mesh.agents)
+    access/         who may use this node from other hosts       (bootstrap.web.grants)
     restored        this home came out of an archive: it must start in a new term
     lock            held by the process that is this node
     control.sock    where its daemon answers                     (bootstrap.home.socket_path)

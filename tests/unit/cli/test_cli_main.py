@@ -40,8 +40,17 @@ def test_every_command_has_help(path: str) -> None:
 @pytest.mark.parametrize("path", ["", *GROUPS])
 def test_a_list_of_commands_says_of_each_a_whole_sentence(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "80")
-    told = command(*path.split(), "--help").out.partition("Commands:\n")[2].splitlines()
+    listed = command(*path.split(), "--help").out.partition("Commands:\n" if path else "Get started:\n")[2]
+    told = [line for line in listed.splitlines() if line.startswith(" ")]
+    assert told
     assert [line for line in told if not line.endswith(".") or line.endswith("...")] == []
+
+
+def test_help_lists_every_command_once_and_the_daily_ones_first() -> None:
+    listed = command("--help").out.partition("Get started:\n")[2]
+    names = [line.split()[0] for line in listed.splitlines() if line.startswith(" ")]
+    assert sorted(names) == sorted({path.split()[0] for path in COMMANDS})
+    assert names.index("up") < names.index("task") < names.index("init") < names.index("chaos")
 
 
 def test_arguments_are_shown_by_their_names() -> None:

@@ -1,0 +1,71 @@
+"""Which operations the web server offers, and the scope that each needs.
+
+An operation without a row is not served, whatever the token. Never add one that names a path of this host, adds a
+program to run, or signs tickets or certificates: those stay on the control socket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+
+class Scope(StrEnum):
+    """What a token allows. Each scope includes those before it."""
+
+    READ = "read"
+    TASKS = "tasks"
+    ADMIN = "admin"
+
+    def includes(self, other: Scope) -> bool:
+        order = list(Scope)
+        return order.index(self) >= order.index(other)
+
+
+SCOPES: Mapping[str, Scope] = {
+    "status": Scope.READ,
+    "federation/status": Scope.READ,
+    "peers": Scope.READ,
+    "usage": Scope.READ,
+    "members": Scope.READ,
+    "agents": Scope.READ,
+    "leases": Scope.READ,
+    "migrations": Scope.READ,
+    "proposals": Scope.READ,
+    "decisions": Scope.READ,
+    "task/list": Scope.READ,
+    "task/show": Scope.READ,
+    "task/wait": Scope.READ,
+    "task/logs": Scope.READ,
+    "task/diff": Scope.READ,
+    "task/events": Scope.READ,
+    "task/output": Scope.READ,
+    "task/wait-many": Scope.READ,
+    "files/get": Scope.READ,
+    "memory/get": Scope.READ,
+    "memory/list": Scope.READ,
+    "shared/get": Scope.READ,
+    "shared/list": Scope.READ,
+    "task/submit": Scope.TASKS,
+    "task/submit-many": Scope.TASKS,
+    "task/cancel": Scope.TASKS,
+    "task/rm": Scope.TASKS,
+    "files/missing": Scope.TASKS,
+    "files/put": Scope.TASKS,
+    "lease/request": Scope.TASKS,
+    "lease/release": Scope.TASKS,
+    "memory/put": Scope.TASKS,
+    "memory/remove": Scope.TASKS,
+    "shared/put": Scope.TASKS,
+    "shared/add": Scope.TASKS,
+    "shared/discard": Scope.TASKS,
+    "shared/increment": Scope.TASKS,
+    "shared/remove": Scope.TASKS,
+    "migrate": Scope.ADMIN,
+    "migration/cancel": Scope.ADMIN,
+    "migration/reclaim": Scope.ADMIN,
+    "drain": Scope.ADMIN,
+    "propose": Scope.ADMIN,
+    "vote": Scope.ADMIN,
+    "admit": Scope.ADMIN,
+}
