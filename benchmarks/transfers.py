@@ -22,12 +22,12 @@ from libp2p.abc import INetStream
 from libp2p.custom_types import TProtocol
 
 from benchmarks.report import Figure
-from mesh.agents.directories import pack
 from tests.support.bare_libp2p import bare_host, ed25519_keys
 from tests.support.transfer_node import TransferNode, random_file, transfer_node, until
 from wire.ids import PeerId, peer_id_of
 from wire.keys import SigningKey
 from wire.types import MIB
+from zenmesh.files import pack
 
 Fill = Callable[[Path, int], None]
 

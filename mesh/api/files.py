@@ -4,8 +4,7 @@
     POST /v1/files/put       a chunk                →  its name
     POST /v1/files/get       a name                 →  the chunk
 
-The command line reads and writes directories itself (`bootstrap.client.directories`): the node may run as another
-user.
+Clients read and write directories themselves (`zenmesh.files`): the node may run as another user.
 """
 
 from __future__ import annotations
@@ -14,8 +13,8 @@ from mesh.protocol.commands import FailureKind
 from mesh.storage.chunks import ChunkStore, MissingChunk
 from wire.errors import DiskFull, StoreError
 from wire.manifest import CHUNK, HASH_SIZE, hashes_of
+from zenmesh.files.node import GET, MISSING, PUT
 
-MISSING, PUT, GET = "files/missing", "files/put", "files/get"
 OPERATIONS = (MISSING, PUT, GET)
 MAX_NAMES = CHUNK // HASH_SIZE  # in one question
 

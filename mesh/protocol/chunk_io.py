@@ -8,12 +8,14 @@ from __future__ import annotations
 import msgspec
 
 from wire.ids import PeerId
+from wire.manifest import MAX_SIZE
 
 
 class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
     """What lacks of the directory `root`? What is there is durable by the time of the answer, `MissingFound`."""
 
     root: bytes
+    limit: int = MAX_SIZE  # bytes of its files; more is an error
 
 
 class MissingFound(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,7 +24,7 @@ from mesh.protocol.chunk_io import (
     StoreChunk,
 )
 from mesh.runtime.loop import Worker
-from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, missing
+from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, chunks_of_all, missing
 from wire.errors import DecodeError, StoreError
 
 THREADS = 3
@@ -62,8 +62,8 @@ class ChunkWorker:
     def carry_out(self, order: msgspec.Struct) -> msgspec.Struct | None:
         """Do it now, and say what came of it. Never raises because of the disk."""
         match order:
-            case FindMissing(root=root):
-                return self._find_missing(root)
+            case FindMissing(root=root, limit=limit):
+                return self._find_missing(root, limit)
             case StoreChunk(peer=peer, root=root, name=name, data=data):
                 stored = partial(ChunkStored, peer=peer, root=root, name=name)
                 try:
@@ -81,9 +81,9 @@ class ChunkWorker:
             case _:
                 raise AssertionError(f"not an order for chunks: {order}")
 
-    def _find_missing(self, root: bytes) -> MissingFound:
+    def _find_missing(self, root: bytes, limit: int) -> MissingFound:
         try:
-            names = tuple(missing(root, self._store))
+            names = tuple(missing(root, self._store, limit=limit))
             if not names:
                 self._store.settle()
             return MissingFound(root=root, names=names)
@@ -104,7 +104,6 @@ class ChunkWorker:
 
     def _drop(self, keep: tuple[bytes, ...]) -> None:
         try:
-            needed = {name for root in keep for name in chunks_of(root, self._store)}
-            self._store.drop(needed, self._idle_s)
+            self._store.drop(chunks_of_all(keep, self._store), self._idle_s)
         except StoreError:
             return  # the next sweep tries again; what cannot be read is found by whoever needs it

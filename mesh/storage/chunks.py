@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -25,12 +25,14 @@ from threading import Lock
 
 from mesh.storage.files import POSIX, FileSystem, disk_errors, remove_temporaries
 from wire.errors import DecodeError, DiskFull, ZenmeshError
-from wire.manifest import CHUNK, HASH_SIZE, chunks_of_page, read_root
+from wire.manifest import CHUNK, HASH_SIZE, MAX_SIZE, chunks_of_page, read_root
+from wire.types import MIB
+from zenmesh.files.errors import DirectoryError
 
 UNSETTLED = 32  # chunks that are fsynced together at most
 
 
-class MissingChunk(ZenmeshError):
+class MissingChunk(DirectoryError):
     """A chunk is not here, or was damaged and removed."""
 
     def __init__(self, name: bytes) -> None:
@@ -190,19 +192,22 @@ class ChunkStore:
         return self._directory / f".{name.hex()}.tmp"
 
 
-def missing(root: bytes, store: ChunkStore, most: int = 1024) -> list[bytes]:
+def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_SIZE) -> list[bytes]:
     """Up to `most` chunks that lack of the directory `root`; none when it is whole. What lacks behind those that name
-    it shows once they are here. Raises DecodeError when `root` is no directory, and StoreError."""
+    it shows once they are here. Raises StoreError, and DecodeError when `root` is no directory or its files have
+    over `limit` bytes."""
     try:
         if root not in store:
             return [root]
         top = read_root(store.get(root))
+        if top.size > limit:
+            raise DecodeError(f"it has {top.size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are taken")
         pages = top.page_hashes()
         lacking = [page for page in pages if page not in store]
         if lacking:
             return lacking[:most]
         found: dict[bytes, None] = {}
-        left = 2 * top.entries + top.size // CHUNK  # a file begins and ends within a chunk
+        left = sum(2 * part.entries + part.size // CHUNK for part in top.listings)  # a file has two partial chunks
         for page in pages:
             names = chunks_of_page(store.get(page))
             left -= len(names)
@@ -218,13 +223,19 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024) -> list[bytes]:
 
 def chunks_of(root: bytes, store: ChunkStore) -> set[bytes]:
     """All chunks of the directory `root`, as far as what names them is here. Raises StoreError."""
-    found = {root}
-    with suppress(MissingChunk, DecodeError):
-        for page in read_root(store.get(root)).page_hashes():
-            found.add(page)
-            with suppress(MissingChunk, DecodeError):
-                found.update(chunks_of_page(store.get(page)))
-    return found
+    return chunks_of_all([root], store)
+
+
+def chunks_of_all(roots: Iterable[bytes], store: ChunkStore) -> set[bytes]:
+    """As `chunks_of`, for many directories. A page that they share is read once."""
+    found, pages = set(roots), set[bytes]()
+    for root in found:
+        with suppress(MissingChunk, DecodeError):
+            pages.update(read_root(store.get(root)).page_hashes())
+    for page in pages:
+        with suppress(MissingChunk, DecodeError):
+            found.update(chunks_of_page(store.get(page)))
+    return found | pages
 
 
 def _name_of(file: str) -> bytes | None:

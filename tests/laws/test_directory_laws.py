@@ -13,31 +13,12 @@ from pathlib import Path
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.agents.directories import DirectoryError, pack, unpack
-from mesh.storage.chunks import MissingChunk
+from tests.support.trees import MemoryChunks
 from wire import cbor
 from wire.manifest import CHUNK, SMALL, VERSION, Entry, Kind, Page, Root
+from zenmesh.files import DirectoryError, pack, unpack
 
 Tree = dict[bytes, tuple[str, bytes]]  # path → (what it is, its content or target)
-
-
-class MemoryChunks:
-    """Chunks in memory, for what is not about disks."""
-
-    def __init__(self) -> None:
-        self.chunks: dict[bytes, bytes] = {}
-
-    def put(self, chunk: bytes) -> bytes:
-        name = sha256(chunk).digest()
-        self.chunks[name] = chunk
-        return name
-
-    def settle(self) -> None: ...
-
-    def get(self, name: bytes) -> bytes:
-        if name not in self.chunks:
-            raise MissingChunk(name)
-        return self.chunks[name]
 
 
 @contextmanager
@@ -128,6 +109,7 @@ hostile_entries = st.builds(
     st.sampled_from([0, 1, 3, -1, CHUNK, 1 << 40]),
     st.sampled_from([0, 1, 2, -1, CHUNK]),
     hostile_targets | st.just(sha256(b"abc").digest()) | st.binary(min_size=32, max_size=32),
+    target=st.just(b"") | hostile_targets,
 )
 
 

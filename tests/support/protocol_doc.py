@@ -47,8 +47,8 @@ from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES
 from tests.support.protocol_tables import PROTOCOL_TABLES
-from wire import manifest
 from wire.types import MIB
+from zenmesh import _manifest as manifest
 
 ROOT = Path(__file__).parents[2]
 CHAPTERS = ROOT / "docs" / "protocol"

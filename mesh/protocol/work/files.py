@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
+from wire.manifest import MAX_SIZE
 from wire.time import Instant
 
 Arrived = Callable[[str, Instant, Outbox], None]  # the error, empty when the directory is whole here, and durable
@@ -15,8 +16,10 @@ Arrived = Callable[[str, Instant, Outbox], None]  # the error, empty when the di
 class Files(Protocol):
     """Directories by the root of their manifest."""
 
-    def fetch(self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox) -> None:
-        """Bring a directory here from `peer`, which offered it."""
+    def fetch(
+        self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
+    ) -> None:
+        """Bring a directory here from `peer`, which offered it, unless its files have over `limit` bytes."""
         ...
 
     def offer(self, root: bytes, peer: PeerId) -> None:
@@ -33,4 +36,8 @@ class Files(Protocol):
 
     def keep(self, owner: str, roots: Sequence[bytes]) -> None:
         """All that `owner` needs from now on; the rest may go."""
+        ...
+
+    def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
+        """Ask `find` at each sweep what `owner` needs. If it raises StoreError, that sweep drops nothing."""
         ...

@@ -16,7 +16,8 @@ A sender serves a peer what it offered to that peer, at `PACE` at most.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import msgspec
@@ -37,9 +38,9 @@ from mesh.protocol.messages import MAX_CHUNKS, Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.files import Arrived
-from wire.errors import Offence, ProtocolViolation
+from wire.errors import Offence, ProtocolViolation, StoreError
 from wire.ids import PeerId
-from wire.manifest import CHUNK
+from wire.manifest import CHUNK, MAX_SIZE
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
@@ -52,6 +53,7 @@ PACE = seconds(1) // 256  # between two chunks for one peer, on average
 BURST = seconds(0.1)  # by which a sender may be ahead of its pace
 READS = 2  # chunks that are read for one peer at once
 MAX_QUEUE = 4 * MAX_CHUNKS  # that a peer may have asked for
+OVERHEAD = 256 * CHUNK  # bytes that a directory may bring beyond its limit: pages, and unused parts of chunks
 SWEEP = seconds(15 * 60)  # between two times that unused chunks are dropped
 
 
@@ -63,6 +65,8 @@ class _Fetch:
     sources: list[PeerId]  # who offered it; the first is asked
     done: list[Arrived]
     progress: Instant  # when something last arrived
+    limit: int  # bytes of its files at most
+    received: int = 0  # bytes of chunks
     wanted: deque[bytes] = field(default_factory=deque)
     asked: dict[bytes, Instant] = field(default_factory=dict)
     storing: int = 0
@@ -122,21 +126,25 @@ class Transfers(Service):
         self._sources: dict[PeerId, _Source] = {}
         self._clients: dict[PeerId, _Client] = {}
         self._kept: dict[str, tuple[bytes, ...]] = {}
+        self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
         self._storing = 0  # chunks that came and are not on disk yet
 
     # what other services ask of it
 
-    def fetch(self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox) -> None:
+    def fetch(
+        self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
+    ) -> None:
         """Bring the directory `root` here from `peer`. `done` is called once, later: with "" when all of it is here
-        and durable, else with why not."""
+        and durable, else with why not. Its files may have `limit` bytes."""
         self._sources.setdefault(peer, _Source())
         fetch = self._fetches.get(root)
         if fetch is not None:
             fetch.done.append(done)
+            fetch.limit = max(fetch.limit, limit)
             if peer not in fetch.sources:
                 fetch.sources.append(peer)
             return
-        fetch = self._fetches[root] = _Fetch(root, [peer], [done], now)
+        fetch = self._fetches[root] = _Fetch(root, [peer], [done], now, limit)
         self._find_missing(fetch, out)
         self._look_later(fetch, now)
 
@@ -164,6 +172,10 @@ class Transfers(Service):
         """The directories that `owner` needs from now on. What nobody needs is dropped after a while."""
         self._kept[owner] = tuple(roots)
 
+    def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
+        """Ask `find` at each sweep what `owner` needs. If it raises StoreError, that sweep drops nothing."""
+        self._finders[owner] = find
+
     # what the node hands to it
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -190,7 +202,7 @@ class Transfers(Service):
 
     def _find_missing(self, fetch: _Fetch, out: Outbox) -> None:
         fetch.listing = True
-        out.add(Instruct(order=FindMissing(root=fetch.root)))
+        out.add(Instruct(order=FindMissing(root=fetch.root, limit=fetch.limit)))
 
     def _on_missing(self, found: MissingFound, now: Instant, out: Outbox) -> None:
         fetch = self._fetches.get(found.root)
@@ -245,6 +257,7 @@ class Transfers(Service):
             fetch.wanted.appendleft(chunk.name)
         else:
             fetch.progress = now
+            fetch.received += len(chunk.data)
             fetch.storing += 1
             self._storing += 1
             self._context.counters["chunk_bytes_received"] += len(chunk.data)
@@ -260,6 +273,8 @@ class Transfers(Service):
                 self._finish(fetch, stored.error, now, out)
             elif stored.wrong:
                 self._drop_source(fetch, stored, now, out)
+            elif fetch.received > fetch.limit + OVERHEAD:
+                self._finish(fetch, "its chunks are much larger than its files", now, out)
             elif not (fetch.wanted or fetch.asked or fetch.storing or fetch.listing):
                 self._find_missing(fetch, out)
         for peer in self._sources:
@@ -377,5 +392,7 @@ class Transfers(Service):
         """Drop what nobody keeps, offers or fetches."""
         needed = {root for roots in self._kept.values() for root in roots} | set(self._fetches)
         needed |= {root for client in self._clients.values() for root in client.offered}
-        out.add(Instruct(order=DropChunks(keep=tuple(sorted(needed)))))
+        with suppress(StoreError):
+            needed |= {root for find in self._finders.values() for root in find(now)}
+            out.add(Instruct(order=DropChunks(keep=tuple(sorted(needed)))))
         self._sweep_later(now)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents.directories import Caps, DirectoryError, pack, unpack
 from mesh.storage.chunks import ChunkStore
 from wire.manifest import CHUNK
 from wire.types import MIB
+from zenmesh.files import Caps, DirectoryError, pack, unpack
 
 
 @pytest.fixture

@@ -1,0 +1,86 @@
+"""Random trees and random work on them: copies are exact, and patches agree with git."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+
+from tests.support.trees import Loan, MemoryChunks, as_git_sees, exactly, repository, scramble, sh, write
+from zenmesh import files
+
+pytestmark = pytest.mark.parametrize(
+    "seeds", [range(10), pytest.param(range(10, 200), marks=pytest.mark.soak)], ids=["some", "many"]
+)
+
+
+def places(seeds: range, top: Path):
+    for seed in seeds:
+        here = top / f"seed-{seed}"
+        here.mkdir()
+        yield here, random.Random(seed)
+        files.remove(here)
+
+
+def test_a_tree_is_exact_after_a_task_and_a_move(seeds, tmp_path):
+    for here, draw in places(seeds, tmp_path):
+        store, tree = MemoryChunks(), write(here / "tree", {"first": ""})
+        scramble(tree, draw, 30, any_link=True)
+        baseline = files.receive(files.send_directory(tree, store, pytest.fail), store, here / "task")
+        assert exactly(here / "task") == exactly(tree)
+        scramble(here / "task", draw, any_link=True)
+        files.restore(files.snapshot({"task": here / "task"}, store, pytest.fail), store, here / "moved")
+        assert exactly(here / "moved/task") == exactly(here / "task")
+        moved = files.Baseline.load(baseline.dump(here / "task"), here / "moved/task")
+        change = files.pack_changes(here / "moved/task", store, moved, pytest.fail)
+        assert change == files.pack_changes(here / "task", store, baseline, pytest.fail)
+        assert set(files.deleted(change, store)) == exactly(tree).keys() - exactly(here / "task").keys()
+
+
+def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(seeds, tmp_path):
+    for here, draw in places(seeds, tmp_path):
+        loan = Loan(repository(here / "repo", {"first": ""}), here / "task")
+        scramble(loan.directory, draw, 25)
+        left = as_git_sees(loan.directory)
+        for _ in range(3):
+
+            def work(task, draw=draw, left=left):
+                assert as_git_sees(task) == left
+                assert sh(task, "git fsck --strict >&2; git diff-files; git status --porcelain") == ""
+                scramble(task, draw, 8)
+
+            loan.turn(work)
+            left = as_git_sees(loan.task)
+            if draw.random() < 0.4:
+                loan.apply()
+        loan.apply()
+        assert as_git_sees(loan.directory) == left
+        assert (loan.apply(), loan.told) == ([], [])
+
+
+def test_git_applies_the_diff(seeds, tmp_path):
+    for here, draw in places(seeds, tmp_path):
+        loan = Loan(repository(here / "repo", {"first": ""}), here / "task")
+        scramble(loan.directory, draw, 25)
+        loan.turn(lambda task, draw=draw: scramble(task, draw))
+        sh(loan.directory, "git add -A; git clean -qfd; git apply --allow-empty", loan.diff())
+        assert as_git_sees(loan.directory) == as_git_sees(loan.task)
+
+
+def test_new_files_come_back_unless_git_ignores_them(seeds, tmp_path):
+    parts = ["a", "b", "*", "**", "*.o", "x.?", "[ab]", "[^a]", r"\#", r"x.[[:digit:]]", "x*"]
+    paths = [one + two + name for one in ("", "a/", "b/") for two in ("", "a/", "c/") for name in ("x.o", "x.1", "#")]
+    for here, draw in places(seeds, tmp_path):
+
+        def rules(draw=draw):
+            middles = ("/".join(draw.choices(parts, k=draw.randint(1, 3))) for _ in range(4))
+            return "".join(
+                draw.choice(["", "", "!", "/"]) + one + draw.choice(["\n", "/\n", " \r\n"]) for one in middles
+            )
+
+        loan = Loan(repository(here / "repo", {"a/sent": ""}), here / "task")
+        loan.turn(
+            lambda task: write(task, {".gitignore": rules(), "a/.gitignore": rules()} | dict.fromkeys(paths, ""))
+        )
+        assert set(loan.changes()) == set(sh(loan.task, "git ls-files --others --exclude-standard").split())

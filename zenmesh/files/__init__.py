@@ -1,0 +1,61 @@
+"""How the files of tasks travel. Clients and the node use the same functions; all of them block.
+
+    sent = send_repository(Path("."), store, print)            # borrower: 32 bytes name the whole tree
+    baseline = receive(sent, store, task, repo=True)           # lender; then the agent works in `task`
+    result = pack_changes(task, store, baseline, print)
+    apply(sent, result, store, print)                          # borrower
+
+Neither side trusts the other's manifests, and the lender does not trust what an agent leaves on the disk.
+"""
+
+from zenmesh.files.applying import apply
+from zenmesh.files.borrowing import download, send_directory, send_repository
+from zenmesh.files.disk import disk_usage, empty, remove
+from zenmesh.files.errors import Conflict, DirectoryError, Tell
+from zenmesh.files.git import repository_paths
+from zenmesh.files.lending import Baseline, pack_changes, receive
+from zenmesh.files.node import NodeChunks, Progress
+from zenmesh.files.packer import pack_file
+from zenmesh.files.packing import pack, snapshot
+from zenmesh.files.patch import Change, changes, diff
+from zenmesh.files.store import Caps, Chunks, deleted, entries_of, read_file, size_of
+from zenmesh.files.turns import send_next_turn
+from zenmesh.files.unpacking import check_out, restore, unpack
+
+Skip = Tell  # its name in `pack`
+
+__all__ = [
+    "Baseline",
+    "Caps",
+    "Change",
+    "Chunks",
+    "Conflict",
+    "DirectoryError",
+    "NodeChunks",
+    "Progress",
+    "Skip",
+    "Tell",
+    "apply",
+    "changes",
+    "check_out",
+    "deleted",
+    "diff",
+    "disk_usage",
+    "download",
+    "empty",
+    "entries_of",
+    "pack",
+    "pack_changes",
+    "pack_file",
+    "read_file",
+    "receive",
+    "remove",
+    "repository_paths",
+    "restore",
+    "send_directory",
+    "send_next_turn",
+    "send_repository",
+    "size_of",
+    "snapshot",
+    "unpack",
+]

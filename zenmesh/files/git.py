@@ -1,0 +1,112 @@
+"""Runs git: on a person's own repository, or in a scratch directory. Never in a directory of an agent."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from codecs import BOM_UTF8
+from collections import defaultdict
+from collections.abc import Container
+from pathlib import Path
+
+from zenmesh._manifest import Checkout, shown
+from zenmesh.files.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.paths import parents
+
+# A hook that calls zenmesh has these set for its own repository.
+_OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
+
+
+def run(
+    directory: Path, *arguments: str, stdin: bytes = b"", codes: Container[int] = (0,), scratch: bool = False
+) -> subprocess.CompletedProcess[bytes]:
+    """Run git, and raise DirectoryError unless it ends with one of `codes`. With `scratch` no settings apply."""
+    if scratch:
+        env = {"PATH": os.environ.get("PATH", os.defpath), "GIT_CONFIG_NOSYSTEM": "1", "GIT_ATTR_NOSYSTEM": "1"}
+        env["GIT_CEILING_DIRECTORIES"] = str(directory.parent)
+    else:
+        env = {name: value for name, value in os.environ.items() if name not in _OF_A_HOOK}
+    command = ["git", "-C", str(directory), "--no-optional-locks", "-c", "core.fsmonitor=", *arguments]
+    try:
+        done = subprocess.run(command, input=stdin, capture_output=True, env=env | {"LC_ALL": "C"}, check=False)
+    except FileNotFoundError as error:
+        raise DirectoryError("this needs git, which is not installed") from error
+    if done.returncode not in codes:
+        if b"not a git repository (or any" in done.stderr:
+            raise DirectoryError(f"{directory} is not in a git repository")
+        raise DirectoryError(f"{directory}: git says: {shown(b' '.join(done.stderr.split()))}")
+    return done
+
+
+def top_of(directory: Path) -> Path:
+    """Return the top of the working tree that holds `directory`."""
+    return Path(_line(directory, "rev-parse", "--show-toplevel"))
+
+
+def directory_of(directory: Path) -> Path:
+    """Return where git keeps the config and hooks of the repository that holds `directory`."""
+    return (directory / _line(directory, "rev-parse", "--git-common-dir")).resolve()
+
+
+def ignored_among(directory: Path, paths: list[bytes]) -> list[bytes]:
+    """Return the paths that git would ignore, each by the rules of its own repository or submodule."""
+    groups = defaultdict(list)
+    for path in paths:
+        tops = (one + b"/" for one in parents(path) if os.path.lexists(directory / os.fsdecode(one) / ".git"))
+        top = next(tops, b"")
+        groups[top].append(b"./" + path[len(top) :] + b"\0")  # without "./", a leading colon has a meaning
+    ignored = []
+    for top, rows in groups.items():
+        options = "-z", "--no-index", "--stdin"
+        answer = run(directory / os.fsdecode(top), "check-ignore", *options, stdin=b"".join(rows), codes=(0, 1))
+        ignored += [top + name[2:] for name in names(answer.stdout)]
+    return ignored
+
+
+def checkout_of(directory: Path) -> Checkout:
+    """Return the place of `directory` in its repository, with the ignore rules that stand outside of it."""
+    top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
+    default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
+    users = _line(top, "config", "--path", "--default", default, "core.excludesFile")
+    parts = Path(prefix).parts
+    texts = [_rules(top.joinpath(*parts[:depth], ".gitignore")) for depth in range(len(parts))] or [b""]
+    texts[0] = _rules(top / users) + _rules(top / _line(top, "rev-parse", "--git-path", "info/exclude")) + texts[0]
+    return Checkout(os.fsencode(prefix), tuple(texts))
+
+
+def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
+    """Return the files below `directory` that git does not ignore, with those of submodules. Raises DirectoryError.
+
+    A tracked file may be missing from the working tree.
+    """
+    paths, waiting = set(), [b""]
+    with Report(tell) as report, explained(directory):
+        while waiting:
+            prefix = waiting.pop()
+            options = "-z", "-t", "--stage", "--cached", "--others", "--exclude-standard"
+            for row in names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout):
+                untracked = row.startswith(b"? ")
+                path = prefix + (row[2:] if untracked else row.partition(b"\t")[2])
+                if path.endswith(b"/"):
+                    report(path, "is a repository of its own, and no submodule: left out")
+                elif untracked or not row.startswith(b"160000", 2):
+                    paths.add(path)
+                elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
+                    report(path, "is a submodule that is not checked out: left out")
+                else:
+                    waiting.append(path + b"/")
+    return sorted(paths)
+
+
+def names(output: bytes) -> list[bytes]:
+    """Return the rows that git printed with `-z`."""
+    return output.split(b"\0")[:-1]
+
+
+def _line(directory: Path, *arguments: str) -> str:
+    return os.fsdecode(run(directory, *arguments).stdout.removesuffix(b"\n"))
+
+
+def _rules(file: Path) -> bytes:
+    lines = file.read_bytes().removeprefix(BOM_UTF8).splitlines() if os.path.isfile(file) else []
+    return b"".join(line + b"\n" for line in lines if line and not line.startswith(b"#"))

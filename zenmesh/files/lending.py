@@ -1,0 +1,153 @@
+"""The lender's side: put a task's files in place, and pack what the agent changed.
+
+A change is a directory with the new and changed entries, and the deleted paths. It may hold a file that was only
+touched; the borrower compares contents.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from zenmesh._manifest import Checkout, Entry, Kind, ManifestError, read_root, shown
+from zenmesh.files.disk import READ, Found, opened, stamp, walk
+from zenmesh.files.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.git_writer import GitWriter, index_stamp
+from zenmesh.files.ignoring import MAX_TEXT, Ignores
+from zenmesh.files.packer import Packer
+from zenmesh.files.packing import Reader
+from zenmesh.files.paths import in_git, parents
+from zenmesh.files.store import Caps, Chunks, entries_of
+from zenmesh.files.unpacking import contents_in_order, filling, write_tree
+
+_CHANGED = 0  # a stamp that no file has
+
+
+class Baseline(msgspec.Struct):
+    """What a task's directory held before the agent began."""
+
+    stamps: dict[bytes, int] = {}
+    checkout: Checkout | None = None  # set for a repository
+
+    def dump(self, directory: Path) -> bytes:
+        """Return the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
+        now = self._stamps_in(directory)
+        stamps = {path: int(now.get(path) == old) for path, old in self.stamps.items()}
+        return msgspec.msgpack.encode(Baseline(stamps, self.checkout))
+
+    @staticmethod
+    def load(data: bytes, directory: Path) -> Baseline:
+        """Return the baseline for the restored copy of a checkpoint. Raises DirectoryError."""
+        try:
+            saved = msgspec.msgpack.decode(data, type=Baseline)
+        except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+            raise DirectoryError("the checkpoint's list of the task's files is damaged") from error
+        now = saved._stamps_in(directory)
+        stamps = {path: now.get(path, _CHANGED) if same else _CHANGED for path, same in saved.stamps.items()}
+        return Baseline(stamps, saved.checkout)
+
+    def _stamps_in(self, directory: Path) -> dict[bytes, int]:
+        stamps = {}
+        with explained(directory), opened(directory) as top:
+            for found in walk(top):
+                found.enter = found.path in self.stamps
+                if found.enter:
+                    stamps[found.path] = stamp(found.status)
+        return stamps
+
+
+def receive(root: bytes, store: Chunks, directory: Path, repo: bool = False, caps: Caps | None = None) -> Baseline:
+    """Write `root` to a new or empty directory as `rsync -a` would. Raises DirectoryError.
+
+    With `repo`, the directory becomes a git repository with one commit.
+    """
+    baseline = Baseline()
+
+    def note(entry: Entry, status: os.stat_result) -> None:
+        baseline.stamps[entry.path] = stamp(status)
+
+    with filling(directory) as top:
+        entries, contents = entries_of(root, store, caps), contents_in_order(store)
+        if not repo:
+            write_tree(top, entries, contents, written=note)
+            return baseline
+        baseline.checkout = read_root(store.get(root)).checkout or Checkout()
+        blobs, stamps = dict[bytes, tuple[Kind, bytes]](), dict[bytes, bytes]()
+
+        def track(entry: Entry, status: os.stat_result) -> None:
+            if in_git(entry.path):
+                raise ManifestError(f"a repository travels without {shown(entry.path)}")
+            note(entry, status)
+            if entry.kind is Kind.LINK:
+                target = entry.target or entry.content
+                git.add(len(target), [target])
+            if entry.kind is not Kind.DIRECTORY:
+                blobs[entry.path], stamps[entry.path] = (entry.kind, git.latest), index_stamp(entry.kind, status)
+
+        with GitWriter(top, baseline.checkout) as git:
+            write_tree(top, entries, lambda entry: git.passing(entry.size, contents(entry)), written=track)
+            git.commit(blobs, stamps)
+    return baseline
+
+
+def pack_changes(directory: Path, store: Chunks, baseline: Baseline, tell: Tell, caps: Caps | None = None) -> bytes:
+    """Store what is new, changed or deleted since `baseline`, and return the root. Raises DirectoryError.
+
+    The change of a repository has no `.git`, and no new files that the repository ignores.
+    """
+    packer, unseen, unreadable = Packer(store, caps), dict(baseline.stamps), set[bytes]()
+    with Report(tell) as report, explained("the task's directory"), opened(directory) as top:
+        reader = Reader(directory, packer, report)
+        above: list[Found] = []  # unchanged directories, packed only if something in them has changed
+        for found in _candidates(top, baseline):
+            while above and not found.path.startswith(above[-1].path + b"/"):
+                above.pop()
+            if unseen.pop(found.path, None) != stamp(found.status) or found.problem:
+                for one in (*above, found):
+                    reader.read(one)
+                above.clear()
+            elif found.is_directory:
+                above.append(found)
+            if found.problem:
+                unreadable.add(found.path)
+        for path in sorted(unseen):
+            if unreadable.isdisjoint(parents(path)):
+                packer.add(Entry(path, Kind.DELETED))
+        return packer.finish()
+
+
+def _candidates(top: int, baseline: Baseline) -> Iterator[Found]:
+    """Walk what may come back. As in git, a file that was sent counts even if a rule ignores it."""
+    if baseline.checkout is None:
+        yield from walk(top)
+        return
+    ignores, directories = Ignores(baseline.checkout), {b"": False}
+    ignores.enter(b"", _gitignore(top))
+
+    def in_ignored_directory(path: bytes) -> bool:
+        for parent in reversed(list(parents(path))):
+            if parent not in directories:
+                directories[parent] = ignores.match(parent, True)
+            if directories[parent]:
+                return True
+        return False
+
+    for found in walk(top):
+        if found.path not in baseline.stamps and (
+            in_git(found.name) or in_ignored_directory(found.path) or ignores.match(found.path, found.is_directory)
+        ):
+            found.enter = False
+            continue
+        if found.inner is not None:
+            ignores.enter(found.path, _gitignore(found.inner))
+        yield found
+
+
+def _gitignore(directory: int) -> bytes:
+    with suppress(OSError), opened(b".gitignore", directory, READ) as handle:
+        return os.read(handle, MAX_TEXT + 1)
+    return b""

@@ -1,0 +1,99 @@
+"""Merges a patch with the edits that its sender has made meanwhile. It plans, and writes nothing."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import Protocol
+
+from zenmesh._manifest import MIB, Kind, shown
+from zenmesh.files import git
+from zenmesh.files.patch import Blob, Edit, Patch
+from zenmesh.files.paths import parents
+
+MAX_MERGE = 64 * MIB  # larger files are not merged line by line
+
+
+class Tree(Protocol):
+    """The user's files as they are now."""
+
+    def get(self, path: bytes) -> Blob | None:
+        """Return the file or link at `path`, or None if there is nothing or a directory."""
+
+    def below(self, path: bytes) -> Iterable[bytes]:
+        """Return all but the directories below `path`."""
+
+
+class Merge:
+    """`writes` brings the patch into `ours`; None deletes. In `conflicts`, the user's lines or files stay."""
+
+    def __init__(self, patch: Patch, ours: Tree) -> None:
+        self.writes: dict[bytes, Blob | None] = {}
+        self.conflicts: dict[bytes, str] = {}
+        self._ours = ours
+        edits = dict(patch.edits)
+        for new, old in patch.renames.items():
+            here, there = ours.get(old), ours.get(new)
+            if new in edits and (here is None) != (there is None):  # her edits follow the file
+                edit = Edit(edits.pop(old).base, edits[new].sent, edits.pop(new).result)
+                self._plan(new, self._merged(old if here else new, edit, here or there), here or there)
+                self._plan(old, None, here)
+            elif new in edits and here is None:
+                self.conflicts[old] = "you deleted it, and the agent renamed it"
+                del edits[new]
+        for path, edit in edits.items():
+            self._plan(path, self._merged(path, edit, ours.get(path)), ours.get(path))
+        for path in [path for path, blob in self.writes.items() if blob]:
+            self._check_place(path)
+
+    def _plan(self, path: bytes, blob: Blob | None, own: Blob | None) -> None:
+        if blob != self._ours.get(path):
+            self.writes[path] = replace(blob, mode=own.mode) if blob and own else blob
+
+    def _merged(self, path: bytes, edit: Edit, ours: Blob | None) -> Blob | None:
+        base, theirs = edit.base, edit.result
+        if ours in (base, theirs) or ours == edit.sent:
+            return theirs
+        if theirs == base:
+            return ours
+        if ours is None:
+            why = "you deleted it, and the agent changed it"
+        elif theirs is None:
+            why = "you changed it, and the agent deleted it"
+        elif (base := base or edit.sent) is None:
+            why = "the agent added it, and you have another file there"
+        elif Kind.LINK in (base.kind, ours.kind, theirs.kind):
+            why = "both of you changed it, and links cannot be merged"
+        else:
+            kind = theirs.kind if ours.kind is base.kind else ours.kind
+            return replace(self._merged_contents(path, base, ours, theirs), kind=kind)
+        self.conflicts[path] = why
+        return ours
+
+    def _merged_contents(self, path: bytes, base: Blob, ours: Blob, theirs: Blob) -> Blob:
+        if theirs.digest in (base.digest, ours.digest):
+            return ours
+        if ours.digest == base.digest:
+            return theirs
+        blobs = {"ours": ours, "base": base, "theirs": theirs}
+        if any(blob.size > MAX_MERGE or 0 in blob.read() for blob in blobs.values()):
+            self.conflicts[path] = "both of you changed it, and it is binary or too large to merge"
+            return ours
+        with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+            for name, blob in blobs.items():
+                Path(scratch, name).write_bytes(blob.read())
+            merged = git.run(Path(scratch), "merge-file", "--stdout", *blobs, codes=range(128), scratch=True)
+            if merged.returncode:
+                self.conflicts[path] = "both of you changed the same lines"
+                merged = git.run(Path(scratch), "merge-file", "--stdout", "--ours", *blobs, scratch=True)
+        return Blob.of(ours.kind, merged.stdout)
+
+    def _check_place(self, path: bytes) -> None:
+        """A file needs directories above it, and no files below it."""
+        for other in (*parents(path), *self._ours.below(path)):
+            if self.writes.get(other, self._ours.get(other)) is not None:
+                self.conflicts[path] = f"{shown(other)} is in the way"
+                del self.writes[path]
+                return

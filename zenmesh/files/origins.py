@@ -1,0 +1,53 @@
+"""Remembers which directory a root was sent from, so that a later command needs only the id of the task.
+
+The notes are the user's, below `$XDG_STATE_HOME`: the node may run as another user, and never sees her paths.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+import time
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+import msgspec
+
+KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
+
+
+@dataclass
+class Origin:
+    """Where a root came from."""
+
+    directory: str
+    exclude: list[str] = field(default_factory=list)
+    applied: list[str] = field(default_factory=list)  # the roots of the results that were applied there
+
+
+def recall(root: bytes) -> Origin | None:
+    """Return the note about `root`, if this user has one."""
+    try:
+        return msgspec.convert(json.loads(_place(root).read_bytes()), Origin)
+    except (OSError, ValueError, msgspec.ValidationError):
+        return None
+
+
+def remember(root: bytes, origin: Origin) -> None:
+    """Write the note, and remove old ones beside it. If that fails, later commands ask for the directory."""
+    place = _place(root)
+    with suppress(OSError):
+        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with tempfile.NamedTemporaryFile("w", dir=place.parent, delete=False) as file:
+            json.dump(asdict(origin), file)
+        os.replace(file.name, place)
+        for other in place.parent.iterdir():
+            if other.stat().st_mtime < time.time() - KEPT_S:
+                other.unlink()
+
+
+def _place(root: bytes) -> Path:
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return Path(state, "zenmesh", "sent", root.hex()[:2], root.hex())

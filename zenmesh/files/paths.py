@@ -1,0 +1,56 @@
+"""Which paths and links are safe in a person's directory."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+
+from zenmesh._manifest import Entry, stays_inside
+
+LEADS_OUT = "is a link that leads out of the directory"
+
+_INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # to HFS+
+_GIT = re.compile(rb"(?:\A|[/\\])(?:\.git|git~1)[. ]*(?:[/\\:]|\Z)", re.IGNORECASE)
+
+
+def in_git(path: bytes) -> bool:
+    """Return True if a part of `path` means `.git` on some file system."""
+    return _GIT.search(path if path.isascii() else _INVISIBLE.sub(b"", path)) is not None
+
+
+def parents(path: bytes) -> Iterator[bytes]:
+    """Yield the directories above `path`, the nearest first."""
+    while path := path.rpartition(b"/")[0]:
+        yield path
+
+
+def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
+    """Return a target for `link` that stays inside, the exact one if possible. Empty if there is none."""
+    return link.target if link.target and stays_inside(prefix + link.path, _plain(link.target)) else link.content
+
+
+def inner_target(top: bytes, path: bytes, target: bytes) -> bytes:
+    """Return the target of the link `path` below `top` as version 1 spells it. Empty if it may lead out."""
+    if stays_inside(path, _plain(target)):
+        return _plain(target)
+    start = path.split(b"/")[:-1]
+    parts = list(start)
+    if target.startswith(b"/"):
+        if not (target + b"/").startswith(top + b"/"):
+            return b""
+        parts, target = [], target[len(top) :]
+    for part in target.split(b"/"):
+        if part == b".." and parts:
+            parts.pop()
+        elif part not in (b"", b"."):
+            parts.append(part)
+            if part == b".." or (b".." in target and os.path.islink(b"/".join((top, *parts)))):
+                return b""
+    return os.path.relpath(b"/" + b"/".join(parts), b"/" + b"/".join(start))
+
+
+def _plain(target: bytes) -> bytes:
+    if target.startswith(b"/"):
+        return target
+    return b"/".join(part for part in target.split(b"/") if part not in (b"", b".")) or b"."

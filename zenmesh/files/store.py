@@ -1,0 +1,112 @@
+"""Reads manifests and contents from a chunk store. Whoever wrote them is not trusted."""
+
+from __future__ import annotations
+
+import heapq
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Protocol
+
+from zenmesh._manifest import (
+    FILES,
+    MAX_ENTRIES,
+    MAX_SIZE,
+    Entry,
+    Kind,
+    Listing,
+    ManifestError,
+    hashes_of,
+    in_order,
+    order,
+    read_page,
+    read_root,
+    shown,
+)
+from zenmesh.files.errors import explained
+
+
+class Chunks(Protocol):
+    """Where chunks are kept: the node's store, or a connection to it. Its errors pass through this package."""
+
+    def put(self, chunk: bytes) -> bytes: ...
+    def settle(self) -> None: ...
+    def get(self, name: bytes) -> bytes: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Caps:
+    """How much of a directory is taken."""
+
+    entries: int = MAX_ENTRIES
+    size: int = MAX_SIZE  # bytes of all files
+
+    def check(self, entries: int, size: int) -> None:
+        """Raise ManifestError if that is too much."""
+        if entries > self.entries or entries > MAX_ENTRIES:
+            raise ManifestError(f"it has {entries} entries; at most {min(self.entries, MAX_ENTRIES)} are taken")
+        if size > self.size or size > MAX_SIZE:
+            raise ManifestError(f"it has {size} bytes; at most {min(self.size, MAX_SIZE)} are taken")
+
+
+class Contents:
+    """Reads files. It remembers the latest chunks, because small files share them."""
+
+    def __init__(self, store: Chunks) -> None:
+        self._get = lru_cache(maxsize=4)(store.get)
+
+    @property
+    def loads(self) -> int:
+        """How often a chunk was read from the store."""
+        return self._get.cache_info().misses
+
+    def of(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the bytes of a file. Raises ManifestError."""
+        for name, offset, length in entry.chunks():
+            piece = self._get(name)[offset : offset + length]
+            if len(piece) != length:
+                raise ManifestError(f"{shown(entry.path)} is shorter than it claims")
+            yield piece
+
+
+def listed(listing: Listing, store: Chunks) -> Iterator[Entry]:
+    """Yield the entries of a listing, no more than it claims. Raises ManifestError."""
+    count = size = 0
+    for entry in (entry for page in hashes_of(listing.pages) for entry in read_page(store.get(page))):
+        count, size = count + 1, size + entry.size
+        if count > listing.entries or size > listing.size:
+            break
+        yield entry
+    if (count, size) != (listing.entries, listing.size):
+        raise ManifestError("the directory does not have the size that it claims")
+
+
+def entries_of(root: bytes, store: Chunks, caps: Caps | None = None) -> Iterator[Entry]:
+    """Yield the files, directories and links of `root`, in order and checked. Raises ManifestError."""
+    common, extra, _ = read_root(store.get(root)).listings
+    (caps or Caps()).check(common.entries + extra.entries, common.size + extra.size)
+    entries = heapq.merge(listed(common, store), listed(extra, store), key=order)
+    return in_order(entry for entry in entries if entry.kind is not Kind.DELETED)
+
+
+def deleted(root: bytes, store: Chunks) -> list[str]:
+    """Return the paths that the change `root` deletes. Raises DirectoryError."""
+    with explained():
+        extra = listed(read_root(store.get(root)).extra, store)
+        return [os.fsdecode(entry.path) for entry in extra if entry.kind is Kind.DELETED]
+
+
+def size_of(root: bytes, store: Chunks) -> int:
+    """Return the bytes of all files in `root`. Raises DirectoryError."""
+    with explained():
+        return read_root(store.get(root)).size
+
+
+def read_file(root: bytes, store: Chunks) -> Iterator[bytes]:
+    """Yield the bytes of the only file in `root`. Raises DirectoryError."""
+    with explained():
+        entries = list(entries_of(root, store, Caps(entries=1)))
+        if not entries or entries[0].kind not in FILES:
+            raise ManifestError("it is not a single file")
+        yield from Contents(store).of(entries[0])
