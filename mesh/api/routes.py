@@ -186,6 +186,8 @@ def _value(field: _Field, raw: bytes) -> object:
             ) from error
         raise BadRequest(f"{field.name}: {error}") from error
     check = _CHECKS.get(field.name)
+    if check is _check_deadline and field.type is not int:  # a task's deadline has its bounds in its type
+        check = None
     most = MAX_LONG_TEXT.get(field.name, MAX_TEXT)
     if isinstance(value, str) and len(value) > most:
         raise BadRequest(f"{field.name} has {len(value)} characters, at most {most} are taken")
@@ -207,6 +209,11 @@ def _children(value: object) -> list[object]:
     if isinstance(value, dict):
         return list(value.values())
     return value if isinstance(value, list) else []
+
+
+def _check_items(items: typing.Any) -> None:
+    for item in items:
+        _value(_Field("input", bytes, required=False), bytes(item.input))
 
 
 def _check_expiry(value: object) -> None:
@@ -257,6 +264,7 @@ def _one_of(name: str, words: list[str]) -> Callable[[object], None]:
 _CHECKS: Mapping[str, Callable[[object], None]] = {
     "expires_s": _check_expiry,
     "federation": _check_federation,
+    "items": _check_items,
     "peer": _check_peer,
     "subject": _one_of("subject", [subject.value for subject in Subject]),
     "choice": _one_of("choice", [choice.name.lower() for choice in Choice]),

@@ -14,7 +14,7 @@ import errno
 import json
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -37,6 +37,8 @@ _JSON = "application/json"
 _BYTES = "application/octet-stream"
 _HEADER_CHUNK = 4 * 1024  # h11 checks its bound between chunks
 _BODY_CHUNK = 64 * 1024
+_SCRAPERS = 64  # connections to one metrics port
+_TASK_CONNECTIONS = 32  # to one task's socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 
@@ -58,7 +60,7 @@ class Control(Protocol):
 class Limits:
     """What one client, and all of them together, may take."""
 
-    connections: int = 64  # at once, per listener; more are told to come back
+    connections: int = 512  # at once, on the control socket; more are told to come back
     header_bytes: int = 16 * 1024
     body_bytes: int = 1024 * 1024
     idle_s: float = 30.0  # for a whole request to arrive, and for an answer to be taken
@@ -75,6 +77,7 @@ class Answer:
     body: bytes
     content_type: str = _JSON
     allow: str = ""  # the methods that would do, where this one does not
+    unread: bool = False  # the request was not read, so the client may send it again
     bodiless: bool = False  # the answer to HEAD: what GET would get, without its body
 
 
@@ -98,17 +101,31 @@ async def serve(
     local = _ControlSocket(place)
     try:
         async with trio.open_nursery() as nursery:
-            door = _Door(Api(control, limits, operations=True, chunks=chunks), limits)
+            door = _Door(Api(control, limits, operations=True, chunks=chunks).answer, limits)
             nursery.start_soon(local.accept, door, limits.look_s)
             for listener in listeners:
-                nursery.start_soon(
-                    _accept, listener, _Door(Api(control, limits, operations=False), limits, crowd=True)
-                )
+                scraped = replace(limits, connections=min(limits.connections, _SCRAPERS))
+                public = _Door(Api(control, limits, operations=False).answer, scraped, crowd=True)
+                nursery.start_soon(_accept, listener, public)
             task_status.started([_host_port(listener) for listener in listeners])
     finally:
         local.close()
         for listener in listeners:
             listener.socket.close()
+
+
+async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes], Awaitable[Outcome]]) -> None:
+    """Serve a task's socket until cancelled. `call` gets the name of each operation and its unchecked body."""
+
+    async def answer(method: str, target: str, body: bytes) -> Answer:
+        path = target.partition("?")[0]
+        if not path.startswith(routes.PREFIX):
+            return refusal(404, f"nothing is served at {path}: operations are below {routes.PREFIX}")
+        if method != "POST":
+            return _not_by(method, path, ("POST",))
+        return _encoded(*routes.answer(await call(path.removeprefix(routes.PREFIX), body)))
+
+    await _accept(listener, _Door(answer, Limits(connections=_TASK_CONNECTIONS)))
 
 
 class _ControlSocket:
@@ -232,6 +249,12 @@ def refusal(status: int, message: str) -> Answer:
     return _encoded(status, routes.answer(Failure(kind=FailureKind.USAGE, message=message))[1])
 
 
+def _full() -> Answer:
+    """The answer to one connection too many."""
+    failure = Failure(kind=FailureKind.BUSY, message="too many connections", retry_after_s=1.0)
+    return replace(_encoded(*routes.answer(failure)), unread=True)
+
+
 def _not_by(method: str, what: str, methods: Sequence[str]) -> Answer:
     """The answer to a method that does not fit."""
     given = " with a JSON object" if "POST" in methods else ""
@@ -261,8 +284,10 @@ class _Door:
     """Lets a bounded number of clients in and holds each conversation. Where a `crowd` may come, who has said nothing
     for longest makes room; on the control socket, where all are this user's own, who comes too late is told so."""
 
-    def __init__(self, api: Api, limits: Limits, *, crowd: bool = False) -> None:
-        self._api = api
+    def __init__(
+        self, answer: Callable[[str, str, bytes], Awaitable[Answer]], limits: Limits, *, crowd: bool = False
+    ) -> None:
+        self._answer = answer
         self._limits = limits
         self._crowd = crowd
         self._inside: dict[_Visit, None] = {}
@@ -275,7 +300,7 @@ class _Door:
             with visit.scope:
                 async with stream:
                     if len(self._inside) > self._limits.connections and not self._make_room(visit):
-                        await self._send(stream, h11.Connection(h11.SERVER), refusal(503, "too many connections"))
+                        await self._send(stream, h11.Connection(h11.SERVER), _full())
                     elif self._welcome(stream):
                         await self._converse(stream, visit)
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
@@ -343,7 +368,7 @@ class _Door:
     async def _answered(self, method: str, target: str, body: bytes) -> Answer:
         """What the API answers; a mistake of ours is one, too, and costs nobody but this client."""
         try:
-            return replace(await self._api.answer(method, target, body), bodiless=method == "HEAD")
+            return replace(await self._answer(method, target, body), bodiless=method == "HEAD")
         except Exception as error:
             _LOGGER.exception("%s %s could not be answered", method, target)
             message = f"an error that zenmesh did not foresee ({type(error).__name__}: {error}); see the node's log"
@@ -364,6 +389,8 @@ class _Door:
         if connection.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
             return
         headers = [("Content-Type", answer.content_type), ("Content-Length", str(len(answer.body)))]
+        if answer.unread:
+            headers.append(("Retry-After", "1"))
         if answer.allow:
             headers.append(("Allow", answer.allow))
         if connection.their_state is not h11.DONE:

@@ -1,0 +1,106 @@
+"""Many tasks of one type: submitted in groups, a bounded number ahead, and handed back in the order of their inputs.
+
+A task's key is made of the batch's key, its position and its input. So a group can be sent again after a restart
+of the node, and a batch that runs again under the same key finds its finished tasks.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import suppress
+from hashlib import sha256
+from itertools import islice
+from typing import Any
+
+from zenmesh._session import Fields, Session, encode
+from zenmesh._submission import MAX_JSON, new_key
+from zenmesh._task import Task
+from zenmesh._waiting import Deadline
+from zenmesh.errors import Rejected, ZenmeshError
+
+AHEAD = 1000  # tasks that are submitted and not handed back yet
+GROUP = 100  # tasks in one request
+
+
+class Batch:
+    """One run of a batch. Without a `key` nobody can resume it, so it cancels its tasks if it is left early."""
+
+    def __init__(self, session: Session, common: Fields, key: str | None, deadline: Deadline) -> None:
+        self._session = session
+        self._common = common
+        self._key = key or new_key()
+        self._resumable = bool(key)
+        self._deadline = deadline
+        self._pending: deque[str] = deque()
+        self._ended: dict[str, dict[str, Any]] = {}
+        self._warned = False
+
+    def run(self, items: Iterable[Fields]) -> Generator[Task]:
+        """Yield the ended task of each item."""
+        try:
+            for group in self._groups(items):
+                while len(self._pending) + len(group) > AHEAD:
+                    yield self._next()
+                yield from self._submit(group)
+            while self._pending:
+                yield self._next()
+        finally:
+            if not self._resumable:
+                self._cancel()
+
+    def _groups(self, items: Iterable[Fields]) -> Iterator[list[Fields]]:
+        group: list[Fields] = []
+        size = 0
+        for position, item in enumerate(items):
+            text = encode([self._key, self._common["type"], item])
+            if group and (len(group) == GROUP or size + len(text) > MAX_JSON):
+                yield group
+                group, size = [], 0
+            group.append({**item, "key": f"{sha256(text).hexdigest()[:32]}-{position}"})
+            size += len(text)
+        if group:
+            yield group
+
+    def _submit(self, group: list[Fields]) -> Iterator[Task]:
+        """Submit a group. While the node is full, yield ended tasks: fetching their results makes room."""
+        while True:
+            try:
+                rows = self._session.retry("task/submit-many", {**self._common, "items": group}, self._deadline)
+            except Rejected as error:
+                if error.retry_after_s is None:
+                    raise
+                if not self._pending:
+                    self._warn_once(f"the batch waits: {error}")
+                    self._deadline.pause(error.retry_after_s)
+            else:
+                break
+            for _ in range(min(len(group), len(self._pending))):
+                yield self._next()
+        for row in rows["tasks"]:
+            self._pending.append(row["id"])
+            for warning in row["warnings"]:
+                self._warn_once(warning)
+
+    def _next(self) -> Task:
+        """Wait for the oldest task. Only the results near it are fetched, so that memory stays bounded."""
+        answers = self._session.poll(
+            "task/wait-many",
+            lambda: {"tasks": [id_ for id_ in islice(self._pending, GROUP) if id_ not in self._ended]},
+            self._deadline,
+        )
+        while self._pending[0] not in self._ended:
+            rows = next(answers)["tasks"]
+            self._ended |= {row["id"]: row for row in rows}
+        return Task(self._session, self._ended.pop(self._pending.popleft()))
+
+    def _cancel(self) -> None:
+        with suppress(ZenmeshError):  # the caller needs the error that ended the batch, not this one
+            for id_ in reversed(self._pending):  # the newest first, or each would start in a freed agent
+                with suppress(Rejected):
+                    self._session.call("task/cancel", {"task": id_})
+
+    def _warn_once(self, warning: str) -> None:
+        if not self._warned:
+            self._warned = True
+            self._session.warn(warning)

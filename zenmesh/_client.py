@@ -1,0 +1,264 @@
+"""The client of one node. The command line, the web server and the MCP server use it too."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
+
+from zenmesh._batch import Batch
+from zenmesh._memory import Memory
+from zenmesh._session import RECONNECT_S, Session, given
+from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields
+from zenmesh._target import StrPath, open_transport
+from zenmesh._task import ENDED, Task, printable
+from zenmesh._transport import Transport
+from zenmesh._waiting import Deadline
+from zenmesh.errors import UsageError
+
+if TYPE_CHECKING:
+    import zenmesh.results as results
+
+_PAGE = 200
+_LOOK_S = 0.2  # between two looks at a move
+
+
+def _log(warning: str) -> None:
+    import logging
+
+    logging.getLogger("zenmesh").warning("%s", printable(warning))
+
+
+class Client:
+    """A client of one node. Many threads may share it. The first call raises NotRunning if no node runs.
+
+    Args:
+        target: a home, or the URL of `zenmesh web`. The default is the task's socket inside a sandbox, else
+            $ZENMESH_URL, $ZENMESH_HOME or ~/.zenmesh.
+        credentials: for a URL, the file from `zenmesh access grant`. The default is $ZENMESH_CREDENTIALS.
+        reconnect_s: how long waits, reads and submissions try again after the node has gone.
+        on_warning: gets each warning, such as a file that was left out. The default is the logger "zenmesh".
+        on_transfer: gets the bytes done and the bytes in all while files travel.
+    """
+
+    def __init__(
+        self,
+        target: StrPath | Transport | None = None,
+        *,
+        credentials: StrPath | None = None,
+        reconnect_s: float = RECONNECT_S,
+        on_warning: Callable[[str], None] | None = None,
+        on_transfer: Callable[[int, int], None] | None = None,
+    ) -> None:
+        if target is None or isinstance(target, str | os.PathLike):
+            target = open_transport(target, credentials)
+        self._session = Session(target, reconnect_s, on_warning or _log, on_transfer)
+        self.memory = Memory(self._session)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Free the connections. Tasks and leases go on."""
+        self._session.transport.close()
+
+    def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
+        """Send any operation of the API once, and return its result."""
+        return self._session.call(operation, fields)
+
+    def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+        """Pass one HTTP request on, and return the status and the body of its answer."""
+        return self._session.transport.request(method, target, body)
+
+    # tasks
+
+    def submit(
+        self,
+        type: str | None = None,
+        input: object = None,
+        *,
+        text: str | None = None,
+        data: bytes | BinaryIO | None = None,
+        key: str | None = None,
+        continues: str | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> Task:
+        """Give a task to an agent of `type`. Returns once the task is on the node's disk.
+
+        The agent gets one of `input` (JSON), `text` and `data` (exact bytes). The same `key` returns the same task,
+        unless that failed. `continues` is the id of the last turn of a conversation; `type` is optional then.
+        """
+        if len(given(input=input, text=text, data=data)) > 1:
+            raise UsageError("a task takes only one of input, text and data")
+        last_turn = None if continues is None else self.task(continues).info
+        if last_turn is not None and last_turn["state"] not in ENDED:
+            raise UsageError(f"task {last_turn['id'][:8]} has not ended: wait for it before you continue it")
+        fields = given(type=type, key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
+        exact = data if text is None else text
+        fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
+        fields |= option_fields(self._session, options, last_turn)
+        task = Task(self._session, self._session.retry("task/submit", fields))
+        for warning in task.info.get("warnings", ()):
+            self._session.warn(warning)
+        return task
+
+    def task(self, id: str) -> Task:
+        """Find a task by its id, or by the beginning of it."""
+        return Task(self._session, self._session.retry("task/show", {"task": id}))
+
+    def tasks(
+        self,
+        *,
+        state: results.TaskState | None = None,
+        type: str | None = None,
+        swarm: str | None = None,
+        parent: str | None = None,
+    ) -> Generator[results.TaskInfo]:
+        """Yield the tasks that match, the newest first, without their results."""
+        fields = given(state=state, type=type, swarm=swarm, parent=parent, limit=_PAGE, results=False)
+        while True:
+            page = self._session.retry("task/list", fields)
+            yield from reversed(page["tasks"])
+            if page["next"] is None:
+                return
+            fields["before"] = page["next"]
+
+    def remove_tasks(self, ids: Sequence[str]) -> int:
+        """Delete up to 1,000 ended tasks with their results and keys. Return how many were deleted."""
+        return int(self.call("task/rm", {"tasks": ids})["removed"]) if ids else 0
+
+    def map(
+        self,
+        type: str,
+        inputs: Iterable[object],
+        *,
+        as_json: bool = False,
+        key: str | None = None,
+        timeout: float | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> Generator[Any]:
+        """Run one task for each input, and yield the results in order. Raises TaskFailed at the first failure.
+
+        Strings and bytes go as exact bytes unless `as_json` is set; other values go as JSON. A batch with a `key`
+        goes on when you leave the loop, and the same call finds its results. Without one, the rest is cancelled.
+        """
+        with closing(self.map_tasks(type, inputs, as_json=as_json, key=key, timeout=timeout, **options)) as tasks:
+            for task in tasks:
+                yield task.result()
+
+    def map_tasks(
+        self,
+        type: str,
+        inputs: Iterable[object],
+        *,
+        as_json: bool = False,
+        key: str | None = None,
+        timeout: float | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> Generator[Task]:
+        """As `map`, but yield each ended task, failed ones too."""
+        if isinstance(inputs, str | bytes):
+            raise UsageError("inputs is one text, which would make a task of each character: give a list")
+        session = self._session
+        items = (
+            data_fields(session, one) if isinstance(one, str | bytes) and not as_json else json_fields(session, one)
+            for one in inputs
+        )
+        common = {"type": type, **option_fields(session, options)}
+        yield from Batch(session, common, key, Deadline(timeout, "the batch did not end")).run(items)
+
+    # agents and leases
+
+    def agents(self) -> results.Agents:
+        """List this node's agents, and those that other swarms offer it."""
+        return cast("results.Agents", self._session.retry("agents"))
+
+    def lease(
+        self, type: str, count: int = 1, *, duration_s: int = 7200, budget: float | None = None, to: str | None = None
+    ) -> list[results.Lease]:
+        """Hold agents for your tasks. You may get fewer than `count`."""
+        fields = given(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to)
+        return list(self.call("lease/request", fields)["leases"])
+
+    def release(self, lease: str) -> results.Lease:
+        """Give a held agent back."""
+        return cast("results.Lease", self.call("lease/release", {"lease": lease}))
+
+    def leases(self) -> results.Leases:
+        """List the agents that this node holds, and those that it lent."""
+        return cast("results.Leases", self._session.retry("leases"))
+
+    # moves
+
+    def migrate(
+        self, agent: str, *, to: str | None = None, wait: bool = True, timeout: float | None = None
+    ) -> results.Move:
+        """Move a working agent of this node to another swarm. The `state` of the answer says how that went."""
+        deadline = Deadline(timeout, f"{agent} did not move")
+        move = self.call("migrate", given(agent=agent, swarm=to))
+        while wait and move["state"] == "MOVING":
+            deadline.pause(_LOOK_S)
+            found = self._session.retry("migrations", {"move": move["id"]}, deadline)["migrations"]
+            move = found[0] if found else {**move, "state": "ABORTED", "cause": "the node restarted"}
+        return cast("results.Move", move)
+
+    def migrations(self) -> list[results.Move]:
+        """List the moves away from this node."""
+        return list(self._session.retry("migrations")["migrations"])
+
+    def cancel_migration(self, id: str) -> results.Move:
+        """Keep the agent here. This is possible until it was handed over."""
+        return cast("results.Move", self.call("migration/cancel", {"move": id}))
+
+    def drain(self, *, undo: bool = False, wait: bool = False, timeout: float | None = None) -> results.Drain:
+        """Take no new work, and move all working agents away. `wait` returns once none works here."""
+        deadline = Deadline(timeout, "the node did not drain")
+        state = self.call("drain", {"undo": undo})
+        while wait and state["draining"] and state["working"]:
+            deadline.pause(_LOOK_S)
+            work = self._session.retry("status", None, deadline)["work"]
+            state |= {"draining": work["draining"], "working": work["agents_busy"], "migrations": self.migrations()}
+        return cast("results.Drain", state)
+
+    # the federation
+
+    def status(self) -> results.Status:
+        """Return the whole visible state of the node."""
+        return cast("results.Status", self._session.retry("status"))
+
+    def members(self) -> list[results.Member]:
+        """List the swarms that belong to the federation, or did."""
+        return list(self._session.retry("members")["members"])
+
+    def propose(
+        self, subject: results.Subject, action: str, details: Mapping[str, object], *, deadline_s: int = 60
+    ) -> str:
+        """Ask the queens to decide, and return the id of the proposal. `details` name swarms by their ids."""
+        fields = {"subject": subject, "action": action, "details": dict(details), "deadline_s": deadline_s}
+        return str(self.call("propose", fields)["proposal"])
+
+    def proposals(self) -> list[results.OpenProposal]:
+        """List the proposals that wait for votes."""
+        return list(self._session.retry("proposals")["proposals"])
+
+    def vote(self, proposal: str, choice: Literal["approve", "reject", "abstain"], reason: str = "") -> None:
+        """Cast this queen's vote."""
+        self.call("vote", {"proposal": proposal, "choice": choice, "reason": reason})
+
+    def decision(self, proposal: str, timeout: float | None = None) -> results.ProvenDecision:
+        """Wait until a proposal is decided, and return the decision with its proof."""
+        deadline = Deadline(timeout, f"proposal {proposal[:8]} was not decided")
+        while any(one["proposal"].startswith(proposal) for one in self.proposals()):
+            deadline.pause(_LOOK_S)
+        return cast("results.ProvenDecision", self._session.retry("decisions", {"proposal": proposal}))
+
+    def decisions(self, since: int = 0) -> list[results.Decision]:
+        """List the decisions from the height `since` on."""
+        return list(self._session.retry("decisions", {"since": since})["decisions"])
+
+
+connect = Client

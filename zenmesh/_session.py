@@ -1,0 +1,136 @@
+"""Operations on top of a transport: JSON, errors as classes, and calls that outlive a restart of the node."""
+
+from __future__ import annotations
+
+import json
+import re
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from zenmesh._transport import Transport
+from zenmesh._waiting import Deadline
+from zenmesh.errors import BY_CODE, Busy, NotRunning, OperationFailed, UsageError, ZenmeshError
+
+if TYPE_CHECKING:
+    from zenmesh.files import NodeChunks
+
+RECONNECT_S = 60.0
+POLL_S = 20  # how long the node may hold one question
+LONG_POLLS = 128  # of one client at once, so that its waits cannot take all connections of the node
+_RETRY_S = 0.2
+_LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the last one is polled at this pace
+
+T = TypeVar("T")
+Fields = Mapping[str, object]
+
+
+class Session:
+    """What a client shares with its tasks and its memory."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        reconnect_s: float,
+        warn: Callable[[str], None],
+        on_transfer: Callable[[int, int], None] | None,
+    ) -> None:
+        self.transport = transport
+        self.warn = warn
+        self._reconnect_s = reconnect_s
+        self._on_transfer = on_transfer
+        self._reached = False
+        self._long_polls = threading.Semaphore(LONG_POLLS)
+
+    def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
+        """Send an operation once, and return its result."""
+        return result_of(*self._post(operation, encode(fields or {})))
+
+    def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
+        """As `call`, for an operation that is safe to repeat: it waits for a node that restarts."""
+        return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline())
+
+    def poll(self, operation: str, fields: Callable[[], Fields], deadline: Deadline) -> Iterator[dict[str, Any]]:
+        """Yield the answers of an operation that takes `wait_s`, at least one. Raises WaitTimeout at the deadline."""
+
+        def ask() -> dict[str, Any]:
+            held = self._long_polls.acquire(timeout=min(1.0, deadline.left_s))
+            try:
+                return self.call(operation, {**fields(), "wait_s": int(min(POLL_S, deadline.left_s)) if held else 0})
+            finally:
+                if held:
+                    self._long_polls.release()
+
+        while True:
+            yield self._reconnecting(ask, deadline)
+            deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
+
+    def chunks(self) -> NodeChunks:
+        """Return the node's chunk store."""
+        from zenmesh.files import NodeChunks
+
+        def call_raw(operation: str, body: bytes) -> bytes:
+            return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), Deadline())
+
+        return NodeChunks(call_raw, self._on_transfer)
+
+    def _post(self, operation: str, body: bytes) -> tuple[int, bytes]:
+        if not re.fullmatch(r"[\w/-]+", operation, re.ASCII):
+            raise UsageError(f"no operation {operation!r}")
+        answer = self.transport.request("POST", f"/v1/{operation}", body)
+        self._reached = True
+        return answer
+
+    def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline) -> T:
+        """A node that has never answered this client is reported at once: probably nobody started it."""
+        outage: Deadline | None = None
+        while True:
+            try:
+                return attempt()
+            except (NotRunning, Busy) as error:
+                if outage is None and self._reached and self._reconnect_s:
+                    outage = Deadline(self._reconnect_s)
+                    self.warn(f"{error}; trying again for {self._reconnect_s:g} s")
+                if outage is None or not outage.left_s:
+                    raise
+                deadline.pause(_RETRY_S)
+
+
+def given(**fields: object) -> dict[str, object]:
+    """Drop the fields that are None. An older node refuses fields that it does not know, even empty ones."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def encode(value: object) -> bytes:
+    """Return `value` as JSON in UTF-8. Raises UsageError."""
+    try:
+        return json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
+    except UnicodeEncodeError as error:
+        raise UsageError(f"{error.object[error.start : error.end]!r} is not a text in UTF-8") from None
+    except (TypeError, ValueError, RecursionError) as error:
+        raise UsageError(f"this cannot be sent as JSON: {error}") from None
+
+
+def result_of(status: int, body: bytes) -> dict[str, Any]:
+    """Return the result in an answer, or raise the error in it."""
+    try:
+        return dict(json.loads(bytes_of(status, body))["result"])
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
+        raise _unreadable(status) from error
+
+
+def bytes_of(status: int, body: bytes) -> bytes:
+    """Return the body of an answer, or raise the error in it."""
+    if status == 200:
+        return body
+    try:
+        told = json.loads(body)["error"]
+        failure = BY_CODE.get(told["code"], OperationFailed)(str(told["message"]))
+        failure.retry_after_s = told["retry_after_s"]
+    except (ValueError, KeyError, TypeError) as error:
+        raise _unreadable(status) from error
+    raise failure
+
+
+def _unreadable(status: int) -> ZenmeshError:
+    return OperationFailed(f"the node answered HTTP {status} and no JSON that we know")

@@ -1,0 +1,126 @@
+"""From the arguments of `submit` and `map` to the fields of a request. Files and large inputs are uploaded here."""
+
+from __future__ import annotations
+
+import base64
+import math
+import os
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Literal, TypedDict
+
+from zenmesh._session import Session, encode, given
+from zenmesh._target import StrPath
+from zenmesh.errors import UsageError
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskInfo
+
+# A request has at most 1 MiB. Larger inputs travel as files.
+MAX_JSON = 1_000_000
+MAX_DATA = MAX_JSON * 3 // 4  # before base64
+
+
+class TaskOptions(TypedDict, total=False):
+    """The keyword arguments that `submit` and `map` share."""
+
+    repo: StrPath | None
+    dir: StrPath | None
+    exclude: str | Sequence[str]
+    want_files: bool
+    to: str | Sequence[str]
+    lease: str | None
+    priority: Literal["low", "normal", "high", "critical"] | None
+    budget: float | None
+    max_tokens: int | None
+    retries: int | None
+    deadline_s: float | None
+    memory_prefix: str | None
+    subtask_depth: int | None
+
+
+def new_key() -> str:
+    """Return a key that no task has. It makes a submission safe to repeat when its answer is lost."""
+    return os.urandom(16).hex()
+
+
+def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None = None) -> dict[str, object]:
+    """Return the fields for `options`, after uploading the directory or repository that they name."""
+    if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
+        raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+    swarms, deadline_s = _several(options.get("to")), options.get("deadline_s")
+    as_they_are = ("lease", "priority", "budget", "max_tokens", "retries", "memory_prefix", "subtask_depth")
+    return given(
+        **{name: options.get(name) for name in as_they_are},
+        swarm=swarms[0] if len(swarms) == 1 else None,
+        swarms=swarms if len(swarms) > 1 else None,
+        deadline_s=None if deadline_s is None else math.ceil(deadline_s),
+        want_files=options.get("want_files") or None,
+    ) | _file_fields(session, options, last_turn)
+
+
+def json_fields(session: Session, value: object) -> dict[str, object]:
+    """Return the fields for an input in JSON."""
+    text = encode(value)
+    return {"input": value} if len(text) <= MAX_JSON else {**_as_file(session, text), "input_json": True}
+
+
+def data_fields(session: Session, data: str | bytes | BinaryIO) -> dict[str, object]:
+    """Return the fields for an input of exact bytes."""
+    if isinstance(data, str):
+        return data_fields(session, text_bytes(data))
+    if isinstance(data, bytes | bytearray):
+        return {"data": base64.b64encode(data).decode()} if len(data) <= MAX_DATA else _as_file(session, bytes(data))
+    import tempfile
+
+    with tempfile.TemporaryFile() as copy:  # a pipe does not tell its size, and may hold more than fits in memory
+        shutil.copyfileobj(data, copy)
+        size = copy.tell()
+        copy.seek(0)
+        return data_fields(session, copy.read()) if size <= MAX_DATA else _as_file(session, copy)
+
+
+def text_bytes(text: str) -> bytes:
+    """Return `text` in UTF-8. Bytes that Python escaped in an argument or a file name come back as they were."""
+    try:
+        return text.encode(errors="surrogateescape")
+    except UnicodeEncodeError as error:
+        raise UsageError(f"the text holds half a character at position {error.start}") from None
+
+
+def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
+    from zenmesh.files import pack_file
+
+    return {"input_files": pack_file("input", content, session.chunks()).hex()}
+
+
+def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> dict[str, object]:
+    repo, directory, exclude = options.get("repo"), options.get("dir"), _several(options.get("exclude"))
+    if repo is not None and directory is not None:
+        raise UsageError("send a repository or a directory, not both")
+    named = directory if repo is None else repo
+    if named == "":  # an unset variable must not send the current directory
+        raise UsageError("the name of the directory is empty; the current directory is '.'")
+    path = None if named is None else Path(named).expanduser()
+    if last_turn is not None and (sent := last_turn.get("sent_files")):
+        from zenmesh.files import send_next_turn
+
+        result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
+        root = send_next_turn(bytes.fromhex(sent), result, session.chunks(), session.warn, path, exclude)
+        return {"files": root.hex(), "repo": last_turn["repo"], "want_files": True}
+    if path is not None:
+        from zenmesh.files import send_directory, send_repository
+
+        send = send_directory if repo is None else send_repository
+        fields: dict[str, object] = {"files": send(path, session.chunks(), session.warn, exclude).hex()}
+        return fields if repo is None else {**fields, "repo": True, "want_files": True}
+    if last_turn is not None and last_turn.get("repo"):
+        raise UsageError(f"the node no longer has the files of task {last_turn['id'][:8]}: name the repository again")
+    if exclude:
+        raise UsageError("there is nothing to exclude from: the task has no repository and no directory")
+    return {}
+
+
+def _several(value: str | Sequence[str] | None) -> list[str]:
+    return [value] if isinstance(value, str) else list(value or ())

@@ -1,0 +1,198 @@
+"""The handle of one task: waiting, live output, its result and its files."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from zenmesh._session import Session, encode, given
+from zenmesh._target import StrPath
+from zenmesh._waiting import Deadline
+from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError
+
+if TYPE_CHECKING:
+    from zenmesh.files import Change
+    from zenmesh.results import TaskInfo
+
+ENDED = ("DONE", "FAILED", "CANCELLED")
+
+
+class Event(NamedTuple):
+    """One line of live output. `kind` is text, thought or tool for a coding agent, stdout or stderr for a program."""
+
+    seq: int
+    kind: str
+    text: str
+
+    def __str__(self) -> str:
+        """The line, safe to print: another swarm wrote it."""
+        return printable(self.text if self.kind in ("text", "stdout", "stderr") else f"[{self.kind}] {self.text}")
+
+
+def printable(text: str) -> str:
+    """Replace the characters that could steer a terminal."""
+    return "".join(one if one.isprintable() or one == "\t" else "?" for one in text)
+
+
+class Task:
+    """A task that the node keeps. `info` is what the node last said about it. `Client.task(id)` finds it again."""
+
+    def __init__(self, session: Session, info: dict[str, Any]) -> None:
+        self._session = session
+        self.info = cast("TaskInfo", info)
+        self.id = self.info["id"]
+
+    def __repr__(self) -> str:
+        return f"<Task {self.id[:8]} {self.info['type']} {self.info['state']}>"
+
+    def refresh(self) -> TaskInfo:
+        """Ask the node how the task stands."""
+        return self._update(self._session.retry("task/show", {"task": self.id}))
+
+    def wait(self, timeout: float | None = None, *, on_change: Callable[[TaskInfo], None] | None = None) -> TaskInfo:
+        """Wait until the task has ended, well or not. Raises WaitTimeout; the task then goes on."""
+        answers = self._session.poll(
+            "task/wait",
+            lambda: given(task=self.id, seen=self.info["revision"] if on_change else None),
+            self._deadline(timeout),
+        )
+        while self.info["state"] not in ENDED:
+            self._update(next(answers))
+            if on_change:
+                on_change(self.info)
+        return self.info
+
+    def events(
+        self, timeout: float | None = None, *, after: int = 0, on_change: Callable[[TaskInfo], None] | None = None
+    ) -> Generator[Event]:
+        """Yield the live output after the event `after`, until the task has ended. Raises WaitTimeout."""
+        cursor = {"task": self.id, "after": after}
+        for page in self._session.poll("task/events", lambda: cursor, self._deadline(timeout)):
+            if page["task"]["state"] not in ENDED:  # the row of an ended task comes without its result here
+                self._update(page["task"])
+            if on_change:
+                on_change(page["task"])
+            for event in page["events"]:
+                yield Event(event["seq"], event["kind"], event["text"])
+            if page["ended"]:
+                self.wait()
+                return
+            cursor["after"] = page["next"]
+
+    def result(self, timeout: float | None = None) -> Any:
+        """Wait, and return the agent's answer: a JSON value, or the text that a plain program printed.
+
+        Raises:
+            TaskFailed, TaskCancelled: it ended without an answer.
+            WaitTimeout: it goes on.
+        """
+        info = self.wait(timeout)
+        if info["state"] == "CANCELLED":
+            raise TaskCancelled(f"task {self.id[:8]} was cancelled", self.id)
+        if info["state"] == "FAILED":
+            message = f"task {self.id[:8]} failed: {printable(info['error'] or '')}"
+            raise TaskFailed(message, self.id, info.get("exit_status"))
+        value = _value_of(self.output()) if info.get("output_files") else info["result"]
+        if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):
+            self._session.warn(f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact")
+        return value
+
+    def output(self, timeout: float | None = None) -> bytes:
+        """Wait, and return exactly what the program printed, also if it failed."""
+        return b"".join(self.iter_output(timeout))
+
+    def iter_output(self, timeout: float | None = None) -> Generator[bytes]:
+        """As `output`, in pieces: for output that does not fit in memory."""
+        self.wait(timeout)
+        found = self._session.retry("task/output", {"task": self.id})
+        if found["output_files"]:
+            from zenmesh.files import read_file
+
+            yield from read_file(bytes.fromhex(found["output_files"]), self._session.chunks())
+        else:
+            yield base64.b64decode(found["output"] or "")
+
+    def logs(self) -> str:
+        """Return the end of what the agent wrote beside its answer."""
+        return str(self._session.retry("task/logs", {"task": self.id})["log"])
+
+    def cancel(self) -> bool:
+        """Stop the task and its subtasks. Return False if it had ended already."""
+        try:
+            self._update(self._session.call("task/cancel", {"task": self.id}))
+        except Rejected:
+            if self.refresh()["state"] not in ENDED:
+                raise
+            return False
+        return True
+
+    def download(self, directory: StrPath) -> list[str]:
+        """Write the files that the agent made into a new or empty directory. Return the paths that it deleted."""
+        from zenmesh.files import deleted, download
+
+        root = self._result_root()
+        download(root, self._session.chunks(), Path(directory).expanduser(), self._session.warn)
+        return deleted(root, self._session.chunks())
+
+    def changes(self) -> list[Change]:
+        """List the files that the agent added, modified, deleted or renamed."""
+        from zenmesh.files import changes
+
+        return changes(*self._roots(), self._session.chunks(), self._session.warn)
+
+    def diff(self) -> bytes:
+        """Return the agent's changes as a patch for `git apply`."""
+        from zenmesh.files import diff
+
+        return diff(*self._roots(), self._session.chunks(), self._session.warn)
+
+    def apply(self, directory: StrPath | None = None) -> list[Change]:
+        """Merge the agent's changes into the directory that was sent, or into `directory`: all or nothing.
+
+        Raises:
+            zenmesh.files.Conflict: you changed the same lines meanwhile. Nothing was written.
+        """
+        from zenmesh.files import apply
+
+        path = None if directory is None else Path(directory).expanduser()
+        return apply(*self._roots(), self._session.chunks(), self._session.warn, path)
+
+    def _update(self, row: dict[str, Any]) -> TaskInfo:
+        known = self.info.get("warnings", [])
+        self.info = cast("TaskInfo", row)
+        for warning in self.info.get("warnings", []):
+            if warning not in known:
+                self._session.warn(warning)
+        return self.info
+
+    def _deadline(self, timeout: float | None) -> Deadline:
+        return Deadline(timeout, f"task {self.id[:8]} did not end")
+
+    def _result_root(self) -> bytes:
+        info, short = self.refresh(), self.id[:8]
+        if info["files"] is not None:
+            return bytes.fromhex(info["files"])
+        if info["state"] not in ENDED:
+            raise UsageError(f"task {short} is still {info['state'].lower()}: wait for it first")
+        if not info.get("want_files", True):
+            raise UsageError(f"task {short} did not ask for files: submit it with --repo, or with --files")
+        raise UsageError(f"task {short} ended, but it has no files: none came back, or they are older than 7 days")
+
+    def _roots(self) -> tuple[bytes, bytes]:
+        result, sent = self._result_root(), self.info.get("sent_files")
+        if not sent:
+            raise UsageError(f"task {self.id[:8]} got no repository or directory, so there is nothing to compare")
+        return bytes.fromhex(sent), result
+
+
+def _value_of(output: bytes) -> Any:
+    """Read a large output as the lender reads a small one: as JSON if it is JSON, else as text."""
+    with suppress(ValueError, RecursionError, UsageError):
+        value = json.loads(output.decode())
+        encode(value)
+        return value
+    return output.decode(errors="replace")

@@ -1,0 +1,122 @@
+"""How a request reaches a node: the interface, and HTTP on a Unix socket with one connection for each request."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+from zenmesh import _sockets
+from zenmesh._waiting import Deadline, pause
+from zenmesh.errors import Busy, NotRunning
+
+TIMEOUT_S = 75.0  # longer than the server waits for the node
+MAX_ANSWER = 256 * 1024 * 1024
+_LOOK_S = 1.0  # of silence, before we check that the node is not suspended
+_FULL_PAUSE_S = 0.05
+
+
+class Transport(Protocol):
+    """Carries requests to one node. Many threads use it at once."""
+
+    def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+        """Return the HTTP status and the body of the answer. Raises NotRunning or Busy when none comes."""
+
+    def close(self) -> None:
+        """Free its connections."""
+
+
+class _Full(Exception):
+    """The node had no room for the connection, and did not read the request."""
+
+
+class SocketTransport:
+    """Speaks to the socket that `locate` names. It asks each time, because a restart may move the socket."""
+
+    def __init__(self, locate: Callable[[], Path], timeout_s: float = TIMEOUT_S) -> None:
+        self._locate = locate
+        self._timeout_s = timeout_s
+
+    def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+        head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\nConnection: close\r\n"
+        head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+        deadline, pause_s = Deadline(self._timeout_s), _FULL_PAUSE_S
+        while True:
+            with suppress(_Full):
+                return self._exchange(head.encode() + body)
+            if not deadline.left_s:
+                raise Busy(f"the node runs, but had too many connections for {self._timeout_s:.0f} s", 5.0)
+            pause(pause_s)
+            pause_s = min(2 * pause_s, _LOOK_S)
+
+    def close(self) -> None:
+        """Do nothing: no connection outlives its request."""
+
+    def _exchange(self, request: bytes) -> tuple[int, bytes]:
+        with self._connect() as sock:
+            try:
+                with suppress(BrokenPipeError, ConnectionResetError):  # refused early: the answer says why
+                    sock.sendall(request)
+                self._await_answer(sock)
+                return _parse(_read_to_end(sock))
+            except TimeoutError as error:
+                raise Busy(f"the node runs, but did not answer within {self._timeout_s:.0f} s", 5.0) from error
+            except (OSError, ValueError) as error:
+                raise NotRunning(f"the node ended the conversation without an answer ({error})") from error
+
+    def _connect(self) -> socket.socket:
+        path = self._locate()
+        try:
+            return _sockets.connect(path, self._timeout_s)
+        except BlockingIOError:  # the backlog of the listener is full
+            raise _Full from None
+        except (FileNotFoundError, ConnectionRefusedError):
+            raise NotRunning(f"no node serves {path.parent}: start it with `zenmesh run`") from None
+        except OSError as error:
+            raise NotRunning(f"{path} cannot be reached: {error}") from error
+
+    def _await_answer(self, sock: socket.socket) -> None:
+        """Return once something has come. Raises TimeoutError, and Busy when nothing can come."""
+        deadline = time.monotonic() + self._timeout_s
+        while (left := deadline - time.monotonic()) > 0:
+            sock.settimeout(min(_LOOK_S, left))
+            with suppress(TimeoutError):
+                sock.recv(1, socket.MSG_PEEK)
+                sock.settimeout(self._timeout_s)
+                return
+            pause()
+            suspended = _sockets.suspended_peer(sock)
+            if suspended is not None:
+                raise Busy(f"the node is suspended, by Ctrl-Z perhaps: `kill -CONT {suspended}` lets it go on", 5.0)
+        raise TimeoutError
+
+
+def _read_to_end(sock: socket.socket) -> bytes:
+    answer = bytearray()
+    with suppress(ConnectionResetError):  # follows the answer if the node closed without reading the request
+        while part := sock.recv(1 << 18):
+            answer += part
+            if len(answer) > MAX_ANSWER:
+                raise ValueError(f"an answer of over {MAX_ANSWER} bytes")
+    return bytes(answer)
+
+
+def _parse(raw: bytes) -> tuple[int, bytes]:
+    """Return status and body. Raises ValueError when the answer is not whole."""
+    if not raw:
+        raise ValueError("it stopped, and its log says why")
+    head, found, body = raw.partition(b"\r\n\r\n")
+    first, *lines = head.decode("latin-1").lower().split("\r\n")
+    version, _, rest = first.partition(" ")
+    if not found or not version.startswith("http/1."):
+        raise ValueError("not an HTTP answer")
+    status = int(rest.partition(" ")[0])
+    headers = {name.strip(): value for name, _, value in (line.partition(":") for line in lines)}
+    if int(headers.get("content-length", len(body))) != len(body):
+        raise ValueError("the answer was cut off")
+    if status == 503 and "retry-after" in headers:
+        raise _Full
+    return status, body

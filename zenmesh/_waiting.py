@@ -1,0 +1,42 @@
+"""Deadlines and pauses. A wait that runs in a thread of `AsyncClient` ends when its caller is cancelled."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from contextvars import ContextVar
+
+from zenmesh.errors import WaitTimeout
+
+abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
+_NEVER = threading.Event()
+
+
+class Abandoned(BaseException):
+    """Ends a thread whose asynchronous caller was cancelled."""
+
+
+def pause(seconds: float = 0) -> None:
+    """Sleep. Raises Abandoned as soon as nobody waits for this thread."""
+    if abandoned.get(_NEVER).wait(seconds):
+        raise Abandoned
+
+
+class Deadline:
+    """The end of a caller's `timeout`. `what` completes the sentence "… within 5 s"."""
+
+    def __init__(self, timeout: float | None = None, what: str = "") -> None:
+        self._timeout = math.inf if timeout is None else timeout
+        self._end = time.monotonic() + self._timeout
+        self._what = what
+
+    @property
+    def left_s(self) -> float:
+        return max(0.0, self._end - time.monotonic())
+
+    def pause(self, seconds: float = 0) -> None:
+        """Sleep, but not past the deadline. Raises WaitTimeout if it has passed already."""
+        if not self.left_s:
+            raise WaitTimeout(f"{self._what} within {self._timeout:g} s")
+        pause(min(seconds, self.left_s))
