@@ -90,6 +90,7 @@ MAX_EXPIRY_S = 366 * 24 * 3600
 MAX_DEADLINE_S = 7 * 24 * 3600
 GRACE_S = 60.0  # who waits for a decision waits so much longer than its deadline
 
+_BY_GET = ("status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases")
 _FEDERATION = re.compile(r"[0-9a-f]{64}")
 _PROPOSAL = re.compile(r"[0-9a-f]{1,32}")
 
@@ -139,9 +140,8 @@ def parse(name: str, body: bytes) -> Operation:
 
 
 def by_get(name: str) -> bool:
-    """Whether the operation may be asked for by GET: it has no fields, and changes nothing."""
-    kind = OPERATIONS[name]
-    return not _FIELDS[kind] and kind is not Leave
+    """Return True if the operation also takes GET: it needs no fields, and changes nothing."""
+    return name in _BY_GET
 
 
 def patience_s(operation: Operation) -> float:

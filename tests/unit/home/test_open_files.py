@@ -11,7 +11,7 @@ from bootstrap.home.config import check_config
 from tests.support.homes import SETTINGS
 
 CONFIG = check_config({**SETTINGS, "limits": {"max_links": 1000}, "agents": [{"type": "x", "command": ["cat"]}]})
-WANTED = 256 + 1000 + 8
+WANTED = 768 + 1000 + 8
 ANY = resource.RLIM_INFINITY
 
 
