@@ -44,7 +44,7 @@ def launch_of(pool: Pool) -> Launch:
         libraries = [*site.getsitepackages(), *([site.getusersitepackages()] if site.ENABLE_USER_SITE else [])]
         libraries = [path for path in sys.path if path in libraries]
         command = (*_PYTHON, "-c", _ADAPTER.format([str(_HERE.parents[1]), *libraries]), *_options(pool), *command)
-        readable += [*libraries, str(_HERE.parent)]
+        readable += [*libraries, str(_HERE.parent), str(_HERE.parents[1] / "zenmesh")]
     if uses_gateway(pool):
         command = (*_PYTHON, str(_BRIDGE), str(GATEWAY_PORT), f"{GATEWAY_DIR}/{SOCKET}", *command)
         readable.append(str(_BRIDGE))

@@ -52,7 +52,10 @@ PRESETS: Mapping[str, Preset] = {
         package="@agentclientprotocol/claude-agent-acp",
         version="0.101.0",
         node=22,
-        environment={"CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1"},
+        environment={
+            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+            "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # it would send the whole history once more
+        },
         apis={"anthropic": {f"ANTHROPIC_{name}": "$model" for name in _CLAUDE_MODELS}},
         mode="acceptEdits",  # by default it spends tokens on asking a model for permissions
     ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import logging
 import sys
 import tempfile
 from typing import Any
@@ -23,6 +24,7 @@ def main() -> None:
     for option in ("--name", "--mode", "--knows"):
         parser.add_argument(option, default="")
     parser.add_argument("command", nargs="+")
+    logging.disable()  # the library prints a traceback for each notification that the adapter has no use for
     given = parser.parse_args()
     asyncio.run(_serve(given.name, Agent(command=tuple(given.command), mode=given.mode, knows=given.knows)))
 

@@ -17,10 +17,11 @@ class Transcript:
 
     def __init__(self, show: Callable[[str, str], None]) -> None:
         self.live = False  # an agent replays its history when it loads a session
+        self.failed = False  # the answer is an error message
         self._show = show
         self._kind = self._begun = self._answer = ""
         self._new_message = False
-        self._titles: dict[str, str] = {}  # of the tool calls under way
+        self._titles: dict[str, str] = {}  # of the tool calls
         self._shown: set[str] = set()
 
     @property
@@ -41,6 +42,10 @@ class Transcript:
                 self._write("text", text)
             case schema.AgentThoughtChunk(content=schema.TextContentBlock(text=text)):
                 self._write("thought", text)
+            case schema.SessionUpdateNotice(severity=severity, title=title):
+                self._show("log", f"{severity}: {title[:MAX_LINE]}")
+            case schema.SessionInfoUpdate(field_meta={"codex": {"threadStatus": {"type": "systemError"}}}):
+                self.failed = True  # Codex ends such a turn like any other
             case schema.ToolCallStart() | schema.ToolCallProgress():
                 self._on_tool(update.tool_call_id, update.title, update.status or "pending")
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
+import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import cast
+from typing import IO, cast
 
 import acp
 import msgspec
@@ -26,12 +28,15 @@ RECORD = ".zenmesh-conversation.json"
 START_S = 120.0  # until the agent has a session
 CANCEL_S = 2.5  # for it to end a turn. With EXIT_S, this is less than the node waits
 EXIT_S = 2.0  # for it to save its history and exit
+LOG_BYTES = 2000
 MAX_MESSAGE = 64 * 1024 * 1024
 
 UNKNOWN_OUTCOME = (
     "Your last turn was interrupted, and all processes that it had started have ended. If a tool call was under way, "
     "its outcome is unknown, whatever its result says: check the files before you repeat it."
 )
+# Without this, agents put their warnings into the answer.
+_CLIENT = schema.ClientCapabilities(session=schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities()))
 _UNFINISHED = {
     "max_tokens": "the model's answer reached its length limit",
     "max_turn_requests": "the agent reached its limit of model requests in one turn",
@@ -62,6 +67,21 @@ class _Record(msgspec.Struct):
 @asynccontextmanager
 async def started(agent: Agent, transcript: Transcript, work: str, home: str) -> AsyncIterator[ClientSideConnection]:
     """Run the agent's process. Raises TurnFailed for all that goes wrong with it."""
+    with tempfile.TemporaryFile() as log:  # agents print much that matters only when they fail
+        try:
+            async with _connected(agent, transcript, work, home, log) as connection:
+                yield connection
+        except TurnFailed:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_BYTES))
+            sys.stderr.buffer.write(log.read(LOG_BYTES))
+            sys.stderr.buffer.flush()
+            raise
+
+
+@asynccontextmanager
+async def _connected(
+    agent: Agent, transcript: Transcript, work: str, home: str, log: IO[bytes]
+) -> AsyncIterator[ClientSideConnection]:
     search = [os.path.dirname(agent.command[0]), os.environ.get("PATH", os.defpath)]  # its own Node.js comes first
     caches = {"XDG_CACHE_HOME": "/tmp/cache", "npm_config_cache": "/tmp/cache/npm"}  # they need not travel
     try:
@@ -69,6 +89,7 @@ async def started(agent: Agent, transcript: Transcript, work: str, home: str) ->
             *agent.command,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
+            stderr=log,
             cwd=work,
             env={**os.environ, **caches, "HOME": home, "PWD": work, "PATH": os.pathsep.join(filter(None, search))},
             limit=MAX_MESSAGE,
@@ -101,16 +122,29 @@ async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: 
     record = _load(home)
     async with started(agent, transcript, work, home) as connection:
         async with asyncio.timeout(START_S):
-            record.session = await _open_session(connection, record, work)
+            hello = await connection.initialize(protocol_version=acp.PROTOCOL_VERSION, client_capabilities=_CLIENT)
+            can = (hello.agent_capabilities or schema.AgentCapabilities()).session_capabilities
+            can = can or schema.SessionCapabilities()
+            record.session = await _open_session(connection, can, record, work)
+            if can.title is not None:  # or the agent spends tokens on a title
+                with suppress(acp.RequestError):
+                    await connection.set_session_title(session_id=record.session, title="zenmesh")
             if agent.mode:
                 await connection.set_session_mode(session_id=record.session, mode_id=agent.mode)
         text = "\n\n".join([*_notes(agent, record, task), prompt])
         record.unfinished = task
         _save(record, home)
-        reason = await _prompt(connection, transcript, record.session, text)
+        try:
+            reason = await _prompt(connection, transcript, record.session, text)
+        finally:
+            if can.close is not None:
+                with suppress(TimeoutError, ConnectionError, acp.RequestError):
+                    await asyncio.wait_for(connection.close_session(session_id=record.session), EXIT_S)
     _save(_Record(record.session, record.turns + 1), home)
     if reason != "end_turn":
         raise TurnFailed(_UNFINISHED.get(reason, reason))
+    if transcript.failed:
+        raise TurnFailed(f"the agent failed: {transcript.answer}")
     return transcript.answer
 
 
@@ -125,12 +159,12 @@ def _notes(agent: Agent, record: _Record, task: str) -> list[str]:
     return notes
 
 
-async def _open_session(connection: ClientSideConnection, record: _Record, work: str) -> str:
-    hello = await connection.initialize(protocol_version=acp.PROTOCOL_VERSION)
-    can = hello.agent_capabilities or schema.AgentCapabilities()
+async def _open_session(
+    connection: ClientSideConnection, can: schema.SessionCapabilities, record: _Record, work: str
+) -> str:
     if record.session:
         try:
-            if can.session_capabilities and can.session_capabilities.resume is not None:
+            if can.resume is not None:
                 await connection.resume_session(session_id=record.session, cwd=work, mcp_servers=[])
             else:
                 await connection.load_session(session_id=record.session, cwd=work, mcp_servers=[])

@@ -43,6 +43,7 @@ _OPAQUE = frozenset(
     {"inputschema", "inputexamples", "parameters", "parametersjsonschema", "schema", "outputschema", "jsonschema"}
     | {"responseschema", "responsejsonschema", "args", "arguments", "response", "metadata"}
 )
+_NO_VENDOR_TOOLS = "the lender does not allow tools that run at the vendor, such as web search"
 _LOCAL_TOOL = re.compile(r"function|custom|namespace|local_shell|apply_patch|(bash|text_editor|memory)_\d+")
 
 
@@ -151,9 +152,11 @@ def _check_content(body: Json, access: Access) -> bool:
             continue
         if any(isinstance(link := fields.get(name), str) and not link.startswith("data:") for name in _LINKS):
             raise Refused("the model server may not fetch addresses; send the content itself")
+        if fields.get("type") == "tool_definition" and not _runs_at_the_agent(fields.get("definition")):
+            raise Refused(_NO_VENDOR_TOOLS)
         if tools := fields.get("tools"):
             if not isinstance(tools, list) or not any(map(_runs_at_the_agent, tools)):
-                raise Refused("the lender does not allow tools that run at the vendor, such as web search")
+                raise Refused(_NO_VENDOR_TOOLS)
             tools[:] = filter(_runs_at_the_agent, tools)
     return media or access.vendor_tools  # what those tools find joins the prompt
 

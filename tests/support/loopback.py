@@ -1,0 +1,40 @@
+"""Run other people's programs where they cannot call home: loopback only, a clean environment, a scratch home.
+
+    subprocess.run(loopback_only(["claude", "-p", prompt], home=tmp_path, path=npm.coding_agents(), model=model))
+
+This needs bubblewrap, but not root. Files and Unix sockets stay visible, so a program can reach a test's node.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from mesh.agents.gateway import bridge
+from tests.support.scripted_model import ScriptedModel
+
+QUIET = {"DO_NOT_TRACK": "1", "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1", "LANG": "C.UTF-8", "TERM": "dumb"}
+
+
+def loopback_only(
+    command: Sequence[str | Path],
+    *,
+    home: Path,
+    path: str = os.defpath,
+    environment: Mapping[str, str] | None = None,
+    model: ScriptedModel | None = None,
+) -> list[str]:
+    """The command line that runs `command` so. `model.url` works inside. All that it starts ends with it."""
+    home.mkdir(parents=True, exist_ok=True)
+    variables = {**QUIET, "HOME": str(home), "PATH": path, **(environment or {})}
+    words: list[object] = ["bwrap", "--dev-bind", "/", "/", "--proc", "/proc", "--unshare-net", "--unshare-pid"]
+    words += [
+        "--die-with-parent",
+        "--clearenv",
+        *(word for pair in variables.items() for word in ("--setenv", *pair)),
+    ]
+    if model is not None:
+        words += [sys.executable, "-I", "-S", bridge.__file__, model.port, model.socket]
+    return [str(word) for word in (*words, *command)]

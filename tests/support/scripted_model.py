@@ -1,0 +1,297 @@
+"""A model server on loopback that follows a script, in the APIs of Anthropic, OpenAI (Chat, Responses) and Gemini.
+
+    with ScriptedModel(key="made-up") as model:
+        prompt = model.prompt("Fix it.", Shell("echo fixed > a"), Say("Done."))
+        ...                                  # give `prompt` to an agent that uses `model.url`
+        assert "Fix it." in model.requests[-1].text
+
+`prompt` ends with a mark. A request that offers tools gets the next step of the newest script that it has the mark
+of. Agents also ask for titles and the like, without tools: those get "ok". `model.queue` holds steps for the next
+requests, whatever they ask. A step may be a function that takes the `Request`, and may block.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import socketserver
+import tempfile
+import threading
+import uuid
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from typing import Any
+
+INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # of each answer; the second is a part of the first
+OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # likewise
+
+Json = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Say:
+    """Answer with text, which ends the turn."""
+
+    text: str
+
+
+@dataclass(frozen=True)
+class Call:
+    """Call the tool of this name."""
+
+    tool: str
+    arguments: Mapping[str, object]
+
+
+@dataclass(frozen=True)
+class Shell:
+    """Call the agent's shell tool, whatever its name."""
+
+    command: str
+
+
+@dataclass(frozen=True)
+class Raw:
+    """Answer with exactly this. Parts are sent as they come; if they raise ConnectionError, the answer is cut."""
+
+    status: int
+    parts: Iterable[bytes] = (b'{"error": {"message": "scripted failure"}}',)
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Request:
+    """What the model was asked. Names of headers are in lower case."""
+
+    path: str
+    headers: Mapping[str, str]
+    body: Json
+
+    @property
+    def text(self) -> str:
+        """The whole conversation, as JSON."""
+        return json.dumps([self.body.get(name) for name in ("messages", "input", "contents")], ensure_ascii=False)
+
+    @property
+    def tools(self) -> list[str]:
+        """The names of the tools on offer."""
+        offers = [part["tools"] for part in _objects(self.body) if "tools" in part]
+        return [part["name"] for part in _objects(offers) if isinstance(part.get("name"), str)]
+
+    @property
+    def results(self) -> list[str]:
+        """What the tool calls so far have returned, oldest first."""
+        found = []
+        for part in _objects(self.body):
+            if part.get("type") == "tool_result" or part.get("role") == "tool":
+                found.append(part.get("content"))
+            elif str(part.get("type")).endswith("_call_output"):
+                found.append(part["output"])
+            elif "functionResponse" in part:
+                found.append(json.dumps(part["functionResponse"]["response"]))
+        return [
+            one if isinstance(one, str) else "\n".join(part.get("text", "") for part in _objects(one))
+            for one in found
+        ]
+
+
+Answer = Say | Call | Shell | Raw
+Step = Answer | Callable[[Request], Answer]
+
+
+def _objects(value: object) -> Iterator[Json]:
+    if isinstance(value, dict):
+        yield value
+    for inner in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
+        yield from _objects(inner)
+
+
+class ScriptedModel(ExitStack):
+    """Listens at `url` and at the Unix socket `socket`. With a `key`, it refuses requests that lack it."""
+
+    def __init__(self, key: str = "") -> None:
+        super().__init__()
+        self.key = key
+        self.requests: list[Request] = []
+        self.queue: deque[Step] = deque()
+        self._scripts: list[deque[Step]] = []
+        self.socket = Path(self.enter_context(tempfile.TemporaryDirectory()), "model")
+        self.port = self._serve(socketserver.ThreadingTCPServer, ("127.0.0.1", 0))[1]
+        self.url = f"http://127.0.0.1:{self.port}"
+        self._serve(socketserver.ThreadingUnixStreamServer, str(self.socket))
+
+    def prompt(self, text: str, *steps: Step) -> str:
+        """Return `text` with a mark that makes the model take these steps."""
+        self._scripts.append(deque(steps))
+        return f"{text} (script {len(self._scripts) - 1})"
+
+    def answer(self, request: Request) -> Raw:
+        """Take the next step."""
+        if self.key and not {self.key, f"Bearer {self.key}"} & set(request.headers.values()):
+            return Raw(401)
+        if re.search("count_tokens|countTokens|input_tokens", request.path):
+            return Raw(200, [json.dumps({"input_tokens": INPUT_TOKENS, "totalTokens": INPUT_TOKENS}).encode()])
+        self.requests.append(request)
+        marks = [int(mark) for mark in re.findall(r"\(script (\d+)\)", request.text)]
+        steps = self.queue or (self._scripts[max(marks)] if marks and request.tools else None)
+        step = steps.popleft() if steps else Say("ok")
+        step = step(request) if callable(step) else step
+        if isinstance(step, Raw):
+            return step
+        return _encoded(request, _shell_call(request, step.command) if isinstance(step, Shell) else step)
+
+    def _serve(self, kind: type, address: object) -> Any:
+        handler = type("Handler", (_Handler,), {"model": self, "disable_nagle_algorithm": isinstance(address, tuple)})
+        settings = {"daemon_threads": True, "request_queue_size": 128}
+        server = self.enter_context(type("Server", (kind,), settings)(address, handler))
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        self.callback(server.shutdown)
+        return server.server_address
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    model: ScriptedModel
+
+    def handle(self) -> None:
+        with suppress(ConnectionError):
+            super().handle()
+
+    def log_message(self, *_: object) -> None:
+        """Tests read `requests` instead."""
+
+    def do_POST(self) -> None:
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        body = self.rfile.read(int(headers.get("content-length", 0)))
+        while "transfer-encoding" in headers and (chunk := self._chunk()):
+            body += chunk
+        answer = self.model.answer(Request(self.path, headers, json.loads(body)))
+        self.send_response(answer.status)
+        for header in {"content-type": "application/json", "transfer-encoding": "chunked", **answer.headers}.items():
+            self.send_header(*header)
+        self.end_headers()
+        for part in answer.parts:
+            self.wfile.write(b"%x\r\n%b\r\n" % (len(part), part))
+        self.wfile.write(b"0\r\n\r\n")
+
+    def _chunk(self) -> bytes:
+        chunk = self.rfile.read(int(self.rfile.readline(), 16))
+        self.rfile.readline()
+        return chunk
+
+
+def _shell_call(request: Request, command: str) -> Call:
+    if "exec_command" in request.tools:
+        return Call("exec_command", {"cmd": command, "yield_time_ms": 30_000})
+    [tool] = [name for name in request.tools if re.fullmatch("bash|(run_)?shell_command", name, re.IGNORECASE)]
+    return Call(tool, {"command": command, "description": "scripted"})
+
+
+def stream_of(events: Iterable[Json | str]) -> Raw:
+    """An answer of server-sent events."""
+
+    def encode(event: Json | str) -> bytes:
+        if isinstance(event, str):
+            return f"data: {event}\n\n".encode()
+        name = f"event: {event['type']}\n" if "type" in event else ""
+        return f"{name}data: {json.dumps(event)}\n\n".encode()
+
+    return Raw(200, map(encode, events), {"content-type": "text/event-stream"})
+
+
+def _encoded(request: Request, step: Say | Call) -> Raw:
+    forms = {"/messages": _anthropic, "/chat/completions": _chat, "/responses": _responses, "Content": _gemini}
+    [form] = [form for end, form in forms.items() if request.path.partition("?")[0].endswith(end)]
+    whole, events = form(request.body, step, uuid.uuid4().hex)
+    if request.body.get("stream") or "alt=sse" in request.path:
+        return stream_of(events)
+    return Raw(200, [json.dumps(whole).encode()])
+
+
+def _anthropic(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+    if isinstance(step, Say):
+        block, empty, stop = {"type": "text", "text": step.text}, {"text": ""}, "end_turn"
+        delta = {"type": "text_delta", "text": step.text}
+    else:
+        block = {"type": "tool_use", "id": f"toolu_{name}", "name": step.tool, "input": step.arguments}
+        empty, stop = {"input": {}}, "tool_use"
+        delta = {"type": "input_json_delta", "partial_json": json.dumps(step.arguments)}
+    read = {
+        "input_tokens": INPUT_TOKENS - CACHED_TOKENS,
+        "cache_read_input_tokens": CACHED_TOKENS - 50,
+        "cache_creation_input_tokens": 50,
+    }
+    written = {"output_tokens": OUTPUT_TOKENS}
+    head = {"id": f"msg_{name}", "type": "message", "role": "assistant", "model": body.get("model")}
+    return {**head, "content": [block], "stop_reason": stop, "usage": read | written}, [
+        {"type": "message_start", "message": {**head, "content": [], "usage": {**read, "output_tokens": 1}}},
+        {"type": "content_block_start", "index": 0, "content_block": block | empty},
+        {"type": "content_block_delta", "index": 0, "delta": delta},
+        {"type": "content_block_stop", "index": 0},
+        {"type": "message_delta", "delta": {"stop_reason": stop}, "usage": written},
+        {"type": "message_stop"},
+    ]
+
+
+def _chat(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+    if isinstance(step, Say):
+        message, stop = {"role": "assistant", "content": step.text}, "stop"
+    else:
+        function = {"name": step.tool, "arguments": json.dumps(step.arguments)}
+        call = {"index": 0, "id": f"call_{name}", "type": "function", "function": function}
+        message, stop = {"role": "assistant", "tool_calls": [call]}, "tool_calls"
+    usage = {
+        "prompt_tokens": INPUT_TOKENS,
+        "prompt_tokens_details": {"cached_tokens": CACHED_TOKENS},
+        "completion_tokens": OUTPUT_TOKENS,
+        "completion_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
+    }
+    head = {"id": name, "created": 0, "model": body.get("model")}
+    return {**head, "choices": [{"index": 0, "message": message, "finish_reason": stop}], "usage": usage}, [
+        {**head, "choices": [{"index": 0, "delta": message}]},
+        {**head, "choices": [{"index": 0, "delta": {}, "finish_reason": stop}]},
+        *([{**head, "choices": [], "usage": usage}] if body.get("stream_options", {}).get("include_usage") else []),
+        "[DONE]",
+    ]
+
+
+def _responses(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+    events: list[Json] = [{"type": "response.created", "response": {"id": name, "usage": None, "error": None}}]
+    if isinstance(step, Say):
+        begun = {"type": "message", "id": f"msg_{name}", "role": "assistant", "content": []}
+        item = {**begun, "content": [{"type": "output_text", "text": step.text}]}
+        events.append({"type": "response.output_item.added", "item": begun})
+        events.append({"type": "response.output_text.delta", "item_id": item["id"], "delta": step.text})
+    else:
+        item = {"type": "function_call", "call_id": name, "name": step.tool, "arguments": json.dumps(step.arguments)}
+    usage = {
+        "input_tokens": INPUT_TOKENS,
+        "input_tokens_details": {"cached_tokens": CACHED_TOKENS},
+        "output_tokens": OUTPUT_TOKENS,
+        "output_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
+        "total_tokens": INPUT_TOKENS + OUTPUT_TOKENS,
+    }
+    whole = {"id": name, "model": body.get("model"), "output": [item], "usage": usage, "error": None}
+    events += [{"type": "response.output_item.done", "item": item}, {"type": "response.completed", "response": whole}]
+    return whole, events
+
+
+def _gemini(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+    if isinstance(step, Say):
+        part: Json = {"text": step.text}
+    else:
+        part = {"functionCall": {"name": step.tool, "args": step.arguments}}
+    usage = {
+        "promptTokenCount": INPUT_TOKENS,
+        "cachedContentTokenCount": CACHED_TOKENS,
+        "candidatesTokenCount": OUTPUT_TOKENS - THOUGHT_TOKENS,
+        "thoughtsTokenCount": THOUGHT_TOKENS,
+        "totalTokenCount": INPUT_TOKENS + OUTPUT_TOKENS,
+    }
+    candidate = {"content": {"role": "model", "parts": [part]}, "finishReason": "STOP"}
+    whole = {"responseId": name, "candidates": [candidate], "usageMetadata": usage}
+    return whole, [whole]
