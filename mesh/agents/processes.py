@@ -30,6 +30,7 @@ _FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+)?([^ \t\r\n]+)(\r\n)?")  # 
 _INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|ruby|perl|php|lua|Rscript|bash|sh|dash|ksh|zsh)[\d.]*")
 _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", re.DOTALL)
 _CODE = ("-c", "-m", "-e", "-r", "--eval")  # no script follows
+_PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the keeper imports psutil
 END_S = 8.0  # a process that the system cannot end, such as one that waits for a lost disk, holds up nobody
 
 
@@ -41,6 +42,8 @@ class Program:
     directory: Path
     environment: Mapping[str, str] = field(default_factory=dict)
     memory: int = 0  # bytes, of it and all that it starts; 0: no limit
+    processes: int = 0  # at one time; 0: no limit
+    disk: int = 0  # bytes of deleted files that it holds open; 0: no limit
     limits: Mapping[str, int] = field(default_factory=dict)  # by name in `resource`: RLIMIT_…
 
 
@@ -262,7 +265,7 @@ def _start_keeper() -> _Keeper:
     mine, its = socket.socketpair()
     with its:
         process = subprocess.Popen(
-            [sys.executable, "-I", "-S", supervisor.__file__],
+            [sys.executable, *_PYTHON_OPTIONS, supervisor.__file__],
             stdin=its.fileno(),
             stdout=subprocess.DEVNULL,
             start_new_session=True,
@@ -277,7 +280,7 @@ def _pack(program: Program) -> bytes:
             "command": list(program.command),
             "directory": str(program.directory),
             "environment": dict(program.environment),
-            "memory": program.memory,
+            "quota": {"memory": program.memory, "processes": program.processes, "disk": program.disk},
             "limits": dict(program.limits),
         }
     )

@@ -1,7 +1,8 @@
 """The program that starts agents and leaves nothing of them behind; a node runs one.
 
-It needs the standard library alone. The node sends one byte for each agent, with four file descriptors: the agent's
-standard input, output and error, and one end of a socket for this agent. A supervisor is forked for it:
+On Linux it needs the standard library alone, elsewhere also psutil. The node sends one byte for each agent, with four
+file descriptors: the agent's standard input, output and error, and one end of a socket for this agent. A supervisor
+is forked for it:
 
     node ── keeper ─┬─ supervisor ── agent ── whatever it starts
                     └─ supervisor ── agent ── …
@@ -27,6 +28,7 @@ import resource
 import select
 import signal
 import socket
+import stat
 import sys
 import time
 
@@ -38,7 +40,7 @@ _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 _SUBREAPS = sys.platform == "linux"
 _MANY = 1 << 16  # descriptors, where there is no limit
 _NICE = 5  # the node comes first: others would take it for dead
-_LOOK_S = 0.2  # between two looks at an agent's memory
+_LOOK_S = 0.2  # between two looks at what an agent uses
 
 
 def main() -> None:
@@ -129,19 +131,18 @@ def _run(order: dict[str, object], control: socket.socket, wake: int) -> dict[st
     nothing = os.open(os.devnull, os.O_RDWR)
     for handle in range(3):  # the agent alone holds its pipes
         os.dup2(nothing, handle)
-    memory = order["memory"] if _SUBREAPS else 0  # it is read in /proc
-    assert isinstance(memory, int), "as the node packs it"
+    quota = order["quota"]
+    assert isinstance(quota, dict), "as the node packs it"
     status = None
     while status is None:
-        for ready in _wait([wake, control.fileno()], _LOOK_S if memory else None):
+        for ready in _wait([wake, control.fileno()], _LOOK_S if any(quota.values()) else None):
             if ready == wake:
                 _drain(wake)
             elif _says_term(control):
                 _ask_to_end(agent)
             else:
                 failure = "it was ended"
-        if memory and _memory_of(agent) > memory:
-            failure = f"it used more than {memory >> 20} MiB of memory"
+        failure = failure or _excess(**quota)
         if failure:
             break
         status = _reap()[0].get(agent)
@@ -227,11 +228,15 @@ def _end_all(agent: int) -> dict[int, int]:
 def _ask_to_end(agent: int) -> None:
     """SIGTERM to the agent and all below, but for the sandbox around it: that would end at once, and all in it."""
     for process in [agent, *_descendants(agent)]:
-        with contextlib.suppress(OSError):
-            with open(f"/proc/{process}/comm") as file:
-                if file.read() == "bwrap\n":
-                    continue
-            os.kill(process, signal.SIGTERM)
+        if not _is_sandbox(process):
+            with contextlib.suppress(OSError):
+                os.kill(process, signal.SIGTERM)
+
+
+def _is_sandbox(process: int) -> bool:
+    with contextlib.suppress(OSError), open(f"/proc/{process}/comm", "rb") as file:
+        return file.read() == b"bwrap\n"
+    return False
 
 
 def _kill(processes: list[int]) -> None:
@@ -267,29 +272,80 @@ def _descendants(process: int) -> list[int]:
 def _children(process: int) -> list[int]:
     """The children of a process, some perhaps missing while others end: ask again until there are none."""
     children: list[int] = []
-    try:
-        for thread in os.listdir(f"/proc/{process}/task"):
-            with open(f"/proc/{process}/task/{thread}/children") as file:
-                children += map(int, file.read().split())
-    except OSError:
-        if not _SUBREAPS:
-            import subprocess
+    if not _SUBREAPS:
+        import psutil
 
-            with subprocess.Popen(["ps", "-axo", "pid=,ppid="], stdout=subprocess.PIPE, text=True) as table:
-                rows = [line.split() for line in table.communicate()[0].splitlines()]
-            children = [int(row[0]) for row in rows if row[1] == str(process) and row[0] != str(table.pid)]
+        with contextlib.suppress(psutil.Error):
+            children = [child.pid for child in psutil.Process(process).children()]
+        return children
+    for thread in _listed(f"/proc/{process}/task"):
+        with contextlib.suppress(OSError), open(f"/proc/{process}/task/{thread}/children") as file:
+            children += map(int, file.read().split())
     return children
 
 
-def _memory_of(agent: int) -> int:
-    """Bytes that an agent and all below it hold for themselves."""
-    page = resource.getpagesize()
-    held = 0
-    for process in [agent, *_descendants(agent)]:
-        with contextlib.suppress(OSError), open(f"/proc/{process}/statm") as file:
-            numbers = file.read().split()
-            held += (int(numbers[1]) - int(numbers[2])) * page
-    return held
+def _listed(directory: str) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except OSError:  # its process has ended
+        return []
+
+
+# limits
+
+
+def _excess(memory: int, processes: int, disk: int) -> str:
+    """Name the limit that the agent has passed, if any. A limit of 0 is none."""
+    if not (memory or processes or disk):
+        return ""
+    tree = _descendants(os.getpid())
+    if processes and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:  # bubblewrap takes two
+        return f"it ran more than {processes} processes"
+    in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
+    if disk and on_disk > disk:  # the node measures the files that have names
+        return f"it used more than {disk >> 20} MiB of disk"
+    if memory:
+        used = [_memory_of(process) for process in tree]
+        shared = max(in_memory, sum(shared for _, shared in used))  # a mapped memfd is in both
+        if shared + sum(private for private, _ in used) > memory:
+            return f"it used more than {memory >> 20} MiB of memory"
+    return ""
+
+
+def _memory_of(process: int) -> tuple[int, int]:
+    """Return the bytes of a process's private memory, and of its share of shared memory."""
+    if not _SUBREAPS:
+        import psutil
+
+        with contextlib.suppress(psutil.Error):
+            return psutil.Process(process).memory_info().rss, 0
+        return 0, 0
+    sizes = _sizes(f"/proc/{process}/status")
+    if shared := sizes.get(b"RssShmem", 0):  # the share is slow to read, and most processes have none
+        shared = _sizes(f"/proc/{process}/smaps_rollup").get(b"Pss_Shmem", shared)
+    return sizes.get(b"RssAnon", 0) + sizes.get(b"VmSwap", 0), shared
+
+
+def _sizes(path: str) -> dict[bytes, int]:
+    """Read the lines `Name: N kB` of a file in /proc, as bytes."""
+    with contextlib.suppress(OSError), open(path, "rb") as file:
+        rows = [line.split() for line in file]
+        return {row[0][:-1]: int(row[1]) << 10 for row in rows if row[2:] == [b"kB"] and row[1].isdigit()}
+    return {}
+
+
+def _unnamed_files(processes: list[int]) -> tuple[int, int]:
+    """Return the bytes of open files that no directory lists: those in memory (memfd), and deleted ones on disk."""
+    in_memory: dict[int, int] = {}  # by inode
+    on_disk: dict[int, int] = {}
+    for process in processes:
+        for handle in _listed(f"/proc/{process}/fd"):
+            with contextlib.suppress(OSError):
+                found = os.stat(path := f"/proc/{process}/fd/{handle}")
+                if stat.S_ISREG(found.st_mode) and not found.st_nlink:
+                    kind = in_memory if os.readlink(path).startswith("/memfd:") else on_disk
+                    kind[found.st_ino] = found.st_blocks * 512
+    return sum(in_memory.values()), sum(on_disk.values())
 
 
 # waiting
