@@ -18,10 +18,14 @@ _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2
 _STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours, and moves of the cursor
 
 
-def _seen(line: bytes) -> str:
+def plain(line: bytes) -> str:
     """What a terminal shows of a line in the end: a program that counts goes back to its beginning each time."""
     line = _STYLE.sub(b"", line).rstrip().rpartition(b"\r")[2]
-    return escaped(line.decode(errors="replace"))[:LAST_CHARS].strip()
+    return escaped(line.decode(errors="replace"))
+
+
+def _seen(line: bytes) -> str:
+    return plain(line)[:LAST_CHARS].strip()
 
 
 def escaped(text: str) -> str:
@@ -75,7 +79,7 @@ class AgentLog:
 
     def _keep(self, text: str) -> None:
         self._tail = (self._tail + text)[-TAIL_CHARS:]
-        data = text.encode()
+        data = text.encode(errors="replace")
         try:
             if self._size + len(data) > FILE_BYTES:
                 os.replace(self._path, f"{self._path}.1")

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import re
+from tempfile import SpooledTemporaryFile
+from typing import IO
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
-from mesh.agents.place import LOGGER, MAX_VALUE, STOP_S, Place, in_thread, is_json
-from mesh.agents.processes import Ended, Process, obstacle
-from mesh.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, RunEnded, RunProgress, RunTask
+from mesh.agents.place import LOGGER, MAX_VALUE, Place, in_thread, is_json
+from mesh.agents.processes import Ended, Process
+from mesh.agents.run import Run
+from mesh.protocol.agent_io import AgentGone, AgentReady, RunEnded, RunProgress, RunTask
 from wire.errors import ZenmeshError
+from zenmesh import files
 
 TELL_S = 1.0  # between two looks at what it says
 LOOK_S = 5.0  # between two looks for a program that is missing
+MAX_OUTPUT = 1 << 30  # bytes that travel as a file
 _READY = re.compile(rb'\{"op":\s*"ready"')
 
 
@@ -21,140 +27,132 @@ class OnceAgent:
     """One place where such a program can run."""
 
     def __init__(self, place: Place) -> None:
-        self._place = place
-        self._order: RunTask | None = None
-        self._begun = trio.Event()
-        self._stopped = trio.Event()
-        self._process: Process | None = None
-        self._reason = ""  # why this run is being ended
-        self._lost = False  # another attempt elsewhere may do better
-        self._able = False
-
-    @property
-    def ready(self) -> AgentReady | None:
-        """What to report while it is free."""
-        if self._order is not None or not self._able:
-            return None
-        return AgentReady(agent=self._place.name, type=self._place.pool.type)
-
-    @property
-    def run_name(self) -> str:
-        """The run that it has; empty when it is free."""
-        return self._order.run if self._order else ""
+        self.place = place
+        self.run: Run | None = None
+        self.ready: AgentReady | None = None  # what to report while it is free
 
     def begin(self, order: RunTask) -> None:
         """Take a task; it is free."""
-        self._order = order
-        self._begun.set()
-
-    def stop(self) -> None:
-        """End the run."""
-        self._stopped.set()
-
-    def give_up(self, reason: str) -> None:
-        """End the run now: this machine cannot go on with it."""
-        if self._process is not None:
-            self._reason, self._lost = reason, True
-            self._process.kill()
-
-    def answer(self, answer: AnswerEffect) -> None:
-        """A program that cannot ask gets no answers."""
+        self.run, self.ready = Run(order, self.place), None
+        self.place.changes.notify()
 
     async def live(self) -> None:
-        """Work until cancelled."""
-        place = self._place
-        command = place.pool.command
-        if reason := obstacle(*command):
+        """Work until the place is retired."""
+        place = self.place
+        if reason := place.setup.obstacle():
             LOGGER.error("agent %s: %s", place.name, reason)
             place.report(AgentGone(agent=place.name, reason=reason))
-            while obstacle(*command):  # noqa: ASYNC110  # until somebody installs it
-                await trio.sleep(LOOK_S)
-        await place.launcher.open()
-        self._able = True
-        await in_thread(place.workspace.clean)
-        while True:
-            if self.ready:
-                place.report(self.ready)
-            await self._begun.wait()
-            assert self._order is not None, "it has begun"
-            self._reason, self._lost = "", False
-            place.log.begin()
-            place.report(await self._work(self._order))
-            if not place.workspace.is_clean:
-                await in_thread(place.workspace.clean)
-            self._order, self._begun, self._stopped = None, trio.Event(), trio.Event()
+            while place.setup.obstacle() and not place.retired:  # until somebody installs it
+                await place.pause(LOOK_S)
+        await place.host.launcher.open()
+        await in_thread(place.workspace.reset)
+        while not place.retired:
+            self.ready = AgentReady(agent=place.name, type=place.pool.type)
+            place.report(self.ready)
+            await place.changes.until(lambda: self.run or place.retired)
+            if self.run is not None:
+                place.log.begin()
+                if await self.run.open():
+                    await self._work(self.run)
+                await self.run.finish()
+                self.run = None
+                await in_thread(place.workspace.reset)
 
-    async def _work(self, order: RunTask) -> RunEnded:
-        place = self._place
-        variables = {"ZENMESH_TASK": order.task, "ZENMESH_KEY": order.key, "ZENMESH_EPOCH": str(order.epoch)}
+    async def _work(self, run: Run) -> None:
+        """Run the program, and set the outcome."""
+        place, order = self.place, run.order
         try:
-            if order.files is not None:
-                await in_thread(place.workspace.receive, order.files)
-            process = await place.launcher.start(place.program(place.workspace.task, variables))
-        except (ZenmeshError, OSError) as error:
-            return place.unable(order, error)
-        output = bytearray()
-        self._process = process
-        try:
-            process.write(order.input)
-            process.close_input()
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(process.pump)
-                nursery.start_soon(self._read, process, output)
-                nursery.start_soon(self._place.log_errors, process)
-                async with trio.open_nursery() as watching:
-                    watching.start_soon(self._watch, order, process)
-                    watching.start_soon(self._tell_progress, order)
-                    ended = await process.wait()
-                    watching.cancel_scope.cancel()
-        finally:
-            self._process = None
-            await process.close()
-        place.log.flush()
-        outcome = self._outcome(order, ended, bytes(output))
-        if order.want_files and not outcome.lost:
-            outcome = await place.send(outcome, place.workspace.send_changes)
-        return outcome
+            process = await place.start(ZENMESH_TASK=order.task, ZENMESH_KEY=order.key, ZENMESH_EPOCH=str(order.epoch))
+        except OSError as error:
+            run.cannot_begin(error)
+            return
+        with SpooledTemporaryFile(MAX_VALUE, dir=str(place.workspace.side)) as output:
+            try:
+                async with run.attended(process, process.terminate), trio.open_nursery() as readers:
+                    readers.start_soon(self._read, run, process, output)
+                    readers.start_soon(place.log_errors, process, run.live.write)
+                    async with trio.open_nursery() as helpers:
+                        helpers.start_soon(self._feed, run, process)
+                        helpers.start_soon(self._tell_progress, order)
+                        ended = await process.wait()
+                        helpers.cancel_scope.cancel()
+            finally:
+                await process.close()
+            place.log.flush()
+            await self._conclude(run, ended, output)
 
-    def _outcome(self, order: RunTask, ended: Ended, output: bytes) -> RunEnded:
-        place = self._place
-        if self._reason:
-            return place.failed(order, self._reason, lost=self._lost)
-        if _READY.match(output):
-            return place.failed(order, 'it speaks JSON lines: its pool needs mode = "lines"')
+    async def _feed(self, run: Run, process: Process) -> None:
+        """Write the input, never faster than the program reads it."""
+        if run.order.input_files is None:
+            await process.send(run.order.input)
+        else:
+            try:
+                parts = files.read_file(run.order.input_files, self.place.host.chunks)
+                while part := await in_thread(next, parts, b""):
+                    await process.send(part)
+            except (ZenmeshError, OSError) as error:
+                run.abort(f"its input cannot be read: {self.place.workspace.without_paths(str(error))}")
+                return  # the program must not take a part for the whole
+        process.close_input()
+        await process.pump()
+
+    async def _read(self, run: Run, process: Process, output: IO[bytes]) -> None:
+        most = min(MAX_OUTPUT, run.caps.size) if run.order.exact_output else MAX_VALUE
+        is_text = True
+        async for part in process.output:
+            if output.tell() + len(part) > most:
+                run.stop(f"it wrote more than {most} bytes: write files instead")
+                output.truncate(min(output.tell(), MAX_VALUE))
+                process.kill()
+                return
+            output.write(part)
+            if is_text := is_text and b"\0" not in part:
+                run.live.write("stdout", part)
+
+    async def _conclude(self, run: Run, ended: Ended, output: IO[bytes]) -> None:
+        """Set the outcome. The exact output goes along, unless the value gives it."""
+        output.seek(0)
+        head = output.read(MAX_VALUE + 1)
+        outcome = self._judge(run, ended, head)
+        outcome = replace(outcome, exit_status=None if ended.failure else ended.status)
+        value = outcome.value or b""
+        if run.order.exact_output and not outcome.lost and not (value and _printed(value) == head):
+            if len(value) + len(head) <= MAX_VALUE:
+                outcome = replace(outcome, output=head)
+            else:
+                output.seek(0)
+                root = await in_thread(files.pack_file, "output", output, self.place.host.chunks)
+                outcome = replace(outcome, output_files=root)
+        run.outcome = outcome
+
+    def _judge(self, run: Run, ended: Ended, head: bytes) -> RunEnded:
+        """Return the value or the error of a program whose output begins with `head`."""
+        log, name = self.place.log, run.order.run
+        if run.reason:
+            return RunEnded(run=name, error=run.reason, lost=run.aborted)
+        if _READY.match(head) and not (_READY.match(run.order.input) or run.order.input_files):
+            return RunEnded(run=name, error='it speaks JSON lines: its pool needs mode = "lines"')
         if ended.status != 0 or ended.failure:
-            if not place.log.tail():
-                place.log.write(output[-4000:])  # many tools say on standard output what went wrong
-                place.log.flush()
-            lost = bool(ended.failure or ended.killer)
-            return place.failed(order, f"{ended}: {place.log.last}" if place.log.last else str(ended), lost=lost)
-        return RunEnded(run=order.run, value=as_json(output), log=place.log.tail())
-
-    async def _watch(self, order: RunTask, process: Process) -> None:
-        """End the program when it takes too long or is stopped, politely first."""
-        with trio.move_on_after(order.duration_s):
-            await self._stopped.wait()
-        self._reason = "it was stopped" if self._stopped.is_set() else f"it took longer than {order.duration_s} s"
-        await process.terminate()
-        await trio.sleep(STOP_S)
-        process.kill()
+            cause = log.last
+            if not log.tail() or not run.order.exact_output:  # many tools say on standard output what went wrong
+                log.write(head[-4000:])
+                log.flush()
+            error = ": ".join(filter(None, (str(ended), cause or log.last)))
+            return RunEnded(run=name, error=error, lost=bool(ended.failure or ended.killer))
+        if len(head) <= MAX_VALUE and len(value := as_json(head)) <= MAX_VALUE:
+            return RunEnded(run=name, value=value)
+        if run.order.exact_output:
+            return RunEnded(run=name, value=b"null")
+        return RunEnded(run=name, error=f"its output has more than {MAX_VALUE} bytes as JSON: write files instead")
 
     async def _tell_progress(self, order: RunTask) -> None:
         """Long programs say how far they are on standard error."""
         told = ""
         while True:
             await trio.sleep(TELL_S)
-            if (note := self._place.log.now) != told:
+            if (note := self.place.log.now) != told:
                 told = note
-                self._place.report(RunProgress(run=order.run, permille=0, note=note))
-
-    async def _read(self, process: Process, output: bytearray) -> None:
-        async for part in process.output:
-            output += part
-            if len(output) > MAX_VALUE:
-                self._reason = f"it wrote more than {MAX_VALUE} bytes: write files instead"
-                process.kill()
-                return
+                self.place.report(RunProgress(run=order.run, permille=0, note=note))
 
 
 def as_json(output: bytes) -> bytes:
@@ -162,3 +160,8 @@ def as_json(output: bytes) -> bytes:
     if is_json(output):
         return output.strip()
     return msgspec.json.encode(output.decode(errors="replace").rstrip("\r\n"))
+
+
+def _printed(value: bytes) -> bytes:
+    """The output that the borrower derives from a value."""
+    return (msgspec.json.decode(value, type=str).encode() if value.startswith(b'"') else value) + b"\n"

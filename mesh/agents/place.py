@@ -1,11 +1,18 @@
-"""A place for one agent: its name, directories and log, and what both ways to take tasks share."""
+"""What an agent lives with: the `Host` of all agents, what is `Shared` in its pool, and its own `Place`.
+
+    agents/NAME/                   the agent's directories (`workspace.py`)
+    agents/NAME.log
+    agents/.private/agents/NAME/   the side of its workspace
+    agents/.private/pools/         copies for `knows`, and the sides of standbys; nothing in it outlives the node
+    agents/.private/trash/
+"""
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -13,12 +20,17 @@ from typing import TypeVar
 import msgspec
 import trio
 
-from mesh.agents.directories import Skip
+from mesh.agents.calls import CallServer
+from mesh.agents.gateway.control import Gateway, uses_gateway
+from mesh.agents.knows import update_copy
 from mesh.agents.log import AgentLog
-from mesh.agents.processes import READ_BYTES, Launcher, Process, Program
+from mesh.agents.processes import READ_BYTES, Launcher, Process
+from mesh.agents.program import Setup, keeps_process, write_shared_files
 from mesh.agents.sandbox import Sandbox
+from mesh.agents.trash import Trash
 from mesh.agents.workspace import Workspace
-from mesh.protocol.agent_io import Mode, Pool, RunEnded, RunTask
+from mesh.protocol.agent_io import Pool
+from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 
 LOGGER = logging.getLogger("zenmesh.agents")
@@ -27,65 +39,120 @@ MAX_VALUE = 1024 * 1024  # bytes of a result; what is larger belongs into files
 MAX_ERROR = 8000  # characters
 STOP_S = 5.0  # between a polite end and the other one
 QUIET_S = 0.02  # an agent that writes very much has to wait so long, and the node can do other things
-
-# What an agent gets of the node's own environment. The rest may be secret; the pool names what it needs beyond these.
-INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
+SPARE_DISK = 256 * 1024 * 1024  # bytes that agents leave free
 
 Report = Callable[[msgspec.Struct], None]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
-    """Where one agent lives. `report` tells the node; it never waits."""
+class Changes:
+    """Lets tasks wait for conditions on plain attributes. Whoever changes such an attribute calls `notify`."""
 
-    name: str
-    pool: Pool
-    workspace: Workspace
-    log: AgentLog
-    sandbox: Sandbox
-    launcher: Launcher
-    report: Report
+    def __init__(self) -> None:
+        self._waiting = trio.lowlevel.ParkingLot()
 
-    def program(self, directory: Path, variables: Mapping[str, str]) -> Program:
-        """The pool's command, started in `directory` with ZENMESH_… `variables`."""
-        wanted = {*INHERITED, *self.pool.environment}
-        kept = {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
-        own = {"ZENMESH_AGENT": self.name, "ZENMESH_TYPE": self.pool.type}
-        if self.pool.mode is Mode.LINES:
-            own["PYTHONUNBUFFERED"] = "1"  # who forgets to flush would wait for an answer to what nobody heard
-        top = self.workspace.top.parent if self.pool.standby else self.workspace.top  # they change their places
-        return Program(
-            command=self.sandbox.around(self.pool, own=top, directory=directory),
-            directory=directory,
-            environment={**kept, **own, **variables},
-            memory=self.pool.memory_mib << 20,
-            limits={"RLIMIT_CORE": 0},
-        )
+    def notify(self) -> None:
+        """Have all waiting tasks check their conditions."""
+        self._waiting.unpark_all()
 
-    def failed(self, order: RunTask, error: str, *, lost: bool = False) -> RunEnded:
-        """The report that a run came to nothing."""
-        return RunEnded(run=order.run, error=error[:MAX_ERROR], lost=lost, log=self.log.tail())
+    async def until(self, condition: Callable[[], object]) -> None:
+        """Return once `condition` is true."""
+        while not condition():
+            await self._waiting.park()
 
-    def unable(self, order: RunTask, error: Exception) -> RunEnded:
-        """The report that a run never began. Where this node keeps its files is nobody's business."""
-        why = str(error).replace(str(self.workspace.task), "its directory")
-        return self.failed(order, f"it cannot begin: {why}", lost=True)
 
-    async def send(self, ended: RunEnded, pack: Callable[[Skip], bytes]) -> RunEnded:
-        """`ended` with the files that the agent made, or the error that kept them here."""
-        left_out: list[str] = []
+class Host:
+    """What all agents of a node use. `report` tells the node; it never waits."""
+
+    def __init__(self, directory: Path, chunks: ChunkStore, report: Report, call_server: CallServer | None) -> None:
+        self.directory = directory
+        self.private = directory / ".private"
+        self.chunks = chunks
+        self.report = report
+        self.call_server = call_server
+        self.launcher = Launcher()
+        self.trash = Trash(self.private / "trash")
+
+    def workspace(self, name: str, *, keeps_work: bool) -> Workspace:
+        """The directories of the agent `name`."""
+        side = self.private / "agents" / name
+        return Workspace(self.directory / name, side, self.chunks, self.trash, keeps_work=keeps_work)
+
+    def clean_up(self) -> None:
+        """Remove what tasks left when the node last ended, also in pools that it has no more. This blocks."""
+        with suppress(OSError, ZenmeshError):
+            self.trash.take(self.private / "pools")
+        for side in self.private.glob("agents/*"):
+            with suppress(OSError, ZenmeshError):  # an agent that needs this place says what is wrong with it
+                self.workspace(side.name, keeps_work=True).reset()
+                self.trash.take(side)
+
+
+class Shared:
+    """What the agents of one pool have in common."""
+
+    def __init__(self, host: Host, pool: Pool, sandbox: Sandbox) -> None:
+        self.host = host
+        self.directory = host.private / "pools" / os.urandom(4).hex()
+        knows = self.directory / "knows"
+        self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
+        self.gateway = Gateway(pool) if uses_gateway(pool) else None
+        self._copying = trio.Lock()
+
+    def prepare(self) -> None:
+        """Make what the sandbox mounts for the whole pool. Raises OSError."""
+        self.host.private.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_shared_files(self.host.private)
+        if self.setup.pool.knows:
+            self.setup.knows.mkdir(parents=True, exist_ok=True)
+
+    async def update_knows(self) -> None:
+        """Bring the copy of the lender's project up to date, if the pool has one. Raises ZenmeshError."""
+        setup = self.setup
+        if not setup.pool.knows:
+            return
         try:
-            root = await in_thread(pack, left_out.append)
-        except (ZenmeshError, OSError) as error:
-            return msgspec.structs.replace(ended, value=None, error=f"its files cannot be sent: {error}"[:MAX_ERROR])
-        for what in left_out:
-            self.log.note(what)
-        return msgspec.structs.replace(ended, files=root, log=self.log.tail())
+            async with self._copying:
+                await in_thread(update_copy, Path(setup.pool.knows).expanduser(), setup.knows, setup.sandbox.hidden)
+        except (OSError, ZenmeshError) as error:
+            LOGGER.error("agents of type %s cannot get a copy of %s: %s", setup.pool.type, setup.pool.knows, error)
+            raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
 
-    async def log_errors(self, process: Process) -> None:
-        """Take what a process writes beside its answers, until it ends."""
+
+class Place:
+    """Where one agent lives. Making one raises OSError."""
+
+    def __init__(self, name: str, shared: Shared, workspace: Workspace | None = None) -> None:
+        shared.prepare()
+        self.name = name
+        self.shared, self.host, self.setup, self.pool = shared, shared.host, shared.setup, shared.setup.pool
+        self.report = self.host.report
+        self.workspace = workspace or self.host.workspace(name, keeps_work=keeps_process(self.pool))
+        self.view = self.setup.view(self.workspace)
+        self.log = AgentLog(self.host.directory / f"{name}.log")
+        self.changes = Changes()  # of this place, its agent, its process and its run
+        self.retired = False  # it takes no more runs
+
+    def retire(self) -> None:
+        """Have the agent end once it has no run."""
+        self.retired = True
+        self.changes.notify()
+
+    async def pause(self, seconds: float) -> None:
+        """Sleep, unless the place is retired."""
+        with trio.move_on_after(seconds):
+            await self.changes.until(lambda: self.retired)
+
+    async def start(self, **variables: str) -> Process:
+        """Start the pool's command here. Raises OSError."""
+        program = self.setup.program(self.workspace, {"ZENMESH_AGENT": self.name, **variables})
+        return await self.host.launcher.start(program)
+
+    async def log_errors(self, process: Process, show: Callable[[str, bytes], None] | None = None) -> None:
+        """Take what a process writes beside its answers, until it ends. `show` gets it as live output."""
         async for part in process.errors:
             self.log.write(part)
+            if show is not None:
+                show("stderr", part)
             if len(part) > READ_BYTES // 2:
                 await trio.sleep(QUIET_S)
 

@@ -5,36 +5,47 @@
     nursery.start_soon(agents.run)
 
 Nothing here decides anything: who works on what is the node's business.
+
+`change` replaces the pools while the node runs. An agent whose settings changed is retired: it finishes its run with
+the old ones, and starts again with the new.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
+import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import trio
 
-from mesh.agents.directories import Chunks
-from mesh.agents.lines import LinesAgent
-from mesh.agents.log import AgentLog
+from mesh.agents.calls import CallServer
+from mesh.agents.lines import RUN_ENDED, LinesAgent
 from mesh.agents.once import OnceAgent
-from mesh.agents.place import LOGGER, Backoff, Place, Report, is_json
-from mesh.agents.processes import Launcher
-from mesh.agents.sandbox import Sandbox
+from mesh.agents.place import LOGGER, SPARE_DISK, Backoff, Changes, Host, Place, Report, Shared, in_thread, is_json
+from mesh.agents.sandbox import Sandbox, is_below
 from mesh.agents.standby import Standbys
-from mesh.agents.workspace import Workspace
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
+    AnswerCall,
     AnswerEffect,
+    CheckDependencies,
     CopyRun,
+    DependenciesChecked,
     DropRun,
     FreezeRun,
+    LimitRun,
+    LocalTime,
     Mode,
     Pool,
+    PoolsChanged,
     ReportAgents,
     RunCopied,
     RunEnded,
@@ -42,119 +53,216 @@ from mesh.protocol.agent_io import (
     StopRun,
     ThawRun,
 )
+from mesh.storage.chunks import ChunkStore
+from wire.errors import ZenmeshError
 
-DISK_S = 0.25  # between two looks at the disk
-SPARE_DISK = 256 * 1024 * 1024  # bytes that agents leave free
+DISK_S = 0.25  # between two looks at the machine
 ROOM = SPARE_DISK * 5 // 4  # so much has to be free before they begin anew
 FULL = "the disk of its machine is nearly full"
+RETIRED = "it starts again with new settings"
+
+RunOrder = StopRun | LimitRun | AnswerCall | AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun
+
+
+@dataclass(slots=True, eq=False)
+class _Generation:
+    """One pool with one set of settings, for as long as an agent uses them."""
+
+    settings: object  # all that a running process depends on
+    shared: Shared
+    standbys: Standbys | None
+    users: set[str] = field(default_factory=set)
 
 
 class Agents:
     """The agents of `pools`. `directory` is theirs, `report` takes what the node should know, the directories that
-    travel with tasks are in `chunks`, and `sandbox` decides what they see."""
+    travel with tasks are in `chunks`, `sandbox` decides what they see, and `call_server` serves tasks' sockets."""
 
     def __init__(
-        self, pools: Sequence[Pool], directory: Path, report: Report, chunks: Chunks, sandbox: Sandbox | None = None
+        self,
+        pools: Sequence[Pool],
+        directory: Path,
+        report: Report,
+        chunks: ChunkStore,
+        sandbox: Sandbox | None = None,
+        call_server: CallServer | None = None,
     ) -> None:
-        self._directory = directory
+        self.pools = tuple(pools)
+        self.sandbox = sandbox or Sandbox()
+        self._host = Host(directory, chunks, self._report, call_server)
         self._tell = report
-        self._gone: dict[str, AgentGone] = {}  # agents that cannot work
-        self._chunks = chunks
-        self._sandbox = sandbox or Sandbox()
-        self._launcher = Launcher()
+        self._nursery: trio.Nursery | None = None
+        self._changes = Changes()
+        self._current: dict[str, _Generation] = {}  # by type
+        self._wanted: dict[str, _Generation] = {}  # by agent
+        self._kept: set[str] = set()  # agents that a task of `_keep` looks after
+        self._standby_turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)  # generations share a directory
         self._agents: dict[str, OnceAgent | LinesAgent] = {}
+        self._gone: dict[str, AgentGone] = {}  # agents that cannot work
         self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
-        self._pools = pools
         self._full = False  # the disk: nobody takes work
+        self._covered: list[int] = []  # the inodes that the sandboxes of running processes hide
+        self._utc_offset_s = time.localtime().tm_gmtoff
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Callable[[Any], None]]:
         """Who takes which order of the node; none of them waits."""
+        of_runs = (StopRun, LimitRun, AnswerCall, AnswerEffect, CopyRun, FreezeRun, ThawRun, DropRun)
         return {
             ReportAgents: self._report_agents,
+            CheckDependencies: self._check_dependencies,
             RunTask: self._run_task,
-            StopRun: self._stop_run,
-            AnswerEffect: self._answer_effect,
-            CopyRun: self._move_run,
-            FreezeRun: self._move_run,
-            ThawRun: self._move_run,
-            DropRun: self._move_run,
+            **dict.fromkeys(of_runs, self._steer_run),
         }
 
     async def run(self) -> None:
         """Keep the agents until cancelled; then none of their processes is left."""
         try:
-            async with trio.open_nursery() as nursery:
-                for pool in self._pools:
-                    standbys = self._standbys(pool) if pool.standby else None
-                    for name in pool.agents():
-                        nursery.start_soon(self._keep, name, pool, standbys)
-                    if standbys is not None:
-                        nursery.start_soon(standbys.live)
-                if self._pools:
-                    nursery.start_soon(self._watch_disk)
+            if self._host.private.exists():
+                await in_thread(self._host.clean_up)
+            async with trio.open_nursery() as self._nursery:
+                self._apply()
+                self._nursery.start_soon(self._empty_trash)
+                await self._watch_machine()
         finally:
+            self._nursery = None
             with trio.CancelScope(shield=True):
-                await self._launcher.close()
+                await self._host.launcher.close()
 
-    def _standbys(self, pool: Pool) -> Standbys | None:
-        """The spare processes of a pool; none where the disk refuses them: its agents work without."""
-        try:
-            return Standbys(self._place(f"{pool.type}-standby", pool))
-        except OSError as error:
-            LOGGER.error("agents of type %s have no spare processes until the next start: %s", pool.type, error)
-            return None
+    def change(self, pools: Sequence[Pool], sandbox: Sandbox) -> None:
+        """Have these pools from now on. Running tasks go on."""
+        self.pools, self.sandbox = tuple(pools), sandbox
+        self._apply()
+        self._tell(PoolsChanged(pools=self.pools))
 
-    async def _keep(self, name: str, pool: Pool, standbys: Standbys | None) -> None:
-        """Have an agent, also after a disk that refused: the node lives on, and tries again later."""
+    # pools
+
+    def _apply(self) -> None:
+        """Start what is missing, and retire what is outdated."""
+        if self._nursery is None:
+            return
+        self._covered = self._hidden_inodes()
+        self._current = {pool.type: self._generation(pool, self._nursery) for pool in self.pools}
+        self._wanted = {name: self._current[pool.type] for pool in self.pools for name in pool.agents()}
+        for name, agent in self._agents.items():
+            if name not in self._wanted or self._wanted[name].shared is not agent.place.shared:
+                agent.place.retire()
+                if agent.ready:
+                    agent.ready = None
+                    self._report(AgentGone(agent=name, reason=RETIRED))
+        for name in self._wanted:
+            if name not in self._kept:
+                self._kept.add(name)
+                self._nursery.start_soon(self._keep, name)
+        self._changes.notify()
+
+    def _generation(self, pool: Pool, nursery: trio.Nursery) -> _Generation:
+        """The running generation of `pool` if it still fits, or a new one."""
+        sandbox, directory = self.sandbox, self._host.directory
+        if not is_below(directory, sandbox.hidden):  # no agent sees another's files
+            sandbox = replace(sandbox, hidden=(*sandbox.hidden, directory))
+        settings = (_without_terms(pool), sandbox, self._covered)
+        generation = self._current.get(pool.type)
+        if generation is None or generation.settings != settings:
+            shared = Shared(self._host, pool, sandbox)
+            generation = _Generation(settings, shared, Standbys(shared) if pool.standby else None)
+            nursery.start_soon(self._serve, pool.type, generation)
+        return generation
+
+    async def _serve(self, type_: str, generation: _Generation) -> None:
+        """Keep the standbys while the generation is current, and the gateway until its last run has ended."""
+        async with trio.open_nursery() as gateway:
+            if generation.shared.gateway is not None:
+                gateway.start_soon(generation.shared.gateway.serve)
+            async with self._standby_turns[type_], trio.open_nursery() as standbys:
+                if generation.standbys is not None:
+                    standbys.start_soon(generation.standbys.live)
+                await self._changes.until(lambda: self._current.get(type_) is not generation)
+                standbys.cancel_scope.cancel()
+            await self._changes.until(lambda: not generation.users)
+            gateway.cancel_scope.cancel()
+        with suppress(OSError, ZenmeshError):
+            await in_thread(self._host.trash.take, generation.shared.directory)
+        self._changes.notify()
+
+    async def _keep(self, name: str) -> None:
+        """Have an agent for as long as a pool wants it, also after a disk that refused: the node lives on."""
         backoff = Backoff()
-        while True:
-            agent: OnceAgent | LinesAgent | None = None
-            reason = ""
-            try:
-                place = self._place(name, pool)
-                agent = OnceAgent(place) if pool.mode is Mode.ONCE else LinesAgent(place, standbys)
-                self._agents[name] = agent
-                await agent.live()
-            except* OSError as group:
-                reason = f"its directory cannot be used: {_first(group)}"
-            if not reason:
-                return
-            self._agents.pop(name, None)
-            if agent is not None and agent.run_name:
-                self._report(RunEnded(run=agent.run_name, error=reason, lost=True))
-            LOGGER.error("agent %s: %s", name, reason)
-            self._report(AgentGone(agent=name, reason=reason))
-            await trio.sleep(backoff.pause(proved=False))
+        while generation := self._wanted.get(name):
+            generation.users.add(name)
+            reason = await self._live(name, generation)
+            agent = self._agents.pop(name, None)
+            if agent is not None and agent.run is not None:
+                await agent.run.close()
+                error = agent.place.workspace.without_paths(reason)
+                self._report(RunEnded(run=agent.run.order.run, error=error, lost=True))
+            generation.users.remove(name)
+            self._changes.notify()
+            if reason:
+                LOGGER.error("agent %s: %s", name, reason)
+                self._report(AgentGone(agent=name, reason=reason))
+                await trio.sleep(backoff.pause(proved=agent is not None and agent.run is not None))
+        self._kept.remove(name)
+        self._gone.pop(name, None)
 
-    async def _watch_disk(self) -> None:
-        """A node that cannot write stops, so no agent may take the last room, nor tasks that it could not finish."""
+    async def _live(self, name: str, generation: _Generation) -> str:
+        """Run one agent until it is retired. Return why it failed, if it did."""
+        reason = ""
+        try:
+            place = Place(name, generation.shared)
+            async with trio.open_nursery() as nursery:
+                once = place.pool.mode is Mode.ONCE
+                self._agents[name] = OnceAgent(place) if once else LinesAgent(place, generation.standbys, nursery)
+                await self._agents[name].live()
+        except* (OSError, ZenmeshError) as group:
+            reason = f"its directory cannot be used: {_first(group)}"
+        except* Exception as group:  # agents are untrusted, and nothing that one does may end the node
+            LOGGER.error("agent %s met an error that zenmesh did not foresee", name, exc_info=group)
+            reason = f"an error that zenmesh did not foresee ({type(_first(group)).__name__}): see the node's log"
+        return reason
+
+    # the machine
+
+    async def _empty_trash(self) -> None:
+        trash = self._host.trash
         while True:
+            await self._changes.until(lambda: trash.filled)
+            await in_thread(trash.empty)
+
+    async def _watch_machine(self) -> None:
+        while True:
+            await self._changes.until(lambda: self._kept)
             await trio.sleep(DISK_S)
-            free = shutil.disk_usage(self._directory).free if self._directory.exists() else SPARE_DISK
-            if free < SPARE_DISK:
-                for agent in self._agents.values():
-                    if agent.run_name:
-                        agent.give_up(FULL)
-            full = free < (ROOM if self._full else SPARE_DISK)
-            if full != self._full:
-                self._full = full
-                if full:
-                    mib, where = SPARE_DISK >> 20, self._directory
-                    LOGGER.error("agents take no work: less than %d MiB are free on the disk of %s", mib, where)
+            self._watch_disk()
+            if self._host.trash.filled:
+                self._changes.notify()
+            if self._hidden_inodes() != self._covered:  # a key file was replaced, and its cover went with it
+                self._apply()
+            if time.localtime().tm_gmtoff != self._utc_offset_s:
                 self._report_agents(ReportAgents())
 
-    def _place(self, name: str, pool: Pool) -> Place:
-        keeps_work = pool.mode is Mode.LINES and not pool.runs_code
-        return Place(
-            name=name,
-            pool=pool,
-            workspace=Workspace(self._directory / name, self._chunks, keeps_work=keeps_work),
-            log=AgentLog(self._directory / f"{name}.log"),
-            sandbox=self._sandbox,
-            launcher=self._launcher,
-            report=self._report,
-        )
+    def _hidden_inodes(self) -> list[int]:
+        inodes = []
+        for path in self.sandbox.hidden:
+            with suppress(OSError):
+                inodes.append(os.stat(path).st_ino)
+        return inodes
+
+    def _watch_disk(self) -> None:
+        """A node that cannot write stops, so no agent may take the last room, nor tasks that it could not finish."""
+        directory = self._host.directory
+        free = shutil.disk_usage(directory).free if directory.exists() else SPARE_DISK
+        if free < SPARE_DISK:
+            for agent in self._agents.values():
+                if agent.run is not None:
+                    agent.run.abort(FULL)
+        full = free < (ROOM if self._full else SPARE_DISK)
+        if full != self._full:
+            self._full = full
+            if full:
+                mib = SPARE_DISK >> 20
+                LOGGER.error("agents take no work: less than %d MiB are free on the disk of %s", mib, directory)
+            self._report_agents(ReportAgents())
 
     def _report(self, body: msgspec.Struct) -> None:
         if self._full and isinstance(body, AgentReady):
@@ -169,11 +277,18 @@ class Agents:
     # orders
 
     def _report_agents(self, order: ReportAgents) -> None:
+        self._utc_offset_s = time.localtime().tm_gmtoff
+        self._report(LocalTime(utc_offset_s=self._utc_offset_s))
         for agent in self._agents.values():
             if agent.ready:
                 self._report(agent.ready)
         for gone in list(self._gone.values()):
             self._report(gone)
+
+    def _check_dependencies(self, order: CheckDependencies) -> None:
+        generation = self._current.get(order.type)
+        missing = generation.shared.setup.missing(order.dependencies) if generation else order.dependencies
+        self._report(DependenciesChecked(check=order.check, missing=missing))
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)
@@ -181,7 +296,7 @@ class Agents:
             error = f"there is no agent {order.agent}"
         elif self._full:
             error = FULL
-        elif not is_json(order.input):
+        elif not order.raw and order.input_files is None and not is_json(order.input):
             error = "its input is not valid JSON"
         elif not agent.ready:
             error = f"agent {order.agent} is not free"
@@ -192,34 +307,39 @@ class Agents:
             agent.begin(order)
             return
         self._report(RunEnded(run=order.run, error=error, lost=True))
+        if agent is not None and agent.ready:  # the node waits for this after each run
+            self._report(agent.ready)
 
-    def _stop_run(self, order: StopRun) -> None:
-        for agent in self._agents.values():
-            if agent.run_name == order.run:
-                agent.stop()
-
-    def _move_run(self, order: CopyRun | FreezeRun | ThawRun | DropRun) -> None:
-        """A run that goes on elsewhere, or comes back."""
-        found = [agent for agent in self._agents.values() if agent.run_name == order.run]
-        agent = found[0] if found else None
-        if not isinstance(agent, LinesAgent):
-            if isinstance(order, CopyRun | FreezeRun):
-                self._report(RunCopied(run=order.run, error="the run has ended", final=isinstance(order, FreezeRun)))
-            return
+    def _steer_run(self, order: RunOrder) -> None:
+        agent = next((agent for agent in self._agents.values() if agent.run and agent.run.order.run == order.run), None)
+        run = agent.run if agent else None
+        mover = agent if isinstance(agent, LinesAgent) else None
         match order:
-            case CopyRun():
-                agent.copy()
-            case FreezeRun():
-                agent.freeze()
-            case ThawRun():
-                agent.thaw()
-            case DropRun():
-                agent.drop()
+            case StopRun() if run:
+                run.stop()
+            case LimitRun() if run:
+                run.limit(order.max_tokens)
+            case AnswerCall() if run and run.socket:
+                run.socket.answer(order)
+            case AnswerEffect() if mover:
+                mover.answer(order)
+            case CopyRun() if mover:
+                mover.copy()
+            case FreezeRun() if mover:
+                mover.freeze()
+            case ThawRun() if mover:
+                mover.thaw()
+            case DropRun() if mover:
+                mover.drop()
+            case CopyRun() | FreezeRun():
+                self._report(RunCopied(run=order.run, error=RUN_ENDED, final=isinstance(order, FreezeRun)))
 
-    def _answer_effect(self, order: AnswerEffect) -> None:
-        for agent in self._agents.values():
-            if agent.run_name == order.run:
-                agent.answer(order)
+
+def _without_terms(pool: Pool) -> Pool:
+    """The pool without what only the node reads: a change of that restarts no process."""
+    count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
+    pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0)
+    return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, available="")
 
 
 def _first(group: BaseException) -> BaseException:

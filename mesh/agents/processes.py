@@ -131,6 +131,17 @@ class Process:
             self._unsent += data
             self._more.set()
 
+    @property
+    def unsent(self) -> int:
+        """Bytes that `write` took and the process has not."""
+        return len(self._unsent)
+
+    async def send(self, data: bytes) -> None:
+        """Write, and wait until the process has taken it or listens no more. Not while `pump` runs."""
+        self.write(data)
+        while self._unsent and self._input >= 0:
+            await self._send_some()
+
     def close_input(self) -> None:
         """Its standard input ends, after all that was written."""
         self._closing = True
@@ -140,14 +151,17 @@ class Process:
         """Send what `write` could not, until the input is closed."""
         while self._input >= 0:
             if self._unsent:
-                with suppress(trio.ClosedResourceError):
-                    await trio.lowlevel.wait_writable(self._input)
-                    del self._unsent[: self._write(bytes(self._unsent[:READ_BYTES]))]
+                await self._send_some()
             elif self._closing:
                 self._drop_input()
             else:
                 self._more = trio.Event()
                 await self._more.wait()
+
+    async def _send_some(self) -> None:
+        with suppress(trio.ClosedResourceError):
+            await trio.lowlevel.wait_writable(self._input)
+            del self._unsent[: self._write(bytes(self._unsent[:READ_BYTES]))]
 
     def _write(self, data: bytes) -> int:
         try:

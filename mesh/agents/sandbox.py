@@ -1,51 +1,143 @@
-"""What agents see of the machine: bubblewrap hides the node's home, its keys and its socket from them.
+"""What agents see of the machine, as options for bubblewrap.
 
-An agent that its host chose sees everything else. One that executes what borrowers send sees no more than the
-system's programs and its own directories, has no network, and cannot look at other processes.
+An open sandbox shows the whole machine, except the node's home, its socket and the key files of its pools. A closed
+one shows the system's programs and what is mounted for the agent. It has no network, and only the agent's own
+directories can be written. Neither shows other processes.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
-from collections.abc import Iterable
+import sys
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
+from typing import NamedTuple
 
-from mesh.protocol.agent_io import Pool
+from mesh.protocol.agent_io import Mode, Pool
 
 # What programs need of a system; the rest may be private.
-_SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt", "/nix/store")
+_PROGRAMS = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt", "/nix/store")
 _SETTINGS = (
     "alternatives", "ca-certificates", "crypto-policies", "group", "ld.so.cache", "ld.so.conf", "ld.so.conf.d",
-    "localtime", "mime.types", "nsswitch.conf", "passwd", "pki", "ssl", "timezone",
+    "localtime", "mime.types", "nsswitch.conf", "os-release", "passwd", "pki", "protocols", "services", "ssl",
+    "timezone",
 )  # fmt: skip
+SYSTEM = (*_PROGRAMS, *(f"/etc/{name}" for name in _SETTINGS))
+_SYSTEM_KEYS = (Path("/etc/ssl/private"), Path("/etc/pki/tls/private"))
+_APPARMOR = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
 _PROBE_S = 10.0
+
+
+class Isolation(StrEnum):
+    """What stands between the agents of a pool and the machine."""
+
+    CLOSED = "closed"
+    OPEN = "open"
+    NONE = "none"
+
+
+class Mount(NamedTuple):
+    """A file or directory of the machine, and where the agent sees it."""
+
+    source: Path
+    target: Path
+    writable: bool = False
+
+
+def wants_closed(pool: Pool) -> bool:
+    """Return True if the pool belongs into the closed sandbox."""
+    return pool.closed or pool.runs_code or pool.mode is Mode.ACP
+
+
+def read_only(paths: Iterable[str | Path]) -> list[Mount]:
+    """Mount each of `paths` at its own place."""
+    return [Mount(Path(path), Path(path)) for path in paths]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sandbox:
-    """How to start an agent so that it does not see the directories `hidden`. `program` is bubblewrap; where it is
-    None, agents see everything that the node's user may see, and `problem` says why."""
+    """How to start an agent so that it does not see the files and directories `hidden`.
+
+    `program` is bubblewrap. Where it is None, agents see all that the node's user may see, and `problem` says why.
+    """
 
     program: str | None = None
     hidden: tuple[Path, ...] = ()
     problem: str = ""
+    limits_namespaces: bool = False  # it knows --disable-userns, which came with bubblewrap 0.8
 
-    def around(self, pool: Pool, *, own: Path, directory: Path) -> tuple[str, ...]:
-        """The command of `pool` in the sandbox. It may write to `own`, and starts in `directory`."""
+    @property
+    def remedy(self) -> str:
+        """What the lender can do about `problem`."""
+        if sys.platform != "linux":
+            return "this system has no sandbox: run the node in a Linux virtual machine, or as a user of its own"
+        if "not installed" in self.problem:
+            return "install bubblewrap (`sudo apt install bubblewrap`), then run `zenmesh reload`"
+        if _APPARMOR.exists() and _APPARMOR.read_text().strip() == "1" and "mount proc" not in self.problem:
+            return (
+                "AppArmor forbids user namespaces: run `sudo apt install apparmor-profiles`, `sudo cp "
+                "/usr/share/apparmor/extra-profiles/bwrap-userns-restrict /etc/apparmor.d/`, "
+                "`sudo systemctl reload apparmor` and `zenmesh reload`"
+            )
+        return (
+            "allow user namespaces and an uncovered /proc. Under systemd, remove ProtectHostname, ProtectKernelLogs, "
+            "ProtectKernelTunables, RestrictNamespaces and RestrictSUIDSGID from the unit"
+        )
+
+    def isolation(self, pool: Pool) -> Isolation:
+        """What the agents of `pool` really get on this machine."""
         if self.program is None:
-            return pool.command
-        walls = _closed() if pool.runs_code else _open()
-        inside = [path for path in pool.readable if any(Path(path).is_relative_to(cover) for cover in self.hidden)]
-        outside = [path for path in pool.readable if path not in inside] if pool.runs_code else []
-        sight = [
-            *_each("--ro-bind-try", outside),  # an open sandbox shows them already
-            *(word for cover in self.hidden for word in ("--tmpfs", str(cover))),
-            *_each("--ro-bind-try", inside),
-            *_each("--bind", [str(own)]),
-        ]
-        return (self.program, "--die-with-parent", *walls, *sight, "--chdir", str(directory), "--", *pool.command)
+            return Isolation.NONE
+        return Isolation.CLOSED if wants_closed(pool) else Isolation.OPEN
+
+    def around(self, pool: Pool, mounts: Sequence[Mount], directory: Path) -> tuple[str, ...]:
+        """The words to put before a command, so that it starts in `directory` of the pool's sandbox."""
+        if self.program is None:
+            return ()
+        closed = wants_closed(pool)
+        hidden = [Path(os.path.realpath(path)) for path in self.hidden if os.path.exists(path)]
+        if closed:
+            hidden += filter(os.path.exists, _SYSTEM_KEYS)
+            mounts = [*read_only(SYSTEM), *mounts]
+            covers = dict(_covers(mounts, hidden))
+        else:  # it shows the others already
+            mounts = [mount for mount in mounts if mount.writable or is_below(mount.source, (*self.hidden, *hidden))]
+            outermost = [path for path in hidden if not is_below(path.parent, hidden)]
+            covers = {path: path.is_dir() for path in outermost} | dict(_covers(mounts, hidden))
+        steps = [(mount.target, ("--bind" if mount.writable else "--ro-bind-try", mount.source)) for mount in mounts]
+        masks = [(path, ("--tmpfs",) if is_dir else ("--ro-bind", os.devnull)) for path, is_dir in covers.items()]
+        words = [self.program, "--die-with-parent", *(_closed() if closed else _open())]
+        for target, how in sorted([*steps, *masks], key=lambda step: len(step[0].parts)):  # parents first
+            words += map(str, (*how, target))
+        if closed or pool.memory_mib:  # files in a tmpfs are memory that no process shows
+            in_memory = [str(path) for path, is_dir in covers.items() if is_dir] + (["/dev", "/"] if closed else [])
+            words += [word for path in in_memory for word in ("--remount-ro", path)]
+        if closed and pool.memory_mib and self.limits_namespaces:  # else it could mount a tmpfs of its own
+            words += _NO_NAMESPACES
+        return (*words, "--chdir", str(directory), "--")
+
+
+_NO_NAMESPACES = ("--unshare-user", "--disable-userns")
+
+
+def is_below(path: Path, tops: Iterable[str | Path]) -> bool:
+    """Return True if `path` is one of `tops`, or lies in one."""
+    return f"{path}/".startswith(tuple(f"{str(top).rstrip('/')}/" for top in tops))
+
+
+def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[Path, bool]]:
+    """Yield each place where a mount would show something hidden, and whether that is a directory."""
+    for mount in mounts:
+        if not mount.writable:
+            source = os.path.realpath(mount.source)
+            inside = [path for path in hidden if is_below(path, [source])]
+            for path in inside:
+                if not is_below(path.parent, inside):
+                    yield mount.target / path.relative_to(source), path.is_dir()
 
 
 def _open() -> list[str]:
@@ -55,15 +147,11 @@ def _open() -> list[str]:
 
 
 def _closed() -> list[str]:
-    """The system's programs, and nothing else."""
-    system = _each("--ro-bind-try", [*_SYSTEM, *(f"/etc/{name}" for name in _SETTINGS)])
-    own = ["--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp", "--setenv", "HOME", "/tmp"]
-    return ["--unshare-all", "--new-session", "--cap-drop", "ALL", *system, *own]
-
-
-def _each(option: str, paths: Iterable[str]) -> list[str]:
-    """`paths` at their places."""
-    return [word for path in paths for word in (option, path, path)]
+    """Nothing of the machine."""
+    words = ["--unshare-all", "--new-session", "--cap-drop", "ALL", "--proc", "/proc", "--dev", "/dev"]
+    if os.access("/proc/sys/kernel/core_pattern", os.W_OK):  # root needs no capability to change kernel settings
+        words += ["--ro-bind", "/proc/sys", "/proc/sys"]
+    return words
 
 
 def find_sandbox(*hidden: Path) -> Sandbox:
@@ -71,15 +159,22 @@ def find_sandbox(*hidden: Path) -> Sandbox:
     program = shutil.which("bwrap")
     if program is None:
         return Sandbox(problem="bubblewrap is not installed")
-    here = Path("/usr")
-    for runs_code in (False, True):
-        pool = Pool(type="probe", command=("true",), runs_code=runs_code)
-        command = Sandbox(program=program).around(pool, own=here, directory=here)
-        try:
-            tried = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_PROBE_S)
-        except (OSError, subprocess.TimeoutExpired) as error:
-            return Sandbox(problem=f"bubblewrap does not run here: {error}")
-        if tried.returncode != 0:
-            said = tried.stderr.decode(errors="replace").strip()
-            return Sandbox(problem=f"bubblewrap does not run here: {said}")
+    problem = _probe(Sandbox(program=program), closed=False)
+    if not problem and not _probe(Sandbox(program=program, limits_namespaces=True), closed=True):
+        return Sandbox(program=program, hidden=hidden, limits_namespaces=True)
+    if problem := problem or _probe(Sandbox(program=program), closed=True):
+        return Sandbox(problem=f"bubblewrap does not run here: {problem}")
     return Sandbox(program=program, hidden=hidden)
+
+
+def _probe(sandbox: Sandbox, *, closed: bool) -> str:
+    """Run a command in the sandbox, and return what went wrong."""
+    pool = Pool(type="probe", command=("true",), closed=closed, memory_mib=1)
+    command = [*sandbox.around(pool, (), Path("/")), *pool.command]
+    try:
+        tried = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_PROBE_S)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    if tried.returncode == 0:
+        return ""
+    return tried.stderr.decode(errors="replace").strip() or f"exit status {tried.returncode}"

@@ -1,97 +1,123 @@
 """Processes that wait loaded, so that an agent whose process ended is back at once, and one that moves here goes on.
 
 A process says that it is ready once it has loaded and before it touches anything, so it can still become any agent of
-its type: it gets that agent's directory as its own, and then "start".
+its type. It waits in directories of its own. The agent's files move into those, and then it hears "start".
 """
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import trio
 
-from mesh.agents.place import LOGGER, Backoff, Place
+from mesh.agents.place import LOGGER, Backoff, Place, Shared, in_thread
 from mesh.agents.processes import READ_BYTES, Ended, Process
 from mesh.agents.workspace import Workspace
+from wire.errors import ZenmeshError
 
 _READY = b'"ready"'
+_START_S = 5.0  # by then a silent process has started, too
 
 
 class Standby:
     """One process that waits. `heard` is what it said so far."""
 
-    def __init__(self, process: Process, directory: Path) -> None:
+    def __init__(self, process: Process, place: Place) -> None:
         self.process = process
-        self.directory = directory
+        self.place = place
         self.heard = b""
         self.watched = trio.CancelScope()
         self.released = trio.Event()  # nobody else reads from it any more
-        self.moved_out = trio.Event()  # its directory is an agent's: the next one gets a new directory
+        self.moved_out = trio.Event()  # its directories are an agent's: the next one gets new ones
 
 
 class Standbys:
-    """The waiting processes of one pool, of which `place` is the pattern."""
+    """The waiting processes of one pool."""
 
-    def __init__(self, place: Place) -> None:
-        self._place = place
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
+        self._name = f"{shared.setup.pool.type}-standby"
         self._waiting: list[Standby] = []
 
     async def take(self, workspace: Workspace) -> Standby | None:
-        """One of them for good, in the directory of `workspace`: one that has loaded, or else one that has begun to;
-        None where there is none."""
-        if not self._waiting:
+        """Hand over one with the files of `workspace`: one that has loaded, or else one that has begun to; None if
+        there is none."""
+        standby = next((standby for standby in self._waiting if _READY in standby.heard), None)
+        if standby is None and self._waiting:
+            standby = self._waiting[0]
+        if standby is None:
             return None
-        standby = next((standby for standby in self._waiting if _READY in standby.heard), self._waiting[0])
         self._waiting.remove(standby)
         standby.watched.cancel()
         try:
             await standby.released.wait()
-            workspace.adopt(standby.directory)
+            await self._await_start(standby)
+            await in_thread(workspace.adopt, standby.place.workspace)
+        except BaseException:
+            await standby.process.close()
+            raise
         finally:
             standby.moved_out.set()
         return standby
 
+    async def _await_start(self, standby: Standby) -> None:
+        """Wait for a first word or the end. Until then it may not have its mounts, and its directories must stay."""
+        if not standby.heard:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(standby.place.log_errors, standby.process)
+                with trio.move_on_after(_START_S):
+                    standby.heard = await standby.process.output.receive_some()
+                nursery.cancel_scope.cancel()
+
     async def live(self) -> None:
         """Keep so many of them as the pool wants, until cancelled."""
+        host = self._shared.host
         async with trio.open_nursery() as nursery:
-            for number in range(self._place.pool.standby):
-                nursery.start_soon(self._keep, self._place.workspace.top / f"{number + 1}")
+            for number in map(str, range(1, self._shared.setup.pool.standby + 1)):
+                top, side = host.directory / self._name / number, self._shared.directory / number
+                nursery.start_soon(self._keep, Workspace(top, side, host.chunks, host.trash, keeps_work=False))
 
-    async def _keep(self, directory: Path) -> None:
+    async def _keep(self, workspace: Workspace) -> None:
         backoff = Backoff()
         while True:
             try:
-                self._place.workspace.make(directory)
-                program = self._place.program(directory, {"ZENMESH_EPOCH": "1"})
-                standby = Standby(await self._place.launcher.start(program), directory)
-            except OSError as error:  # agents work without it
-                pause = backoff.pause(proved=False)
-                LOGGER.warning("%s: it cannot be started: %s; again in %.1f s", self._place.name, error, pause)
-                await trio.sleep(pause)
-                continue
-            self._waiting.append(standby)
-            try:
-                with standby.watched:
-                    ended = await self._watch(standby)
-            finally:
-                if not standby.watched.cancel_called:
-                    await standby.process.close()
-            if standby.watched.cancel_called:  # it was taken
-                standby.released.set()
-                await standby.moved_out.wait()
-                backoff = Backoff()
-                continue
-            self._waiting.remove(standby)
-            pause = backoff.pause(proved=_READY in standby.heard)
-            LOGGER.warning("%s: %s; it is started again in %.1f s", self._place.name, ended, pause)
+                standby = await self._start(workspace)
+            except (OSError, ZenmeshError) as error:  # agents work without it
+                why, proved = f"it cannot be started: {error}", False
+            else:
+                ended = await self._offer(standby)
+                if ended is None:
+                    backoff = Backoff()
+                    continue
+                why, proved = str(ended), _READY in standby.heard
+            pause = backoff.pause(proved=proved)
+            LOGGER.warning("%s: %s; it is started again in %.1f s", self._name, why, pause)
             await trio.sleep(pause)
 
-    async def _watch(self, standby: Standby) -> Ended:
-        """Let it load, and wait for its end."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._place.log_errors, standby.process)
-            nursery.start_soon(self._hear, standby)
-            return await standby.process.wait()
+    async def _start(self, workspace: Workspace) -> Standby:
+        if obstacle := self._shared.setup.obstacle():
+            raise ZenmeshError(obstacle)
+        place = Place(self._name, self._shared, workspace)
+        await trio.to_thread.run_sync(workspace.reset)  # never abandoned: after a reload another uses this place
+        return Standby(await place.start(ZENMESH_EPOCH="1"), place)
+
+    async def _offer(self, standby: Standby) -> Ended | None:
+        """Let it load and wait. Return how it ended, or None once an agent has taken it."""
+        self._waiting.append(standby)
+        ended = None
+        try:
+            with standby.watched:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(standby.place.log_errors, standby.process)
+                    nursery.start_soon(self._hear, standby)
+                    ended = await standby.process.wait()
+        finally:
+            if standby.watched.cancel_called:
+                standby.released.set()
+                with trio.CancelScope(shield=True):
+                    await standby.moved_out.wait()
+            else:
+                self._waiting.remove(standby)
+                await standby.process.close()
+        return ended
 
     async def _hear(self, standby: Standby) -> None:
         async for part in standby.process.output:

@@ -1,142 +1,216 @@
 """The directories of one agent.
 
-    work/    its own: where a process in JSON lines runs. It stays as the agent leaves it
-    task/    what came with the task; a plain program runs in it
-    out/     what the borrower gets back from an agent in JSON lines
+    top/work/        where a process in JSON lines runs. It stays, unless the agent executes what borrowers send
+    top/task/        what came with the task; a plain program runs in it
+    top/out/         what the borrower gets back from an agent in JSON lines
+    top/state/       what the task keeps for a move, and for the next turn of its conversation
+    side/scratch-…/  for one process: its /tmp and /dev/shm in a closed sandbox, and the sockets that it may use
+    side/host/       the agent's own `work`, while an agent that moved here uses that place
 
-`task` and `out` are empty before each task; so is `work` where the agent keeps nothing, or may keep nothing, since it
-executes what borrowers send. Everything here may take long: it runs in a thread.
+All below `top`, `tmp` and `shm` is hostile input, and so is a checkpoint. While a process lives, only `zenmesh.files`
+and the trash touch it: they follow no link. No agent holds `side`. Most methods may take long, and run in a thread.
+They raise OSError and ZenmeshError.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
-from mesh.agents.directories import Chunks, Skip, pack, unpack
-from wire.manifest import read_root
+from mesh.agents.trash import Trash
+from mesh.storage.chunks import ChunkStore
+from zenmesh import files
 
-Seen = dict[str, tuple[int, ...]]  # by path: what changes whenever a file does
+Tell = Callable[[str], None]  # gets a sentence about each file that was left out
+
+_PRIVATE = 0o700
+_MAX_BASELINE = 256 << 20  # bytes
 
 
 class Workspace:
-    """The directories below `top`; what travels is in `store`."""
+    """The directories below `top` and `side`; what travels is in `store`."""
 
-    def __init__(self, top: Path, store: Chunks, *, keeps_work: bool = True) -> None:
-        self.top = top
-        self.work = top / "work"
-        self.task = top / "task"
-        self.out = top / "out"
-        self._next = top / "work.next"
-        self._arriving = top.with_name(f"{top.name}.arriving")
-        self._of_task = (self.task, self.out) if keeps_work else (self.work, self.task, self.out)
+    def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, *, keeps_work: bool) -> None:
+        self.top, self.side = top, side
+        self.work, self.task, self.out, self.state = (top / name for name in ("work", "task", "out", "state"))
+        self._use(side / "scratch")
+        self.has_guest = False  # `work` came with a run that moved here
+        self._of_task = (self.task, self.out, self.state)
+        self._host = side / "host"
+        self._next = side / "next"  # the `top` of a standby, while the agent's files move into it
+        self._arriving = side / "arriving"
+        self._baseline_file = side / "baseline"
+        self._baseline = files.Baseline()  # what the borrower sent
+        self._keeps_work = keeps_work
         self._store = store
-        self._given: Seen = {}
-        self.prepare()
-        if self._next.exists():  # the node ended in the middle of `adopt`
+        self._trash = trash
+
+    def _use(self, scratch: Path) -> None:
+        self._scratch = scratch
+        self.tmp, self.shm, self.sockets = (scratch / name for name in ("tmp", "shm", "sockets"))
+
+    # while no process lives
+
+    def reset(self) -> None:
+        """Make a clean place for the next task, whatever an agent or a killed node left."""
+        for directory in (self.top, self.side):
+            directory.mkdir(mode=_PRIVATE, parents=True, exist_ok=True)
+        self.top.chmod(_PRIVATE)
+        if self._next.exists():
             self._move_in()
+        if self._host.exists():
+            self._trash.take(self.work)
+            self._host.rename(self.work)
+        for path in (*(self._of_task if self._keeps_work else [self.top]), self._arriving, self._baseline_file):
+            self._trash.take(path)
+        self._baseline, self.has_guest = files.Baseline(), False
+        self.mend()
 
-    def prepare(self) -> None:
-        """Make what is not there: an agent may remove all, its own directory included."""
-        for directory in (self.top, self.work, self.task, self.out):
-            self.make(directory)
+    def mend(self) -> None:
+        """Give the next process real directories, and empty temporary ones."""
+        self._trash.take(self._scratch)
+        self._use(self.side / f"scratch-{os.urandom(4).hex()}")  # a new name: a standby takes its own along
+        for directory in (self.top, self.work, *self._of_task, self._scratch, self.tmp, self.shm, self.sockets):
+            _make(directory)
 
-    @staticmethod
-    def make(directory: Path) -> None:
-        """Make a directory for agents, unless it is there."""
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-
-    @property
-    def is_clean(self) -> bool:
-        """Whether its directories are there, and nothing of a task in them."""
-        return all(directory.is_dir() and not any(os.scandir(directory)) for directory in self._of_task)
-
-    def clean(self) -> None:
-        """Remove what is left of a task."""
-        self.prepare()
-        for directory in self._of_task:
-            _empty(directory)
-
-    def adopt(self, directory: Path) -> None:
-        """Make `directory` the one where the agent runs, with all that the agent had in the one before. A process
-        that waits in it stays in it."""
-        os.rename(directory, self._next)
+    def adopt(self, standby: Workspace) -> None:
+        """Take over the directories that a standby holds, with this agent's files in them."""
+        self._trash.take(self._scratch)
+        self._use(standby._scratch)
+        standby._use(standby.side / "scratch")
+        standby.top.rename(self._next)
         self._move_in()
 
     def _move_in(self) -> None:
-        for entry in os.scandir(self.work):
-            there = self._next / entry.name
-            if there.is_dir() and not there.is_symlink():
-                shutil.rmtree(there)
-            os.rename(entry, there)
-        self.work.rmdir()
-        os.rename(self._next, self.work)
-
-    def checkpoint(self, skip: Skip) -> tuple[bytes, int]:
-        """The root and size of all that the agent has: what it needs to go on elsewhere. Raises DirectoryError."""
-        root = pack(self.top, self._store, skip)
-        return root, read_root(self._store.get(root)).size
+        """Finish `adopt`. It can be repeated after a crash."""
+        for directory in (self.work, *self._of_task):
+            _make(directory)
+            _make(there := self._next / directory.name)
+            for path in directory.iterdir():
+                self._trash.take(there / path.name)
+                _move(path, there / path.name)
+        self._trash.take(self.top)
+        self._next.rename(self.top)
 
     def restore(self, root: bytes) -> None:
-        """Put back what an agent left elsewhere, in place of all that is here. Raises DirectoryError."""
-        if self._arriving.exists():
-            shutil.rmtree(self._arriving)
-        unpack(root, self._store, self._arriving)
-        for directory in (self.work, self.task, self.out):
-            shutil.rmtree(directory)
-            there = self._arriving / directory.name
-            self.make(there)
-            os.rename(there, directory)
-        shutil.rmtree(self._arriving)
+        """Put in place what an agent left elsewhere. If it brings its `work`, this agent's own steps aside."""
+        self.reset()
+        _make(self._arriving)
+        files.restore(root, self._store, self._arriving)
+        if _is(stat.S_ISDIR, self._arriving / self.work.name):
+            self.work.rename(self._host)
+            self.has_guest = True
+        for directory in (self.work, *self._of_task):
+            if _is(stat.S_ISDIR, brought := self._arriving / directory.name):
+                self._trash.take(directory)
+                _move(brought, directory)
+        baseline = self._arriving / self._baseline_file.name
+        if _is(stat.S_ISREG, baseline) and baseline.stat().st_size <= _MAX_BASELINE:
+            baseline.rename(self._baseline_file)
+        self._trash.take(self._arriving)
+        self.mend()
 
-    def forget(self) -> None:
-        """Remove all that the agent has: it goes on elsewhere."""
-        for directory in (self.work, self.task, self.out):
-            _empty(directory)
+    def save_baseline(self) -> None:
+        """Write down which files are still as the borrower sent them, for the process that resumes."""
+        if not self._baseline_file.exists():  # else no process has had them since
+            self._baseline_file.write_bytes(self._baseline.dump(self.task))
 
-    def receive(self, root: bytes) -> None:
-        """Put the directory that came with the task into `task`. Raises DirectoryError."""
-        unpack(root, self._store, self.task)
-        self._given = dict(_seen(self.task))
+    # at any time
 
-    def send_out(self, skip: Skip) -> bytes:
-        """The root of what the agent put into `out`. Raises DirectoryError."""
-        return pack(self.out, self._store, skip)
+    def load_baseline(self) -> None:
+        """Read what `save_baseline` wrote, here or on another node."""
+        if self._baseline_file.exists():
+            self._baseline = files.Baseline.load(self._baseline_file.read_bytes(), self.task)
+            self._baseline_file.unlink()
 
-    def send_changes(self, skip: Skip) -> bytes:
-        """The root of what is new or changed in `task`; the rest is removed there. Raises DirectoryError."""
-        for path, state in dict(_seen(self.task)).items():
-            if state and self._given.get(path) == state:
-                os.unlink(path)
-        for directory, _, _ in os.walk(self.task, topdown=False):
-            if directory in self._given and not any(os.scandir(directory)):
-                os.rmdir(directory)
-        self._given = {}
-        return pack(self.task, self._store, skip)
+    def keep_guest(self) -> None:
+        """Let the `work` that moved here stay, if this agent had no files of its own."""
+        with suppress(OSError):
+            self._host.rmdir()
+            self.has_guest = False
+
+    @property
+    def is_clean(self) -> bool:
+        """Whether the directories of a task are usable and empty. This is quick."""
+        return all(map(_is_untouched, self._of_task))
+
+    @property
+    def has_state(self) -> bool:
+        """Whether the task may have left something in `state`. This is quick."""
+        return not _is_untouched(self.state) and _is(stat.S_ISDIR, self.state)
+
+    def clear(self) -> None:
+        """Remove what is left of a task under a process that stays. If it is not clean then, it needs `reset`."""
+        self._baseline = files.Baseline()
+        with suppress(OSError, files.DirectoryError):
+            for directory in self._of_task:
+                with suppress(FileExistsError):
+                    directory.mkdir(mode=_PRIVATE)
+                self._trash.take_contents(directory)
+
+    def receive(self, sent: bytes | None, state: bytes | None, *, repo: bool) -> None:
+        """Fill `task` with what the borrower sent, and `state` with what the last turn left."""
+        if sent is not None:
+            self._baseline = files.receive(sent, self._store, self.task, repo=repo)
+        if state is not None:
+            self._trash.take_contents(self.state)  # it is the HOME of a process that has loaded
+            files.restore(state, self._store, self.state)
+
+    def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
+        """Return the root and size of all that the run needs to go on elsewhere."""
+        paths = [*self._of_task, self._baseline_file, *([self.work] if with_work else [])]
+        root = files.snapshot({path.name: path for path in paths if os.path.lexists(path)}, self._store, tell, caps)
+        return root, files.size_of(root, self._store)
+
+    def pack(self, directory: Path, tell: Tell, caps: files.Caps) -> bytes:
+        """Return the root of `out` or `state`, or of the changes in `task`."""
+        if directory == self.task:
+            return files.pack_changes(directory, self._store, self._baseline, tell, caps)
+        return files.snapshot(directory, self._store, tell, caps)
+
+    def disk_usage(self) -> int:
+        """Return the bytes on disk of all that the agent can write."""
+        return sum(files.disk_usage(directory) for directory in (self.top, self.tmp, self.shm))
+
+    def without_paths(self, text: str) -> str:
+        """Return `text` for the borrower, who need not know where this node keeps its files."""
+        for path, name in ((f"{self.task}/", ""), (self.task, "its directory"), (f"{self.top}/", "")):
+            text = text.replace(str(path), name)
+        return text.replace(f"{self.side}/", "").replace(f"{self.top.parent.parent}/", "")
 
 
-def _seen(top: Path) -> Iterator[tuple[str, tuple[int, ...]]]:
-    """All files and links below `top` with their state, and the directories without one."""
-    for directory, below, files in os.walk(top):
-        for name in below + files:
-            path = os.path.join(directory, name)
-            found = os.lstat(path)
-            inner = stat.S_ISDIR(found.st_mode)
-            yield path, () if inner else (found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
+def _is(kind: Callable[[int], bool], path: Path) -> bool:
+    try:
+        return kind(path.lstat().st_mode)
+    except OSError:
+        return False
 
 
-def _empty(top: Path) -> None:
-    """Remove everything in `top`, also what its maker protected."""
-    for directory, below, _ in os.walk(top):
-        for name in below:
-            path = os.path.join(directory, name)
-            if not stat.S_ISLNK(os.lstat(path).st_mode):
-                os.chmod(path, 0o700)
-    for entry in os.scandir(top):
-        if entry.is_dir(follow_symlinks=False):
-            shutil.rmtree(entry)
-        else:
-            os.unlink(entry)
+def _is_untouched(directory: Path) -> bool:
+    """Return True for an empty directory, not a link, that its owner can use."""
+    if _is(lambda mode: stat.S_ISDIR(mode) and mode & _PRIVATE == _PRIVATE, directory):
+        with suppress(OSError), os.scandir(directory) as entries:
+            return next(entries, None) is None
+    return False
+
+
+def _make(directory: Path) -> None:
+    """Have a usable directory at this path, in place of a link or a file."""
+    if _is(stat.S_ISDIR, directory):
+        directory.chmod(_PRIVATE)
+    else:
+        directory.unlink(missing_ok=True)
+        directory.mkdir(mode=_PRIVATE)
+
+
+def _move(path: Path, target: Path) -> None:
+    """Rename, also a read-only directory: the system must write its `..`."""
+    mode = path.lstat().st_mode
+    if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
+        path.chmod(_PRIVATE)
+    path.rename(target)
+    if locked:
+        target.chmod(stat.S_IMODE(mode))

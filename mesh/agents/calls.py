@@ -1,0 +1,88 @@
+"""The socket of a task. It speaks what the control socket speaks, and hands each call to the borrower's node.
+
+Nothing is decided or executed here, so an agent never acts with the lender's rights.
+"""
+
+from __future__ import annotations
+
+import itertools
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.protocol.agent_io import AnswerCall, RunCall
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+
+ANSWER_S = 120.0  # longer than the longest poll
+
+Call = Callable[[str, bytes], Awaitable[Outcome]]
+
+
+@dataclass(frozen=True, slots=True)
+class CallServer:
+    """The HTTP server of the control API, which the daemon lends to the runtime."""
+
+    listen: Callable[[Path], socket.socket]
+    serve: Callable[[trio.SocketListener, Call], Awaitable[None]]
+
+
+class TaskSocket:
+    """The calls of one run. It can be opened again after a move that failed."""
+
+    def __init__(self, run: str, server: CallServer, report: Callable[[RunCall], None]) -> None:
+        self._run = run
+        self._path = Path()
+        self._server = server
+        self._report = report
+        self._listener: trio.SocketListener | None = None
+        self._numbers = itertools.count(1)
+        self._waiting: dict[int, trio.MemorySendChannel[AnswerCall]] = {}
+
+    def open(self, path: Path) -> None:
+        """Listen at `path`. Raises OSError and ZenmeshError."""
+        self._path = path
+        self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(self._server.listen(self._path)))
+
+    async def serve(self) -> None:
+        """Answer until cancelled. No connection outlives that, so none reaches the next borrower."""
+        assert self._listener is not None, "it is open"
+        await self._server.serve(self._listener, self._call)
+
+    def close(self) -> None:
+        """Stop listening, if it does."""
+        if self._listener is not None:
+            self._listener.socket.close()
+            self._listener = None
+            with suppress(OSError):
+                self._path.unlink()
+
+    def answer(self, answer: AnswerCall) -> None:
+        """Hand the borrower's answer to the call that waits for it."""
+        if waiting := self._waiting.pop(answer.call, None):
+            waiting.send_nowait(answer)
+
+    async def _call(self, operation: str, body: bytes) -> Outcome:
+        number = next(self._numbers)
+        self._waiting[number], answers = trio.open_memory_channel[AnswerCall](1)
+        self._report(RunCall(run=self._run, call=number, operation=operation, body=body or b"{}"))
+        try:
+            with trio.move_on_after(ANSWER_S):
+                return _outcome(await answers.receive())
+        finally:
+            self._waiting.pop(number, None)
+        return Failure(kind=FailureKind.BUSY, message=f"the borrower did not answer within {ANSWER_S:.0f} s")
+
+
+def _outcome(answer: AnswerCall) -> Outcome:
+    if answer.failure:
+        kind = FailureKind.__members__.get(answer.failure.upper(), FailureKind.FAILED)
+        return Failure(kind=kind, message=answer.message)
+    try:
+        return Success(result=msgspec.json.decode(answer.result, type=dict[str, msgspec.Raw]))
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return Failure(kind=FailureKind.FAILED, message="the borrower's answer is not a JSON object")

@@ -1,0 +1,346 @@
+"""The `lines` contract: what the node and one process of an agent say to each other, in JSON lines.
+
+    agent → {"op": "ready", "version": "1", "state": true}               loaded, nothing touched yet
+    node  → {"op": "start", "resume": false, "agent": "indexer-1"}
+    node  → {"op": "task", "id": "t1", "key": "k1", "input": {…}, "dir": "…", "out": "…", "state": "…"}
+    agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
+    agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  the borrower sees it at once
+    agent → {"op": "effect", "key": "mail-17"}                           may I do this once-only thing?
+    node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
+    agent → {"op": "done", "key": "mail-17"}
+    agent → {"op": "result", "task": "t1", "value": {…}}
+    agent → {"op": "error", "task": "t1", "message": "…", "retry_after_s": 30}
+    node  → {"op": "cancel", "task": "t1"}                               end this task soon
+    node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
+
+`drain` is the node's last line. An effect is either answered before it, or never asked of the borrower. So an agent
+that exits when it reads `drain` leaves no effect granted and undone.
+
+Unknown members and operations are ignored; a line that is no such object is a line of its log. Libraries print, too:
+a message may follow text that did not end its line, and what ends a task need not end its own.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import trio
+
+from mesh.agents.place import MAX_VALUE, QUIET_S, Place, is_json
+from mesh.agents.processes import READ_BYTES, Ended, Process
+from mesh.agents.run import Run
+from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, EffectDone, RunEnded, RunProgress
+
+MAX_LINE = MAX_VALUE + 4096
+NOISY = 100  # lines at once: then the agent has to wait, and the node can do other things
+PROGRESS_S = 0.1  # between two reports of how far a run is
+NOTE_CHARS = 500
+EFFECT_CHARS = 256
+MAX_ASKED = 1000  # effects that wait for their answers
+MAX_UNREAD = 32 << 20  # bytes of the node that wait for the agent to read them
+MAX_RETRY_AFTER_S = 24 * 3600
+MAX_DEPENDENCIES = 16  # of each kind
+KINDS = ("text", "thought", "tool", "stdout", "stderr")
+
+
+class _Line(msgspec.Struct):
+    """Any line of an agent. Values that are of the wrong type are judged where they are used."""
+
+    op: str
+    version: Any = ""
+    state: Any = False
+    dependencies: Any = None
+    task: Any = ""
+    key: Any = ""
+    value: msgspec.Raw = msgspec.Raw(b"null")
+    note: Any = ""
+    kind: Any = ""
+    text: Any = ""
+    message: Any = ""
+    retry_after_s: Any = 0
+    granted: Any = None  # of the node's answer alone
+
+
+_ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON they stand between words alone
+_MESSAGE = re.compile(rb'\{\s*"op"\s*:')
+_ANSWER = re.compile(rb"""["']op["']\s*:\s*["'](result|error)["']""")  # also as Python prints a dictionary
+_NO_JSON = "is not valid JSON, which has no NaN, no single quotes, and is UTF-8 on one line"
+_decoder = msgspec.json.Decoder(_Line)
+
+
+def _understood(line: bytes) -> tuple[bytes, _Line | None]:
+    """The text in a line, and the message that follows it, if there is one."""
+    begins = 0
+    if line[:1] != b"{" and (found := _MESSAGE.search(line)):
+        begins = found.start()
+    elif line[:1] != b"{":
+        return line, None
+    try:
+        line[begins:].decode()
+        said = _decoder.decode(line[begins:])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return line, None
+    if said.granted is not None or (begins and said.op not in HANDLERS):
+        return line, None  # it prints what the node said
+    return line[:begins], said
+
+
+def _broken_answer(line: bytes) -> str:
+    """Return "result" or "error" if a line that is no message was meant as one, or as a line of an indented one."""
+    found = _ANSWER.search(line)
+    if found is None:
+        return ""
+    before = line[: found.start()].strip()
+    is_its_own = before.startswith(b"{") and before.count(b"{") - before.count(b"}") == 1
+    return found[1].decode() if is_its_own or not before else ""
+
+
+def _text(value: object) -> str:
+    """Any member of a message as text."""
+    try:
+        return str(value)
+    except (RecursionError, ValueError):  # nested too deep, or a number with thousands of digits
+        return ""
+
+
+class Dialogue:
+    """One process. `listen` follows it, and the attributes say what it has come to."""
+
+    def __init__(self, place: Place, process: Process, nursery: trio.Nursery) -> None:
+        self.process = process
+        self.ready: AgentReady | None = None  # None while it loads
+        self.uses_state = False  # it keeps a task's progress in `state`, so `work` need not move
+        self.ended: Ended | None = None  # set once all that it wrote is read
+        self.fault = ""  # why the node killed it
+        self.asked: set[str] = set()  # effects that wait for their answers
+        self.leaving = False  # it was told to drain
+        self._held: list[str] | None = None  # while `drain` is due: effects that the borrower is not asked for
+        self._place = place
+        self._nursery = nursery
+        self._given: Run | None = None
+        self._last_task: str | None = None  # the one before: what is still said of it is ignored
+        self._told_at = 0.0  # when progress was last reported
+        self._progress: RunProgress | None = None  # what is reported next
+
+    @property
+    def _run(self) -> Run | None:
+        """The run that it works on."""
+        return self._given if self._given is not None and self._given.outcome is None else None
+
+    # what the node says
+
+    def say(self, op: str, **members: object) -> None:
+        """Write one line; never waits."""
+        self.process.write(msgspec.json.encode({"op": op, **members}) + b"\n")
+        if self.process.unsent > MAX_UNREAD:
+            self._kill("it does not read its standard input")
+
+    def give(self, run: Run, value: bytes) -> None:
+        """Hand over a task with its input, which is JSON text."""
+        self._last_task = self._given.order.task if self._given else None
+        self._given, self._told_at, self.asked = run, 0.0, set()
+        order, view = run.order, self._place.view
+        paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
+        one_line = msgspec.Raw(value.translate(_ONE_LINE))
+        self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, **paths)
+
+    async def cancel(self) -> None:
+        """Ask it to end its task."""
+        if self._run is not None:
+            self.say("cancel", task=self._run.order.task)
+
+    def answer(self, answer: AnswerEffect) -> None:
+        """Tell the agent whether it may."""
+        if self._run is not None:
+            before = {"before": answer.before} if answer.before else {}
+            self.say("effect", key=answer.key, granted=answer.granted, **before)
+        self.asked.discard(answer.key)
+        self._place.changes.notify()
+
+    def hold_effects(self) -> None:
+        """Ask the borrower for no more effects."""
+        self._held = []
+
+    def release_effects(self) -> None:
+        """Ask for the effects that were held: the agent stays after all."""
+        held, self._held = self._held or [], None
+        for key in held:
+            self._ask(key)
+
+    def drain(self, within_s: float) -> None:
+        """Ask it to exit."""
+        self.leaving = True
+        self.say("drain", within_s=within_s)
+        self.process.close_input()
+
+    # reading
+
+    async def listen(self, heard: bytes) -> None:
+        """Take what the process says, which begins with `heard`, until it has ended."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.process.pump)
+            nursery.start_soon(self._read, heard)
+            nursery.start_soon(self._place.log_errors, self.process, self._show)
+            ended = await self.process.wait()
+            self.process.close_input()
+        self._place.log.flush()
+        self.ended = ended
+        self._place.changes.notify()
+
+    async def _read(self, heard: bytes) -> None:
+        begun, whole = b"", False  # `whole`: the last message came without the end of its line, which may follow
+        part = heard or await self.process.output.receive_some()
+        while part and not self.fault:
+            *lines, begun = (begun + (part.lstrip(b"\r\n") if whole else part)).split(b"\n")
+            if whole := begun.endswith(b"}") and _understood(begun)[1] is not None:
+                lines, begun = [*lines, begun], b""
+            self._hear(lines)
+            if len(lines) > NOISY:
+                await trio.sleep(QUIET_S)
+            if len(begun) > MAX_LINE:
+                self._kill(f"it wrote a line of more than {MAX_LINE} bytes: write files instead")
+                return
+            part = await self.process.output.receive_some()
+        if begun:
+            self._hear([begun])
+
+    def _hear(self, lines: list[bytes]) -> None:
+        texts: list[bytes] = []
+        for line in lines:
+            text, said = _understood(line)
+            if text or said is None:
+                texts.append(text + b"\n")
+            if said is not None and said.op in HANDLERS:
+                self._log("stdout", b"".join(texts))
+                texts = []
+                HANDLERS[said.op](self, said)
+            elif said is None and self._run is not None and (meant := _broken_answer(line)):
+                self._run.fail(f"its {meant} {_NO_JSON}")
+        self._log("stdout", b"".join(texts))
+
+    def _log(self, kind: str, data: bytes) -> None:
+        if data:
+            self._place.log.write(data)
+            self._show(kind, data)
+
+    def _show(self, kind: str, data: bytes) -> None:
+        if self._run is not None:
+            self._run.live.write(kind, data)
+
+    def _kill(self, fault: str) -> None:
+        self.fault = fault
+        self.process.kill()
+
+    # what the agent says
+
+    def _on_ready(self, said: _Line) -> None:
+        if self.ready is not None:
+            return
+        needs = said.dependencies if isinstance(said.dependencies, dict) else {}
+        dependencies = tuple(
+            f"{kind}:{_text(name)[:100]}"
+            for kind in ("program", "variable")
+            if isinstance(names := needs.get(f"{kind}s"), list)
+            for name in names[:MAX_DEPENDENCIES]
+        )
+        place, version = self._place, _text(said.version)[:64]
+        self.ready = AgentReady(agent=place.name, type=place.pool.type, version=version, dependencies=dependencies)
+        self.uses_state = said.state is True
+        place.changes.notify()
+
+    def _on_output(self, said: _Line) -> None:
+        if self._run is not None and said.task in ("", self._run.order.task):
+            text = _text(said.text).removesuffix("\n")
+            self._log(said.kind if said.kind in KINDS else "text", f"{text}\n".encode())
+
+    def _on_progress(self, said: _Line) -> None:
+        if self._run is None:
+            return
+        with suppress(msgspec.MsgspecError):
+            done = msgspec.json.decode(said.value, type=float)
+            if done > 1:
+                done /= 100  # it counts in per cent
+            permille = round(1000 * min(1.0, max(0.0, done)))
+            waiting, note = self._progress is not None, _text(said.note)[:NOTE_CHARS]
+            self._progress = RunProgress(run=self._run.order.run, permille=permille, note=note)
+            if trio.current_time() - self._told_at >= PROGRESS_S:
+                self._report_progress()
+            elif not waiting:
+                self._nursery.start_soon(self._report_progress_later)
+
+    def _report_progress(self) -> None:
+        progress, self._progress = self._progress, None
+        if progress is not None and self._run is not None and progress.run == self._run.order.run:
+            self._told_at = trio.current_time()
+            self._place.report(progress)
+
+    async def _report_progress_later(self) -> None:
+        """An agent that says nothing more is shown where it is, not where it was."""
+        await trio.sleep_until(self._told_at + PROGRESS_S)
+        self._report_progress()
+
+    def _on_effect(self, said: _Line) -> None:
+        key = _text(said.key)
+        if len(key) > EFFECT_CHARS:  # cut, it could be another one's
+            self._place.log.note(f"refused: the key of an effect has at most {EFFECT_CHARS} characters")
+            self.say("effect", key=key, granted=False, before="unknown")
+        elif len(self.asked) + len(self._held or ()) >= MAX_ASKED:
+            self._kill(f"it asked for more than {MAX_ASKED} effects without waiting for the answers")
+        elif self._held is not None:
+            self._held.append(key)
+        else:
+            self._ask(key)
+
+    def _ask(self, key: str) -> None:
+        if self._run is not None:
+            self.asked.add(key)
+            self._place.report(EffectAsked(run=self._run.order.run, key=key))
+
+    def _on_done(self, said: _Line) -> None:
+        if self._run is not None and len(key := _text(said.key)) <= EFFECT_CHARS:
+            self._place.report(EffectDone(run=self._run.order.run, key=key))
+
+    def _on_result(self, said: _Line) -> None:
+        if (run := self._ended_by(said)) is None:
+            return
+        value = bytes(said.value)
+        if len(value) > MAX_VALUE:
+            run.fail(f"its result has more than {MAX_VALUE} bytes: write files instead")
+        elif not is_json(value):
+            run.fail("its result has a number that is out of range")
+        else:
+            run.end(RunEnded(run=run.order.run, value=value))
+
+    def _on_error(self, said: _Line) -> None:
+        if (run := self._ended_by(said)) is not None:
+            wait_s = said.retry_after_s if isinstance(said.retry_after_s, int | float) else 0
+            message = _text(said.message) or "it says that it failed, and not why"
+            run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
+
+    def _ended_by(self, said: _Line) -> Run | None:
+        """Return the run that this answer ends. An answer that names no task of the agent fails the run: else the
+        agent would wait for the next task, and everybody for this one."""
+        run = self._run
+        if run is None or (self._last_task and said.task == self._last_task != run.order.task):
+            return None
+        with suppress(OSError):  # what it wrote before belongs to this run
+            self._log("stderr", os.read(self.process.errors.fileno(), READ_BYTES))
+        if said.task != run.order.task:
+            run.fail(f'its {said.op} does not say "task": "{run.order.task}", the id of its task')
+        return self._run
+
+
+HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
+    "ready": Dialogue._on_ready,
+    "progress": Dialogue._on_progress,
+    "output": Dialogue._on_output,
+    "effect": Dialogue._on_effect,
+    "done": Dialogue._on_done,
+    "result": Dialogue._on_result,
+    "error": Dialogue._on_error,
+}

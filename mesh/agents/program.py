@@ -1,0 +1,181 @@
+"""The command line and environment of one agent's process: what it sees, and at which paths.
+
+A closed sandbox has fixed paths, so files that name them (a venv, a coding agent's history) work after a move:
+
+    /task  /out  /home/agent  /work     the directories task, out, state and work, each a mount of its own
+    /tmp  /dev/shm                      on disk, and new for each process
+    /knows                              the copy of the lender's project, read-only
+    /run/zenmesh  /run/gateway          the sockets, read-only
+    /run/python                         the package `zenmesh`, read-only
+
+Other agents see their four directories in one mount, at the real path, and can rename files between them.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import sys
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import zenmesh
+from mesh.agents.launch import GATEWAY_DIR, KNOWS_DIR, launch_of
+from mesh.agents.processes import Program, obstacle
+from mesh.agents.sandbox import SYSTEM, Isolation, Mount, Sandbox, is_below, read_only
+from mesh.agents.workspace import Workspace
+from mesh.protocol.agent_io import Mode, Pool
+
+# What an agent gets of the node's own environment. The rest may be secret; the pool names what it needs beyond these.
+INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
+TASK_SOCKET = "task.sock"
+
+_SOCKETS = Path("/run/zenmesh")
+_PACKAGE = Path(zenmesh.__file__).parent
+_PYTHON = tuple(  # not the whole prefix, which may be ~/.local or a project
+    f"{prefix}/{part}"
+    for prefix in dict.fromkeys((sys.prefix, sys.base_prefix, os.path.realpath(sys.base_prefix)))
+    for part in ("bin", "lib", "lib64", "pyvenv.cfg")
+)
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """The paths at which an agent sees its directories."""
+
+    work: Path
+    task: Path
+    out: Path
+    state: Path
+
+
+_FIXED = View(Path("/work"), Path("/task"), Path("/out"), Path("/home/agent"))
+
+
+def keeps_process(pool: Pool) -> bool:
+    """Return True if one process, with its working directory, serves task after task."""
+    return pool.mode is Mode.LINES and not pool.runs_code
+
+
+def write_shared_files(shared: Path) -> None:
+    """Write what all sandboxes show: a hosts file, and a directory with nothing but the package `zenmesh`."""
+    (shared / "python").mkdir(mode=0o700, parents=True, exist_ok=True)
+    hosts = f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"
+    if not (shared / "hosts").exists() or (shared / "hosts").read_text() != hosts:
+        (shared / "hosts").write_text(hosts)
+    link = shared / "python" / _PACKAGE.name
+    if not link.is_symlink() or link.readlink() != _PACKAGE:
+        link.unlink(missing_ok=True)
+        link.symlink_to(_PACKAGE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """How the processes of one pool start."""
+
+    pool: Pool
+    sandbox: Sandbox
+    directory: Path  # of all agents
+    shared: Path  # see `write_shared_files`
+    knows: Path  # the copy of the lender's project
+
+    @property
+    def _closed(self) -> bool:
+        return self.sandbox.isolation(self.pool) is Isolation.CLOSED
+
+    def obstacle(self) -> str:
+        """Say why no process can start now; empty if one can, as far as we see."""
+        if self.pool.closed and self.sandbox.problem:
+            return f"it needs the closed sandbox, and {self.sandbox.problem}: {self.sandbox.remedy}"
+        return obstacle(*self.pool.command)
+
+    def view(self, space: Workspace) -> View:
+        """Where the agent sees the directories of `space`."""
+        if self._closed and (self.pool.closed or self.pool.mode is not Mode.LINES):
+            return _FIXED
+        top = space.top
+        if self.pool.standby and self.sandbox.program:  # its mounts are made before it is any one agent
+            top = self.directory / f"{self.pool.type}-{'1' if self.pool.count == 1 else 'standby'}"
+        return View(*(top / directory.name for directory in (space.work, space.task, space.out, space.state)))
+
+    def program(self, space: Workspace, variables: Mapping[str, str], command: tuple[str, ...] = ()) -> Program:
+        """The pool's command, or another, in its sandbox on `space`, with more `variables`."""
+        pool, view, launch = self.pool, self.view(space), launch_of(self.pool)
+        real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
+        around = self.sandbox.around(pool, [*read_only(self._readable()), *self._mounts(space, view)], seen)
+        return Program(
+            command=(*around, *(command or launch.command)),
+            directory=real,
+            environment={**self._environment(space, view), **variables, **launch.environment},
+            memory=pool.memory_mib << 20,
+            processes=pool.max_processes,
+            disk=pool.disk_mib << 20,
+            limits={"RLIMIT_CORE": 0},
+        )
+
+    def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:
+        """Return those of "program:NAME" and "variable:NAME" that an agent of this pool would not find."""
+        variables = {*self._inherited(), *launch_of(self.pool).environment}
+        shown = (*SYSTEM, *self._readable()) if self._closed else ("/",)
+
+        def is_here(kind: str, name: str) -> bool:
+            if kind == "program" and "/" not in name and name.isprintable():  # nobody asks us for any path
+                found = (shutil.which(name, path=directory) for directory in os.get_exec_path())
+                return any(path and is_below(Path(path), shown) for path in found)
+            return kind == "variable" and name in variables
+
+        return tuple(needed for needed in dependencies if not is_here(*needed.partition(":")[::2]))
+
+    def _readable(self) -> list[str]:
+        """The paths to show beside the system's. One that lies in another is shown with that."""
+        pool = self.pool
+        python = _PYTHON if pool.closed or pool.command[0] == sys.executable else ()
+        paths = list(dict.fromkeys((*python, *pool.readable, *launch_of(pool).readable)))
+        return [
+            path
+            for path in paths
+            if is_below(Path(path), self.sandbox.hidden) or not _is_shown(path, [*SYSTEM, *paths])
+        ]
+
+    def _mounts(self, space: Workspace, view: View) -> list[Mount]:
+        own = {space.top: view.work.parent}
+        if view is _FIXED:
+            own = {space.work: view.work, space.task: view.task, space.out: view.out, space.state: view.state}
+        if self._closed:
+            own |= {space.tmp: Path("/tmp"), space.shm: Path("/dev/shm")}
+            shown = [
+                Mount(space.sockets, _SOCKETS),
+                Mount(space.sockets, Path(GATEWAY_DIR)),
+                Mount(self.shared / "hosts", Path("/etc/hosts")),
+                Mount(_PACKAGE, Path("/run/python", _PACKAGE.name)),
+                *([Mount(self.knows, Path(KNOWS_DIR))] if self.pool.knows else []),
+            ]
+        else:
+            shown = read_only([space.sockets, self.shared / "python", _PACKAGE])
+        return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
+
+    def _inherited(self) -> dict[str, str]:
+        wanted = {*INHERITED, *self.pool.environment} - {self.pool.key_env}
+        return {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
+
+    def _environment(self, space: Workspace, view: View) -> dict[str, str]:
+        environment = self._inherited()
+        package = "/run/python" if self._closed else str(self.shared / "python")
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), package)))
+        sockets = _SOCKETS if self._closed else space.sockets
+        environment |= {"ZENMESH_TYPE": self.pool.type, "ZENMESH_SOCKET": str(sockets / TASK_SOCKET)}
+        if self.pool.mode is Mode.ONCE:
+            environment["ZENMESH_STATE"] = str(view.state)
+        else:
+            environment["PYTHONUNBUFFERED"] = "1"  # else an agent that forgets to flush waits for ever
+        if self._closed:  # only a coding agent's home is its history: the caches of others are not worth keeping
+            home = view.state if self.pool.mode is Mode.ACP else Path("/tmp")
+            environment |= {"HOME": str(home), "TMPDIR": "/tmp"}
+        return environment
+
+
+def _is_shown(path: str, others: list[str]) -> bool:
+    """Return True if `path` lies in one of `others`. A mount on it would fail if it is a link."""
+    return path != "/" and is_below(Path(path).parent, others)

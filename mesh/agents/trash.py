@@ -1,0 +1,56 @@
+"""Files that nobody needs any more. They are renamed at once and removed later, so cleaning up holds no agent."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from wire.errors import ZenmeshError
+from zenmesh import files
+
+_LOGGER = logging.getLogger("zenmesh.agents")
+
+
+class Trash:
+    """A directory that no agent sees. All methods block, and any thread may call them."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.filled = True  # a node that was killed may have left something
+
+    def take(self, path: Path) -> None:
+        """Take away whatever is at `path`. A link is taken, not followed."""
+        if os.path.lexists(path):
+            try:
+                os.rename(path, self._free_name())
+            except OSError:  # a directory without the right to write, or a full disk
+                files.remove(path)
+            self.filled = True
+
+    def take_contents(self, directory: Path) -> None:
+        """Empty a directory that a running agent holds. Raises OSError if it is a link."""
+        handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            for name in os.listdir(handle):
+                with suppress(OSError):
+                    os.rename(name, self._free_name(), src_dir_fd=handle)
+                    self.filled = True
+        finally:
+            os.close(handle)
+        files.empty(directory)  # what could not be renamed
+
+    def empty(self) -> None:
+        """Remove all that was taken."""
+        self.filled = False
+        with suppress(OSError):
+            for path in self._directory.iterdir():
+                try:
+                    files.remove(path)
+                except (OSError, ZenmeshError) as error:
+                    _LOGGER.warning("files of an ended task cannot be removed: %s", error)
+
+    def _free_name(self) -> Path:
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return self._directory / os.urandom(8).hex()
