@@ -158,12 +158,30 @@ class Offer(TypedDict):
     tags: list[str]
 
 
+class PoolStatus(TypedDict):
+    """A pool of this node, and the sandbox that its agents really have."""
+
+    type: str
+    isolation: Literal["closed", "open", "none"]
+    problem: Annotated[str | None, _doc("why there is no sandbox")]
+    remedy: str | None
+
+
+class Reloaded(TypedDict):
+    """The types of the pools that differ from before."""
+
+    added: list[str]
+    changed: list[str]
+    removed: list[str]
+
+
 class Agents(TypedDict):
     """This node's agents, and those that others offer it."""
 
     agents: list[Agent]
     draining: NotRequired[Annotated[bool, _doc("this node takes no new work")]]
     offers: list[Offer]
+    pools: NotRequired[list[PoolStatus]]
 
 
 class Lease(TypedDict):
@@ -644,6 +662,7 @@ class Status(Swarm):
     term: int
     read_only: Annotated[str | None, _doc("why this node does not write")]
     members: list[MemberStatus]
+    pools: NotRequired[list[PoolStatus]]
     peers: list[Peer]
     state_root: Hash | None
     version_vector: Annotated[dict[str, LogHead], _doc("by swarm")]
@@ -678,6 +697,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/wait-many": (TaskList,),
     "task/rm": (Removed,),
     "agents": (Agents,),
+    "agents/reload": (Reloaded,),
     "leases": (Leases,),
     "lease/request": (HeldLeases,),
     "lease/release": (Lease,),

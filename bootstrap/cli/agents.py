@@ -53,23 +53,28 @@ def _show_agents(result: Result) -> None:
     from bootstrap.cli.console import say, table
 
     if result["agents"]:
+        pools = result.get("pools", [])
+        isolation = {pool["type"]: pool["isolation"] for pool in pools}
         rows = [
             [
                 row["agent"],
                 "failed" if row["state"] == "starting" and row.get("problem") else row["state"],
                 row["for"],
                 None if row["task"] is None else row["task"][:8],
+                isolation.get(row["type"]),
             ]
             for row in result["agents"]
         ]
-        table(["agent", "state", "for", "task"], rows)
+        table(["agent", "state", "for", "task", "sandbox"], rows)
+        for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
+            say(f"there is no sandbox, because {problem}. To mend it: {remedy}")
         for row in result["agents"]:
             if row.get("problem"):
                 say(f"{row['agent']}: {row['problem']}")
         if result.get("draining"):
             say("this node drains, and takes no new work: `zenmesh drain --undo` ends that")
     else:
-        say("this swarm has no agents of its own: [[agents]] in its config.toml makes some")
+        say("this swarm has no agents of its own: `zenmesh lend` adds some")
     if result["offers"]:
         say("")
         rows = [

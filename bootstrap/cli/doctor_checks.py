@@ -19,12 +19,13 @@ from pathlib import Path
 from typing import Any
 
 from bootstrap.daemon.hooks import find_program
-from bootstrap.daemon.pools import pools_of, sandbox_of
+from bootstrap.daemon.pools import pools_of, sandbox_of, status_of
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
 from bootstrap.home.ownership import out_of_reach
 from bootstrap.home.socket_path import find_socket
 from bootstrap.identity.identity import Outsider, load_standing
+from mesh.agents.gateway.control import key_problem
 from mesh.agents.processes import obstacle
 from mesh.api.client import CallFailed, Client
 from mesh.runtime.interfaces import Scope, interface_addresses
@@ -32,6 +33,11 @@ from wire.errors import ConfigError, NotRunning, ZenmeshError
 
 FREE_BYTES = 256 * 1024 * 1024
 CLOCK_MS = 1_000
+_ISOLATIONS = {
+    "closed": "closed. Its agents see the system's programs and their own directories, and have no network",
+    "open": "open. Its agents do not see this home, but can read and write all your other files",
+    "none": "none. Agents can read the keys of this node, and closed pools are not lent",
+}
 
 
 class State(StrEnum):
@@ -172,21 +178,25 @@ def _agents(patient: _Patient) -> Iterator[Check]:
     config = patient.home.config()
     if not config.agents:
         return
-    sandbox = sandbox_of(patient.home)
-    for pool in pools_of(patient.home, config, sandbox):
-        missing = obstacle(*pool.command)
+    sandbox = sandbox_of(patient.home, config)
+    pools = pools_of(patient.home, config, sandbox)
+    for pool in pools:
+        missing = obstacle(*pool.command) or (key_problem(pool) if pool.key_file else "")  # variables are the node's
         yield Check(
             name="agents",
             state=State.FAILED if missing else State.OK,
             found=missing or f"{pool.count} of type {pool.type}",
             advice="mend that, or name another in config.toml" if missing else "",
         )
-    yield Check(
-        name="sandbox",
-        state=State.WARNING if sandbox.problem else State.OK,
-        found=sandbox.problem or "agents do not see this home, its keys and its socket",
-        advice="install bubblewrap: until then every agent can read the keys of this node" if sandbox.problem else "",
-    )
+    running = (patient.status or {}).get("pools")  # under a service manager the node may have less than this shell
+    for row in running or [status_of(pool, sandbox) for pool in pools]:
+        found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
+        if row["problem"]:
+            yield Check(
+                name="sandbox", state=State.WARNING, found=f"{found}: {row['problem']}", advice=row["remedy"] or ""
+            )
+        else:
+            yield Check(name="sandbox", state=State.OK, found=found)
 
 
 def _clock(patient: _Patient) -> Iterator[Check]:

@@ -114,6 +114,7 @@ def _facts_of(status: Result) -> dict[str, object]:
         "governed": _government(status),
         "read-only": status["read_only"] and status["read_only"].removeprefix("read-only: "),
         "work": _work(status.get("work")),
+        "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,
         "state root": status["state_root"],
         "running": f"{duration_text(status['uptime_s'])}, {status['rss_bytes'] / 2**20:.0f} MiB of memory",
     }

@@ -26,7 +26,7 @@ from bootstrap.daemon.bootstrap_peers import feed_bootstrap
 from bootstrap.daemon.gauges import free_memory, gauges_of
 from bootstrap.daemon.hooks import hook_of
 from bootstrap.daemon.open_files import allow_open_files
-from bootstrap.daemon.pools import pools_of, sandbox_of
+from bootstrap.daemon.pools import Pools
 from bootstrap.daemon.renewal import renew_ended
 from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.trace_file import open_trace
@@ -37,12 +37,10 @@ from bootstrap.home.socket_path import prepare_socket, release_socket, socket_di
 from bootstrap.home.stored import limits_of, recovered_of
 from bootstrap.identity.identity import Member, Outsider, intent_fields, load_member, load_standing, names_of
 from bootstrap.run_options import RunOptions
-from mesh.agents.pool import Agents
-from mesh.agents.sandbox import Sandbox
 from mesh.api.metrics import Metrics
 from mesh.api.process import resident_bytes
 from mesh.api.server import serve
-from mesh.protocol.commands import GetStatus, Join, Operation, Outcome, Success
+from mesh.protocol.commands import GetStatus, Join, Operation, Outcome, ReloadAgents, Success
 from mesh.protocol.config import PROFILES, NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined
@@ -52,6 +50,7 @@ from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.node.assembly import assemble
 from mesh.protocol.node.node import Node
+from mesh.protocol.work.commands import GetAgents
 from mesh.runtime import clock
 from mesh.runtime.allocator import give_back, one_arena
 from mesh.runtime.awake import AwakeClock
@@ -142,11 +141,10 @@ class Daemon:
         self._names = config.swarm, config.project
         self._warnings: list[str] = []
         self._hook = hook_of(home, config, self.execute)
-        sandbox = sandbox_of(home) if config.agents else Sandbox()
-        self._pools = pools_of(home, config, sandbox)
         self._chunks = ChunkStore(home.chunks, spare=SPARE_DISK)
         self._chunk_worker = ChunkWorker(self._chunks, self._notice)
-        self._agents = Agents(self._pools, home.agents, self._notice, self._chunks, sandbox)
+        self._pools = Pools(home, config, self._notice, self._chunks)
+        self._agents = self._pools.agents
 
     # running
 
@@ -283,7 +281,7 @@ class Daemon:
         return NodeConfig(
             profile=PROFILES[config.profile],
             capabilities=capabilities,
-            agents=self._pools,
+            agents=self._agents.pools,
             max_links=config.limits.max_links,
             max_strangers=config.limits.max_strangers,
             compact_bytes=config.limits.journal_bytes,
@@ -313,10 +311,14 @@ class Daemon:
     async def execute(self, operation: Operation) -> Outcome:
         """Hand an operation to the node; what only the process knows is added to its status."""
         assert self._loop is not None, "the API is served while the loop stands"
+        if isinstance(operation, ReloadAgents):
+            return await self._pools.reload()
         outcome = await self._loop.execute(operation)
         if isinstance(outcome, Success):
             if isinstance(operation, Join):
                 self._home.write_pending_join(intent_fields(parse_intent(operation)))
+            if isinstance(operation, GetAgents):
+                return Success(result={**outcome.result, "pools": self._pools.rows()})
             if isinstance(operation, GetStatus):
                 return Success(result={**outcome.result, **self._process_status(outcome.result)})
         return outcome
@@ -349,11 +351,17 @@ class Daemon:
         problems = [] if self._mdns is None else list(self._mdns.problems)
         warnings = status["warnings"]
         assert isinstance(warnings, list), "as the schema of `status` says"
-        warnings = [*warnings, *self._warnings]
+        warnings = [*warnings, *self._warnings, *self._pools.warnings()]
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
             warnings.append(f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
-        return {"rss_bytes": resident_bytes(), "pid": os.getpid(), "mdns_problems": problems, "warnings": warnings}
+        return {
+            "rss_bytes": resident_bytes(),
+            "pid": os.getpid(),
+            "mdns_problems": problems,
+            "warnings": warnings,
+            "pools": self._pools.rows(),
+        }
 
 
 _END = object()

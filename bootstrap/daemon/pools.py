@@ -3,22 +3,113 @@
 from __future__ import annotations
 
 import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+
+import trio
 
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
+from mesh.agents.calls import CallServer
+from mesh.agents.place import Host, Place, Report, Shared
+from mesh.agents.pool import Agents
 from mesh.agents.processes import script_of
-from mesh.agents.sandbox import Sandbox, find_sandbox
+from mesh.agents.sandbox import Sandbox, find_sandbox, wants_closed
+from mesh.api import sockets
+from mesh.api.server import serve_calls
 from mesh.protocol.agent_io import Pool
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.runtime.reporting import LOGGER
-from wire.errors import ConfigError
+from mesh.storage.chunks import ChunkStore
+from wire.errors import ConfigError, ZenmeshError
+from zenmesh import files
+from zenmesh.results import PoolStatus
+
+CALL_SERVER = CallServer(sockets.listen, serve_calls)
 
 
-def sandbox_of(home: Home) -> Sandbox:
-    """What hides `home` and its socket from agents, if this machine has it."""
-    return find_sandbox(*dict.fromkeys((home.path, socket_directory(home.path))))
+class Pools:
+    """The pools of a running node. Making them raises ConfigError."""
+
+    def __init__(self, home: Home, config: Config, report: Report, chunks: ChunkStore) -> None:
+        self._home = home
+        self._reloading = trio.Lock()
+        pools, sandbox = self._prepare(config)
+        self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
+
+    async def reload(self) -> Outcome:
+        """Take the pools that config.toml has now. If the file is wrong, nothing changes."""
+        async with self._reloading:
+            try:
+                pools, sandbox = await trio.to_thread.run_sync(lambda: self._prepare(self._home.config()))
+            except ZenmeshError as error:
+                return Failure(kind=FailureKind.USAGE, message=str(error))
+            if sandbox.problem and self.agents.sandbox.program:
+                message = f"nothing was changed, because agents would lose their sandbox: {sandbox.problem}"
+                return Failure(kind=FailureKind.FAILED, message=message)
+            old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
+            self.agents.change(pools, sandbox)
+        changed = [name for name in new if name in old and old[name] != new[name]]
+        return Success(
+            result={"added": sorted(new.keys() - old), "changed": changed, "removed": sorted(old.keys() - new)}
+        )
+
+    def rows(self) -> list[PoolStatus]:
+        """The isolation of each pool, for `status` and `agents`."""
+        return [status_of(pool, self.agents.sandbox) for pool in self.agents.pools]
+
+    def warnings(self) -> list[str]:
+        """What `status` must say."""
+        return [_warning(self.agents.sandbox)] if self.agents.sandbox.problem else []
+
+    def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
+        sandbox = sandbox_of(self._home, config) if config.agents else Sandbox()
+        if sandbox.problem:
+            LOGGER.warning("%s", _warning(sandbox))
+        return pools_of(self._home, config, sandbox), sandbox
+
+
+def _warning(sandbox: Sandbox) -> str:
+    return f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To mend it: {sandbox.remedy}"
+
+
+def status_of(pool: Pool, sandbox: Sandbox) -> PoolStatus:
+    """What the agents of `pool` get of `sandbox`."""
+    problem, remedy = (sandbox.problem, sandbox.remedy) if sandbox.problem else (None, None)
+    return {"type": pool.type, "isolation": sandbox.isolation(pool).value, "problem": problem, "remedy": remedy}
+
+
+def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
+    """What hides `home`, its socket and the key files of all pools from agents, if this machine has it."""
+    keys = sorted(
+        Path(os.path.expanduser(pool.key_file)) for pool in (config.agents if config else ()) if pool.key_file
+    )
+    return find_sandbox(*dict.fromkeys((home.path, socket_directory(home.path), *keys)))
+
+
+@contextmanager
+def trial(
+    home: Home, config: Config, type_: str, command: tuple[str, ...] | None = None
+) -> Iterator[tuple[tuple[str, ...], dict[str, str]]]:
+    """Yield the arguments and the environment that start a pool's agent, or `command`, in its sandbox on scratch
+    directories. Raises ConfigError if the pool needs a sandbox that cannot start."""
+    sandbox = sandbox_of(home, config)
+    pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
+    if sandbox.problem and wants_closed(pool):
+        raise ConfigError(f"agents[{type_}].closed", True, f"{sandbox.problem}: {sandbox.remedy}")
+    scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
+    try:
+        host = Host(scratch / "agents", ChunkStore(scratch / "chunks"), lambda report: None, None)
+        place = Place(f"{type_}-1", Shared(host, pool, sandbox))
+        place.workspace.reset()
+        program = place.setup.program(place.workspace, {"ZENMESH_AGENT": place.name}, tuple(command or ()))
+        yield program.command, dict(program.environment)
+    finally:
+        files.remove(scratch)
 
 
 def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
@@ -29,7 +120,11 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
     sandbox, agents that execute what others send are lent to nobody. Raises ConfigError.
     """
     pools = []
+    keys = {pool.key_env for pool in config.agents}
     for pool in config.agents:
+        for name in keys.intersection(pool.environment):
+            rule = "it holds the key of a gateway, which no agent gets: use another variable for this pool"
+            raise ConfigError(f"agents[{pool.type}].environment", name, rule)
         script = None if pool.runs_code else script_of(pool.command)
         command = tuple(_located(word, home, needed=place == script) for place, word in enumerate(pool.command))
         shown = [_readable(path, pool, home) for path in pool.readable]

@@ -71,11 +71,12 @@ class TaskSocket:
         self._waiting[number], answers = trio.open_memory_channel[AnswerCall](1)
         self._report(RunCall(run=self._run, call=number, operation=operation, body=body or b"{}"))
         try:
-            with trio.move_on_after(ANSWER_S):
+            with trio.fail_after(ANSWER_S):
                 return _outcome(await answers.receive())
+        except trio.TooSlowError:
+            return Failure(kind=FailureKind.BUSY, message=f"the borrower did not answer within {ANSWER_S:.0f} s")
         finally:
             self._waiting.pop(number, None)
-        return Failure(kind=FailureKind.BUSY, message=f"the borrower did not answer within {ANSWER_S:.0f} s")
 
 
 def _outcome(answer: AnswerCall) -> Outcome:

@@ -53,7 +53,7 @@ class LinesAgent:
         self._dialogue: Dialogue | None = None  # with the latest process
         self._uses_state = False
         self._move = Move.NONE
-        self._until = place.changes.until
+        self._until, self._within = place.changes.until, place.changes.within
 
     # orders
 
@@ -188,8 +188,7 @@ class LinesAgent:
             unwanted = place.retired if run is None else run.reason or self._move is not Move.NONE
             return dialogue.ready or dialogue.ended or unwanted
 
-        with trio.move_on_after(LOAD_S):
-            await self._until(is_over)
+        if await self._within(LOAD_S, is_over):
             return
         reason = f'it runs, but has not said {{"op": "ready"}} for {LOAD_S:.0f} s; does it flush its output?'
         reason += f" Its last line: {place.log.last}" if place.log.last else ""
@@ -197,11 +196,8 @@ class LinesAgent:
         if run is None:
             place.report(AgentGone(agent=place.name, reason=reason))
             await self._until(is_over)
-            return
-        with trio.move_on_at(run.deadline):
-            await self._until(is_over)
-            return
-        run.time_out()
+        elif not await self._within(run.deadline - trio.current_time(), is_over):
+            run.time_out()
 
     async def _next_run(self, dialogue: Dialogue) -> Run | None:
         """Say that the agent is free, and wait for a run. None: this process gets no more."""
@@ -262,9 +258,7 @@ class LinesAgent:
         """Let the process read the answers to its effects, then end it. Without the answers the move fails: the
         borrower may have granted an effect that nobody would do."""
         dialogue.hold_effects()
-        with trio.move_on_after(ANSWER_S):
-            await self._until(lambda: not dialogue.asked or dialogue.ended or run.outcome)
-        if not dialogue.asked or dialogue.ended or run.outcome:
+        if await self._within(ANSWER_S, lambda: not dialogue.asked or dialogue.ended or run.outcome):
             await self._drain(dialogue)
             return
         self._move = Move.NONE
@@ -277,8 +271,7 @@ class LinesAgent:
         if dialogue.ended is not None:
             return
         dialogue.drain(MOVE_DRAIN_S)
-        with trio.move_on_after(MOVE_DRAIN_S):
-            await self._until(lambda: dialogue.ended)
+        if await self._within(MOVE_DRAIN_S, lambda: dialogue.ended):
             return
         late = f"it did not exit within {MOVE_DRAIN_S:.0f} s of drain, and was killed: perhaps while it wrote"
         LOGGER.warning("agent %s: %s", self.place.name, late)

@@ -62,7 +62,9 @@ class OnceAgent:
         """Run the program, and set the outcome."""
         place, order = self.place, run.order
         try:
-            process = await place.start(ZENMESH_TASK=order.task, ZENMESH_KEY=order.key, ZENMESH_EPOCH=str(order.epoch))
+            process = await place.start(
+                ZENMESH_TASK=order.task, ZENMESH_KEY=order.key, ZENMESH_EPOCH=str(order.epoch)
+            )
         except OSError as error:
             run.cannot_begin(error)
             return

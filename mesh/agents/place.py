@@ -1,10 +1,10 @@
 """What an agent lives with: the `Host` of all agents, what is `Shared` in its pool, and its own `Place`.
 
-    agents/NAME/                   the agent's directories (`workspace.py`)
-    agents/NAME.log
-    agents/.private/agents/NAME/   the side of its workspace
-    agents/.private/pools/         copies for `knows`, and the sides of standbys; nothing in it outlives the node
-    agents/.private/trash/
+agents/NAME/                   the agent's directories (`workspace.py`)
+agents/NAME.log
+agents/.private/agents/NAME/   the side of its workspace
+agents/.private/pools/         copies for `knows`, and the sides of standbys; nothing in it outlives the node
+agents/.private/trash/
 """
 
 from __future__ import annotations
@@ -59,6 +59,12 @@ class Changes:
         while not condition():
             await self._waiting.park()
 
+    async def within(self, seconds: float, condition: Callable[[], object]) -> bool:
+        """Wait so long for `condition`, and return whether it is true."""
+        with trio.move_on_after(max(0.0, seconds)):
+            await self.until(condition)
+        return bool(condition())
+
 
 class Host:
     """What all agents of a node use. `report` tells the node; it never waits."""
@@ -96,6 +102,7 @@ class Shared:
         knows = self.directory / "knows"
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) else None
+        self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()
 
     def prepare(self) -> None:
@@ -112,7 +119,7 @@ class Shared:
             return
         try:
             async with self._copying:
-                await in_thread(update_copy, Path(setup.pool.knows).expanduser(), setup.knows, setup.sandbox.hidden)
+                await in_thread(update_copy, self._project, setup.knows, setup.sandbox.hidden)
         except (OSError, ZenmeshError) as error:
             LOGGER.error("agents of type %s cannot get a copy of %s: %s", setup.pool.type, setup.pool.knows, error)
             raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
@@ -139,8 +146,7 @@ class Place:
 
     async def pause(self, seconds: float) -> None:
         """Sleep, unless the place is retired."""
-        with trio.move_on_after(seconds):
-            await self.changes.until(lambda: self.retired)
+        await self.changes.within(seconds, lambda: self.retired)
 
     async def start(self, **variables: str) -> Process:
         """Start the pool's command here. Raises OSError."""

@@ -254,7 +254,7 @@ class Agents:
         free = shutil.disk_usage(directory).free if directory.exists() else SPARE_DISK
         if free < SPARE_DISK:
             for agent in self._agents.values():
-                if agent.run is not None:
+                if agent.run is not None and agent.run.working:
                     agent.run.abort(FULL)
         full = free < (ROOM if self._full else SPARE_DISK)
         if full != self._full:
@@ -311,7 +311,9 @@ class Agents:
             self._report(agent.ready)
 
     def _steer_run(self, order: RunOrder) -> None:
-        agent = next((agent for agent in self._agents.values() if agent.run and agent.run.order.run == order.run), None)
+        agent = next(
+            (agent for agent in self._agents.values() if agent.run and agent.run.order.run == order.run), None
+        )
         run = agent.run if agent else None
         mover = agent if isinstance(agent, LinesAgent) else None
         match order:

@@ -1,9 +1,9 @@
 """One run, as all modes have it: its files, its gateway and socket, its limits, and the report of its end.
 
-    if await run.open():                      # files, gateway, socket
-        async with run.attended(process, …):  # time, disk, live output, calls
-            …                                 # the mode sets run.outcome
-    await run.finish()                        # what goes back, then RunEnded
+if await run.open():                      # files, gateway, socket
+    async with run.attended(process, …):  # time, disk, live output, calls
+        …                                 # the mode sets run.outcome
+await run.finish()                        # what goes back, then RunEnded
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ class Run:
         self.reason = ""  # why the node ends it
         self.aborted = False  # this machine cannot go on with it; another may do better
         self.has_files = False  # its directories are filled
+        self.working = False  # a process works on it
         self.deadline = trio.current_time() + order.duration_s
         self.live = LiveOutput(order.run, place.report)
         self.socket: TaskSocket | None = None
@@ -139,7 +140,9 @@ class Run:
                 nursery.start_soon(self._watch_disk)
             if self.socket is not None:
                 nursery.start_soon(self.socket.serve)
+            self.working = True
             yield
+            self.working = False
             nursery.cancel_scope.cancel()
 
     async def close(self) -> None:
@@ -219,14 +222,11 @@ class Run:
 
     async def _enforce(self, process: Process, ask_to_stop: Callable[[], Awaitable[None]]) -> None:
         changes = self._place.changes
-        with trio.move_on_at(self.deadline):
-            await changes.until(lambda: self.reason)
-        if not self.reason:
+        if not await changes.within(self.deadline - trio.current_time(), lambda: self.reason):
             self.time_out()
         if not self.aborted:
             await ask_to_stop()
-            with trio.move_on_after(STOP_S):
-                await changes.until(lambda: self.aborted)
+            await changes.within(STOP_S, lambda: self.aborted)
         process.kill()
 
     def _check_room(self, *roots: bytes | None) -> None:

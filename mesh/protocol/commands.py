@@ -205,6 +205,12 @@ def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
     return register
 
 
+@operation("agents/reload")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReloadAgents(ServiceOperation):
+    """Read the pools of config.toml again. Running tasks go on."""
+
+
 Read = GetStatus | GetPeers | MemoryGet | MemoryList | Invite | Join | GetMembers | GetProposals | GetDecisions
 Operation = (
     Read

@@ -44,7 +44,7 @@ def leftovers(source: Source) -> Iterator[Finding]:
 
 def traces_of_a_machine(source: Source) -> Iterator[Finding]:
     """No path of anyone's machine and no package registry: those who clone this have others."""
-    paths = r"(?<![\w.~*])/(?:work|root|home|Users)/[\w.-]+"
+    paths = r"(?<![\w.~*])/(?:work|root|home|Users)/(?!agent\b)[\w.-]+"  # /home/agent is in the sandbox
     hosts = "|".join(map(re.escape, ("pypi" + ".org", "python" + "hosted.org", "npm" + "js.org", "npm" + "js.com")))
     yield from _matches(source, re.compile(paths), "a path of one machine")
     yield from _matches(source, re.compile(rf"{hosts}|--(?:extra-)?index-url|--find-links\s*=?\s*/"), "a registry")

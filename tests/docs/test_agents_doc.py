@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from bootstrap.home.config import POOL_FIELDS
-from mesh.agents import lines, log, place
+from mesh.agents import dialogue, log, place
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support.agents import working
 
@@ -29,7 +29,7 @@ def test_every_field_of_a_pool_is_explained_with_its_default() -> None:
 
 
 def test_every_operation_of_an_agent_is_explained() -> None:
-    assert sorted(rows("op        fields")) == sorted(lines.HANDLERS)
+    assert sorted(rows("op        fields")) == sorted(dialogue.HANDLERS)
 
 
 def test_the_limits_are_those_of_the_code() -> None:

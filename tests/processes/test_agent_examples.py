@@ -19,9 +19,9 @@ import pytest
 from bootstrap.daemon.pools import pools_of
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
-from mesh.agents.directories import pack, unpack
 from mesh.agents.sandbox import Sandbox
 from tests.support.agents import Desk, working
+from zenmesh.files import pack, unpack
 
 pytestmark = pytest.mark.processes
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from mesh.agents.directories import unpack
 from mesh.agents.sandbox import Sandbox, find_sandbox
 from mesh.protocol.agent_io import AgentReady, Pool
 from tests.support.agents import working
+from zenmesh.files import unpack
 
 pytestmark = [
     pytest.mark.processes,

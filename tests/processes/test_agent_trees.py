@@ -106,15 +106,16 @@ for line in heard():
         assert (await desk.ended(run)).lost
 
 
-# The supervisor on a system without subreapers and without /proc.
+# The supervisor on a system without subreapers, where only psutil knows about processes.
 ELSEWHERE = """
-import os, runpy, sys
-here = os.listdir
-def listdir(path):
+import builtins, runpy, sys
+sys.path += {path!r}
+import psutil
+def open(path, *more):
     if path.startswith("/proc"): raise FileNotFoundError(path)
-    return here(path)
-os.listdir, sys.platform = listdir, "other"
-runpy.run_path({program!r}, run_name="__main__")
+    return builtins.open(path, *more)
+sys.platform = "other"
+runpy.run_path({program!r}, {{"open": open}}, run_name="__main__")
 """
 
 
@@ -123,7 +124,7 @@ async def test_where_there_are_no_subreapers_the_tree_is_walked(
 ) -> None:
     """Whoever left both its parent and its session escapes there, and only there."""
     program = tmp_path / "elsewhere.py"
-    program.write_text(ELSEWHERE.format(program=supervisor.__file__))
+    program.write_text(ELSEWHERE.format(program=supervisor.__file__, path=sys.path))
     monkeypatch.setattr(supervisor, "__file__", str(program))
     code = """
 import subprocess

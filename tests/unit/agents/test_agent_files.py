@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents.directories import pack, unpack
 from mesh.protocol.agent_io import AgentReady, RunEnded
 from tests.support.agents import Desk, python, speaker, working
+from zenmesh.files import pack, unpack
 
 COPY = """
 import shutil
@@ -72,7 +72,8 @@ async def test_an_agent_in_lines_gets_one_directory_and_fills_another(tmp_path: 
         assert ended.value == b'["notes", "sub"]'
         expected = {f"copy/{name}": text for name, text in texts(corpus).items()}
         assert made(desk, ended, tmp_path / "back") == expected
-        assert "leads-out" in ended.log
+        assert "pipe: left out" in ended.log
+        assert not (tmp_path / "back" / "leads-out").is_symlink(), "it travels as data, and the borrower drops it"
         assert await desk.result("test-1") == []
         assert (await desk.work("test-1", files=root)).files is None
 

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 import trio
 
-from mesh.agents.directories import entries_of
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
@@ -24,6 +23,7 @@ from mesh.protocol.agent_io import (
     RunProgress,
 )
 from tests.support.agents import python, speaker, working
+from zenmesh.files import entries_of
 
 ECHO = """
 for line in heard():

@@ -22,7 +22,7 @@ async def test_the_output_is_the_result(tmp_path: Path) -> None:
     code = "import json, sys; print(json.dumps({'got': json.load(sys.stdin)})); print('thinking', file=sys.stderr)"
     async with working(tmp_path, python(code)) as desk:
         ended = await desk.work("test-1", {"lang": "de"})
-        assert ended == RunEnded(run="r1", value=b'{"got": {"lang": "de"}}', log="thinking\n")
+        assert ended == RunEnded(run="r1", value=b'{"got": {"lang": "de"}}', log="thinking\n", exit_status=0)
         assert (await desk.work("test-1", 7)).value == b'{"got": 7}'
 
 
@@ -196,7 +196,9 @@ async def test_secrets_of_the_node_stay_with_it(tmp_path: Path, monkeypatch: pyt
     assert "OPERATOR_TOKEN" not in environment
     assert environment["MODEL_KEY"] == "for the agent"
     told = {name: value for name, value in environment.items() if name.startswith("ZENMESH_")}
+    assert told.pop("ZENMESH_SOCKET").endswith("/task.sock")
     assert told == {
+        "ZENMESH_STATE": str(tmp_path / "agents" / "test-1" / "state"),
         "ZENMESH_AGENT": "test-1",
         "ZENMESH_TYPE": "test",
         "ZENMESH_EPOCH": "3",
