@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import stat
-from importlib import import_module
 from pathlib import Path
 
 from zenmesh._sockets import MAX_ADDRESS
@@ -28,8 +27,9 @@ def open_transport(target: StrPath | None, credentials: StrPath | None) -> Trans
         credentials = credentials or os.environ.get("ZENMESH_CREDENTIALS")
         if not credentials:
             raise UsageError(f"{named} needs credentials: the file that `zenmesh access grant` writes on that host")
-        remote: Transport = import_module("zenmesh._remote").RemoteTransport(named, Path(credentials).expanduser())
-        return remote
+        from zenmesh._remote import RemoteTransport
+
+        return RemoteTransport(named, Path(credentials).expanduser())
     if credentials:
         raise UsageError(f"credentials need a URL that begins with https://, not {named}")
     home = Path(os.path.expanduser(named)).resolve()

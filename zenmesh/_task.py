@@ -175,6 +175,9 @@ class Task:
     def _result_root(self) -> bytes:
         info, short = self.refresh(), self.id[:8]
         if info["files"] is not None:
+            for line in self.logs().splitlines():
+                if line.endswith(": left out"):  # the lender could not send this file back
+                    self._session.warn(f"at {info['swarm']}: {printable(line)}")
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
             raise UsageError(f"task {short} is still {info['state'].lower()}: wait for it first")

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import codecs
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+import zenmesh
 from mesh.api.client import Client
 from wire.errors import NotRunning, UsageError
-from wire.text import dump_json, saved_text
+from wire.text import clean, dump_json, saved_text
+from zenmesh._target import is_home
+from zenmesh._transport import SocketTransport
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -23,33 +25,41 @@ if TYPE_CHECKING:
 Result = Mapping[str, Any]
 
 
-class _NodeClient(Client):
-    """A client that tells a node that starts from one that does not run."""
+class _HomeTransport(SocketTransport):
+    """Reaches the node of a checked home, and tells a node that starts from one that does not run."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, option: str | None) -> None:
+        from bootstrap.home.format import check_format, locate
         from bootstrap.home.socket_path import find_socket
 
-        self._home = home
-        with self._explained():
-            super().__init__(find_socket(home))
+        self._home = locate(option).resolve()
+        check_format(self._home)
+        super().__init__(lambda: find_socket(self._home))
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """As `Client.request`."""
-        with self._explained():
-            return super().request(method, target, body)
-
-    @contextmanager
-    def _explained(self) -> Iterator[None]:
         from bootstrap.home.format import holder_of
 
         try:
-            yield
+            return super().request(method, target, body)
         except NotRunning:
             holder = holder_of(self._home)
             if holder is None:
                 raise
             what = "its node starts or stops, or another command works on it"
             raise NotRunning(f"process {holder} has {self._home} and answers nobody: {what}", 2.0) from None
+
+
+def node_of(
+    option: str | None, credentials: str | None, on_transfer: Callable[[int, int], None] | None = None
+) -> zenmesh.Client:
+    """Return the client of a home, a URL or a task's socket. Raises ConfigError and UsageError."""
+    target = _HomeTransport(option) if is_home(option) and not credentials else option
+    return zenmesh.connect(target, credentials=credentials, on_warning=warn, on_transfer=on_transfer)
+
+
+def warn(text: str) -> None:
+    """Write one line to standard error."""
+    print(f"zenmesh: {clean(text)}", file=sys.stderr)
 
 
 def home_of(option: str | None) -> Home:
@@ -67,17 +77,8 @@ def client_of(home: Home) -> Client:
 
 
 def client_to(option: str | None) -> Client:
-    """A client of the node of the home that the command line means, which may be older than this command.
-
-    Raises:
-        ConfigError: this is no home.
-        NotRunning: no node has ever listened there, or one starts.
-    """
-    from bootstrap.home.format import check_format, locate
-
-    home = locate(option).resolve()
-    check_format(home)
-    return _NodeClient(home)
+    """Return a client of the home that the command line means. Raises ConfigError if it is no home."""
+    return Client(_HomeTransport(option))
 
 
 def ask(option: str | None, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:

@@ -11,8 +11,8 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from bootstrap.cli.asking import Result, ask, hand_over, print_json, typed_text
-from bootstrap.cli.options import HomeOption, JsonOption
+from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import UsageError
 from wire.text import clean, escape
 
@@ -34,14 +34,15 @@ def put(
         bool, typer.Option("--shared", help="Write the value that all swarms share: the last wins.")
     ] = False,
     replicated: ReplicatedOption = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """Write a value into this swarm's memory. Returns once it is durable here."""
     text = typed_text(value)
     found = parsed(text) if value != "-" else parsed(text, "standard input", PIPED)
     operation = "shared/put" if shared else "memory/put"
-    result = ask(home, operation, {"key": key, "value": found, "replicated": replicated})
+    result = node_of(home, credentials).call(operation, {"key": key, "value": found, "replicated": replicated})
     hand_over(result, as_json, _show_written)
 
 
@@ -49,24 +50,26 @@ def add(
     key: Key,
     element: Element,
     replicated: ReplicatedOption = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """Put an element into a set that all swarms share."""
     fields = {"key": key, "element": _element(element), "replicated": replicated}
-    hand_over(ask(home, "shared/add", fields), as_json, _show_written)
+    hand_over(node_of(home, credentials).call("shared/add", fields), as_json, _show_written)
 
 
 def discard(
     key: Key,
     element: Element,
     replicated: ReplicatedOption = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """Take an element out of a set that all swarms share."""
     fields = {"key": key, "element": _element(element), "replicated": replicated}
-    hand_over(ask(home, "shared/discard", fields), as_json, _show_written)
+    hand_over(node_of(home, credentials).call("shared/discard", fields), as_json, _show_written)
 
 
 def incr(
@@ -76,47 +79,50 @@ def incr(
         str | None, typer.Option("--once", metavar="ID", help="Sent again with the same ID, it is not counted again.")
     ] = None,
     replicated: ReplicatedOption = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """Add to a count that all swarms share, and print it."""
     fields: dict[str, object] = {"key": key, "by": by, "replicated": replicated}
     if once is not None:
         fields["id"] = once
-    hand_over(ask(home, "shared/increment", fields), as_json, _show_counted)
+    hand_over(node_of(home, credentials).call("shared/increment", fields), as_json, _show_counted)
 
 
 def get(
     key: Key,
     swarm: SwarmOption = None,
     shared: Annotated[bool, typer.Option("--shared", help="The value, set or count that all swarms share.")] = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """Print the values of a key, as {swarm: value}. With --swarm or --shared the value alone."""
     _either(shared, swarm)
     if shared:
-        print_json(ask(home, "shared/get", {"key": key})["value"])
+        print_json(node_of(home, credentials).call("shared/get", {"key": key})["value"])
     elif swarm is None:
-        print_json(_by_name(ask(home, "memory/get", {"key": key})["values"]))
+        print_json(_by_name(node_of(home, credentials).call("memory/get", {"key": key})["values"]))
     else:
-        print_json(ask(home, "memory/get", {"key": key, "swarm": swarm})["value"])
+        print_json(node_of(home, credentials).call("memory/get", {"key": key, "swarm": swarm})["value"])
 
 
 def ls(
     prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys that begin with it.")] = "",
     swarm: SwarmOption = None,
     shared: Annotated[bool, typer.Option("--shared", help="The keys that all swarms share, by kind.")] = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """List the keys of every swarm."""
     _either(shared, swarm)
     if shared:
-        hand_over(ask(home, "shared/list", {"prefix": prefix}), as_json, _show_shared)
+        hand_over(node_of(home, credentials).call("shared/list", {"prefix": prefix}), as_json, _show_shared)
         return
     fields = {"prefix": prefix} if swarm is None else {"prefix": prefix, "swarm": swarm}
-    result = ask(home, "memory/list", fields)
+    result = node_of(home, credentials).call("memory/list", fields)
     hand_over({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
 
 
@@ -124,12 +130,15 @@ def rm(
     key: Key,
     shared: Annotated[bool, typer.Option("--shared", help="Remove what all swarms share under it.")] = False,
     replicated: ReplicatedOption = False,
-    home: HomeOption = None,
+    home: NodeOption = None,
     as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
 ) -> None:
     """Remove a key of this swarm's own memory."""
     operation = "shared/remove" if shared else "memory/remove"
-    hand_over(ask(home, operation, {"key": key, "replicated": replicated}), as_json, _show_removed)
+    hand_over(
+        node_of(home, credentials).call(operation, {"key": key, "replicated": replicated}), as_json, _show_removed
+    )
 
 
 def _either(shared: bool, swarm: str | None) -> None:

@@ -15,6 +15,22 @@ HomeOption = Annotated[
         "--home", metavar="DIR", help="The home of the node: $ZENMESH_HOME, else ~/.zenmesh.", show_default=False
     ),
 ]
+NodeOption = Annotated[
+    str | None,
+    typer.Option(
+        "--home",
+        "--url",
+        metavar="DIR|URL",
+        help="The node's home, or the URL of its `zenmesh web`: $ZENMESH_URL, $ZENMESH_HOME, else ~/.zenmesh.",
+        show_default=False,
+    ),
+]
+CredentialsOption = Annotated[
+    str | None,
+    typer.Option(
+        "--credentials", metavar="FILE", help="For --url, from `zenmesh access grant`: else $ZENMESH_CREDENTIALS."
+    ),
+]
 JsonOption = Annotated[bool, typer.Option("--json", help="One JSON object on standard output, failures included.")]
 WaitOption = Annotated[
     bool, typer.Option("--wait", help="Return once it is decided: exit 0 if it was approved, 6 if it was not.")

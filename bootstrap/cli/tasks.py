@@ -2,309 +2,330 @@
 
 from __future__ import annotations
 
-import json
 import sys
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, redirect_stdout
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, BinaryIO
 
 import typer
 
-from bootstrap.cli.asking import Result, ask, client_to, hand_over, print_json, typed_text
+from bootstrap.cli import task_options as shared
+from bootstrap.cli import task_text
+from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from bootstrap.cli.console import on_terminal, say, show_text
 from bootstrap.cli.memories import PIPED, parsed
-from bootstrap.cli.options import HomeOption, JsonOption, between
-from mesh.api.client import Client
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from bootstrap.cli.task_changes import apply_changes, show_changes
+from bootstrap.cli.task_options import PRIORITIES as PRIORITIES
+from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_event
 from mesh.protocol.commands import FailureKind
-from wire.errors import UsageError
+from zenmesh import Client, Event, NotRunning, Task, UsageError
+from zenmesh._session import given
+from zenmesh._submission import text_bytes
 
-ENDED = ("DONE", "FAILED", "CANCELLED")
-LOOK_S = 30  # one question to the node
-SILENT_S = 10.0  # so long nobody wants to know why a task waits
-MAX_INPUT = 1_000_000  # bytes of JSON; a request to the node has little more
-PRIORITIES = ("low", "normal", "high", "critical")  # the module that knows them is slow to import
-BRIEF = 60  # characters in a list
+SILENT_S = 10.0  # before a script hears why its task waits
+PAGE = 50  # tasks of a list on a terminal
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task, or the beginning of its id.")]
-OutOption = Annotated[
-    Path | None,
-    typer.Option("--out", metavar="DIR", help="Put the files that the agent made into this new or empty directory."),
-]
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Delivery:
+    """What to do with a task once it has ended. It is checked before the work, not after hours of it."""
+
+    out: Path | None
+    apply: bool
+    raw: bool
+    quiet: bool
+    as_json: bool
+
+    def __post_init__(self) -> None:
+        if self.raw and self.as_json:
+            raise UsageError("--raw and --json exclude each other")
+        if self.out is not None:
+            from zenmesh.files import check_out
+
+            check_out(self.out)
 
 
 def submit(
-    type_: Annotated[str, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")
+    ] = None,
+    text: Annotated[
+        str | None, typer.Option("--text", metavar="TEXT", help="A prompt or other text; - reads standard input.")
+    ] = None,
     input_: Annotated[
-        str, typer.Option("--input", metavar="JSON", help="What it works on, as JSON text; - reads it from stdin.")
-    ] = "null",
-    directory: Annotated[
-        Path | None, typer.Option("--dir", metavar="DIR", help="Send a copy of this directory along.")
+        str | None, typer.Option("--input", metavar="JSON", help="The input as JSON; - reads standard input.")
     ] = None,
-    out: OutOption = None,
-    priority: Annotated[
-        str, typer.Option("--priority", metavar="P", help="low, normal, high or critical, among your tasks.")
-    ] = "normal",
-    budget: Annotated[
-        float | None, typer.Option("--budget", metavar="N", help="What the agent may cost an hour, at most.")
+    input_file: Annotated[
+        str | None, typer.Option("--input-file", metavar="FILE", help="The input is this file's exact bytes.")
     ] = None,
-    key: Annotated[
-        str | None,
-        typer.Option(
-            "--key",
-            metavar="K",
-            help="The same key again is the same task, unless it failed: then it is tried again.",
-        ),
+    continues: Annotated[
+        str | None, typer.Option("--continue", metavar="ID", help="Go on with this task's conversation and files.")
     ] = None,
-    lease: Annotated[
-        str | None, typer.Option("--lease", metavar="ID", help="On this agent that you hold: see `zenmesh leases`.")
-    ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="On an agent of this swarm only.")] = None,
-    retries: Annotated[
-        int, typer.Option("--retries", metavar="N", help="Try again so often when the agent reports an error.")
-    ] = 0,
-    deadline: Annotated[
-        str | None, typer.Option("--deadline", metavar="DURATION", help="Give up after this time, such as 30m.")
-    ] = None,
-    files: Annotated[
-        bool, typer.Option("--files", help="Keep the files that the agent makes for `task wait ID --out DIR`.")
-    ] = False,
+    repo: shared.RepoOption = None,
+    directory: shared.DirOption = None,
+    exclude: shared.ExcludeOption = None,
     wait: Annotated[
-        bool, typer.Option("--wait", help="Return with the result: exit 0 if it is done, 6 if it failed.")
+        bool, typer.Option("--wait", help="Wait for the result: exit 0 if it is done, 6 if it failed.")
     ] = False,
-    home: HomeOption = None,
+    apply: shared.ApplyOption = False,
+    raw: shared.RawOption = False,
+    quiet: shared.QuietOption = False,
+    out: shared.OutOption = None,
+    files: shared.FilesOption = False,
+    to: shared.ToOption = None,
+    lease: Annotated[
+        str | None, typer.Option("--lease", metavar="ID", help="Run it on an agent that you hold: `zenmesh leases`.")
+    ] = None,
+    priority: shared.PriorityOption = "normal",
+    budget: shared.BudgetOption = None,
+    max_tokens: shared.MaxTokensOption = None,
+    retries: shared.RetriesOption = 0,
+    deadline: shared.DeadlineOption = None,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="K", help="The same key returns the same task, unless that failed.")
+    ] = None,
+    memory_prefix: shared.MemoryOption = None,
+    subtask_depth: shared.DepthOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> int:
     """Have an idle agent of the federation do a task. Your own agents come first."""
-    _check_out(out, wait)
-    text = typed_text(input_)
-    value = parsed(text) if input_ != "-" else parsed(text, "standard input", PIPED)
-    if len(text.encode()) > MAX_INPUT:
-        raise UsageError(f"the input has more than {MAX_INPUT:,} bytes: put it into a file, and send that with --dir")
-    if priority not in PRIORITIES:
-        raise UsageError(f"--priority {priority}: there are {', '.join(PRIORITIES)}")
-    fields: dict[str, object] = {"type": type_, "input": value, "priority": priority, "retries": retries}
-    fields |= {"budget": budget, "key": key, "lease": lease, "swarm": to}
-    if deadline is not None:
-        fields["deadline_s"] = round(between("--deadline", deadline, "1s", "30d"))
-    client = client_to(home)
-    if directory is not None:
-        from bootstrap.client.directories import upload
+    wait = wait or apply or raw
+    if type_ is None and continues is None:
+        raise UsageError("--type is missing: `zenmesh agents` lists the types")
+    if len(given(text=text, input=input_, input_file=input_file)) > 1:
+        raise UsageError("give only one of --text, --input and --input-file")
+    if out is not None and not wait:
+        raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
+    delivery = _Delivery(out=out, apply=apply, raw=raw, quiet=quiet, as_json=as_json)
+    with ExitStack() as opened, Bar() as bar:
+        node = node_of(home, credentials, bar.transfer)
+        if apply and not (repo or directory or (continues and node.task(continues).info.get("sent_files"))):
+            raise UsageError("--apply needs files that the agent can change: add --repo DIR")
+        task = node.submit(
+            type_,
+            _json_input(input_),
+            data=_exact_input(text, input_file, opened),
+            key=key,
+            continues=continues,
+            repo=repo,
+            dir=directory,
+            exclude=exclude or (),
+            want_files=files or apply or out is not None,
+            to=to or (),
+            lease=lease,
+            priority=shared.priority_of(priority),
+            budget=budget,
+            max_tokens=max_tokens,
+            retries=retries,
+            deadline_s=shared.deadline_of(deadline),
+            memory_prefix=memory_prefix,
+            subtask_depth=subtask_depth,
+        )
+        bar.hide()
+        if wait:
+            return _deliver(task, delivery, bar, repo or directory)
+    hand_over(task.info, as_json, task_text.show_submitted)
+    return 0
 
-        with _bytes_bar(f"sending {directory}") as move:
-            fields["files"] = upload(client, directory, move).hex()
-    if out is not None or files:
-        fields["want_files"] = True
-    task = client.call("task/submit", {name: value for name, value in fields.items() if value is not None})
-    if not wait:
-        hand_over(task, as_json, _show_submitted)
-        return 0
-    return _finish(client, task, out, as_json)
 
-
-def wait(task: TaskArgument, out: OutOption = None, home: HomeOption = None, as_json: JsonOption = False) -> int:
+def wait(
+    task: shared.TaskArgument,
+    out: shared.OutOption = None,
+    apply: shared.ApplyOption = False,
+    raw: shared.RawOption = False,
+    quiet: shared.QuietOption = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
     """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
-    _check_out(out, True)
-    client = client_to(home)
-    found = client.call("task/show", {"task": task})
-    if out is not None and not found.get("want_files", True):
-        raise UsageError("its files were not asked for: `zenmesh task submit` needs --files, or --out with --wait")
-    return _finish(client, found, out, as_json)
+    delivery = _Delivery(out=out, apply=apply, raw=raw, quiet=quiet, as_json=as_json)
+    with Bar() as bar:
+        found = node_of(home, credentials, bar.transfer).task(task)
+        if (apply or out is not None) and not found.info.get("want_files", True):
+            raise UsageError("its files were not asked for: `zenmesh task submit` needs --files or --repo")
+        return _deliver(found, delivery, bar, None)
 
 
-def show(task: TaskArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show a task: where it runs or why it waits, and what came of it."""
-    hand_over(ask(home, "task/show", {"task": task}), as_json, _show_task)
+def show(
+    task: shared.TaskArgument,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the state of a task, its attempts and its result."""
+    hand_over(node_of(home, credentials).task(task).info, as_json, task_text.show_task)
 
 
-def list_(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """List the tasks that this node submitted."""
-    hand_over(ask(home, "task/list"), as_json, _show_tasks)
-
-
-def logs(task: TaskArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Print what the agent wrote beside its answer."""
-    hand_over(ask(home, "task/logs", {"task": task}), as_json, _show_log)
-
-
-def cancel(task: TaskArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Stop a task, wherever it runs."""
-    hand_over(ask(home, "task/cancel", {"task": task}), as_json, _show_cancelled)
-
-
-def _check_out(out: Path | None, wait: bool) -> None:
-    """Say now what would be said after hours of work. Raises DirectoryError, UsageError."""
-    if out is not None:
-        from bootstrap.client.directories import check_out
-
-        if not wait:
-            raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
-        check_out(out)
-
-
-def _finish(client: Client, task: dict[str, Any], out: Path | None, as_json: bool) -> int:
-    """Wait for the end of a task and tell it; the exit code."""
+def list_(
+    state: shared.StateFilter = None,
+    type_: shared.TypeFilter = None,
+    swarm: Annotated[str | None, typer.Option("--swarm", metavar="SWARM", help="Only tasks that ran there.")] = None,
+    parent: Annotated[str | None, typer.Option("--parent", metavar="ID", help="Only this task's subtasks.")] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", metavar="N", min=1, help=f"Only the newest N. On a terminal: {PAGE}.")
+    ] = None,
+    before: Annotated[
+        int | None, typer.Option("--before", metavar="N", help="The page of older tasks. The last page names N.")
+    ] = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the tasks that this node submitted, the newest last."""
+    node = node_of(home, credentials)
+    fields = given(state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before)
+    brief = {} if as_json else given(results=False, limit=PAGE if on_terminal() else None)
     try:
-        with _progress(task) as move:
-            while task["state"] not in ENDED:
-                fields = {"task": task["id"], "seen": task["revision"], "wait_s": LOOK_S}
-                task = client.call("task/wait", fields)
-                move(task)
-    except KeyboardInterrupt:
-        short = task["id"][:8]
-        print(f"\nzenmesh: the task goes on: `zenmesh task wait {short}`, or `… cancel {short}`", file=sys.stderr)
-        raise
-    done = task["state"] == "DONE"
-    if out is not None and task["files"]:
-        from bootstrap.client.directories import download
+        page = node.call("task/list", brief | fields)
+    except UsageError:  # an older node takes no fields; any other cause comes again
+        page = node.call("task/list", fields)
+    hand_over(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
 
-        with _bytes_bar(f"writing {out}") as move_bytes:
-            download(client, bytes.fromhex(task["files"]), out, move_bytes)
-    elif out is not None and done:
-        raise UsageError("it has no files: they are kept for 7 days, if --out or --files asked for them")
+
+def logs(
+    task: shared.TaskArgument,
+    follow_: Annotated[bool, typer.Option("--follow", "-f", help="Print each line as it comes, to the end.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print what the agent has written beside its answer."""
+    node = node_of(home, credentials)
+    found = node.task(task)
     if as_json:
-        print_json(task)
-    elif done:
-        _print_result(task["result"])
+        if follow_:
+            found.wait()
+        print_json({"id": found.id, "log": found.logs()})
+        return
+    shown = False
+    for event in found.events() if follow_ else _events_so_far(node, found):
+        show_event(event)
+        shown = True
+    if shown:
+        return
+    if log := found.logs():
+        show_text(log)
+    elif found.info["ended_ms"]:
+        warn("the agent wrote no log")
     else:
-        from bootstrap.cli.console import clean
+        warn("the agent has written nothing yet: --follow waits for it, and its log comes when the task ends")
 
-        what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {clean(task['error'])}"
-        hint = f"; `zenmesh task logs {task['id'][:8]}` shows what the agent wrote" if task["agent"] else ""
-        print(f"zenmesh: task {task['id'][:8]} {what}{hint}", file=sys.stderr)
+
+def cancel(
+    task: shared.TaskArgument,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Stop a task and its subtasks, wherever they run."""
+    row = node_of(home, credentials).call("task/cancel", {"task": task})
+    hand_over(row, as_json, lambda row: say(f"task {row['id'][:8]} is cancelled"))
+
+
+def rm(
+    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Tasks, or how their ids begin.")] = None,
+    state: shared.StateFilter = None,
+    type_: shared.TypeFilter = None,
+    older_than: Annotated[
+        str | None, typer.Option("--older-than", metavar="DURATION", help="Only tasks that ended so long ago: 7d.")
+    ] = None,
+    fetched: Annotated[bool, typer.Option("--fetched", help="Only tasks whose result was read.")] = False,
+    all_: Annotated[bool, typer.Option("--all", help="All ended tasks.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Delete ended tasks with their results, files and keys."""
+    fields = given(tasks=tasks or None, state=shared.state_of(state), type=type_, fetched=fetched or None)
+    if older_than is not None:
+        fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
+    if not fields and not all_:
+        raise UsageError("say which tasks to delete: ids, --state, --type, --older-than, --fetched or --all")
+    hand_over(node_of(home, credentials).call("task/rm", fields or {"all": True}), as_json, _show_removed)
+
+
+def _show_removed(result: Result) -> None:
+    say(f"removed {result['removed']:,} task{'s' * (result['removed'] != 1)}, {result['bytes']:,} bytes")
+
+
+def _events_so_far(node: Client, task: Task) -> Iterator[Event]:
+    after = 0
+    if has_live_output(task) and not task.logs():
+        while (page := node.call("task/events", {"task": task.id, "after": after}))["events"]:
+            yield from (Event(event["seq"], event["kind"], event["text"]) for event in page["events"])
+            after = page["next"]
+
+
+def _json_input(text: str | None) -> object:
+    if text == "-":
+        return parsed(typed_text(text), "standard input", f"--text - sends a text as it is, and {PIPED}")
+    return None if text is None else parsed(text, "--input", "--text sends a text as it is")
+
+
+def _exact_input(text: str | None, file: str | None, opened: ExitStack) -> bytes | BinaryIO | None:
+    if file is not None:
+        return sys.stdin.buffer if file == "-" else opened.enter_context(Path(file).open("rb"))
+    if text != "-":
+        return None if text is None else text_bytes(text)
+    if not (piped := sys.stdin.buffer.read()):  # the program before the pipe has probably failed
+        raise UsageError("nothing came on standard input; --input-file - takes an empty input")
+    return piped
+
+
+def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -> int:
+    """Wait for the task, hand over what came of it, and return the exit code."""
+    short = task.id[:8]
+    try:
+        last_words = follow(task, delivery.quiet or delivery.as_json, SILENT_S)
+    except (KeyboardInterrupt, NotRunning):
+        warn(f"the task goes on: `zenmesh task wait {short}`, or `zenmesh task cancel {short}`")
+        raise
+    done = task.info["state"] == "DONE"
+    extra: dict[str, object] = {}
+    if delivery.out is not None and (done or task.info["files"]):
+        extra["deleted"] = task.download(delivery.out)
+    bar.close()
+    if delivery.raw:
+        sys.stdout.buffer.writelines(task.iter_output())
+    elif done and not delivery.as_json and not _on_screen(task.info["result"], last_words):
+        task_text.show_result(task)
+    sys.stdout.flush()
+    if delivery.apply and done:
+        extra["applied"] = apply_changes(task, sent_from)
+    if delivery.as_json:
+        print_json({**task.info, "result": task.result() if done else None, **extra})
+    elif done:
+        _show_next_steps(task.info, extra.get("applied"))
+    else:
+        task_text.show_failure(task.info, with_output=not delivery.raw)
     return 0 if done else int(FailureKind.REJECTED)
 
 
-class _Waiting:
-    """Says on standard error why a task waits, each reason once: a script would stand still without a word."""
-
-    def __init__(self) -> None:
-        self._since = time.monotonic()
-        self._told: str | None = None
-
-    def tell(self, task: dict[str, Any]) -> None:
-        """Here are news of the task."""
-        late = time.monotonic() >= self._since + SILENT_S
-        if late and task["state"] == "QUEUED" and task["reason"] != self._told:
-            self._told = task["reason"]
-            print(f"zenmesh: {_where(task)}", file=sys.stderr)
-
-
-@contextmanager
-def _progress(task: dict[str, Any]) -> Iterator[Any]:
-    """A progress bar on a terminal, elsewhere why a task waits for long. It is told each news of the task."""
-    if not sys.stderr.isatty():
-        yield _Waiting().tell
-        return
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
-
-    columns = TextColumn("{task.description}", markup=False), BarColumn(), TaskProgressColumn(), TimeElapsedColumn()
-    with Progress(*columns, console=Console(stderr=True, markup=False), transient=True) as progress:
-        bar = progress.add_task(_where(task), total=1.0)
-
-        def move(news: dict[str, Any]) -> None:
-            progress.update(bar, description=_where(news), completed=news["progress"])
-
-        yield move
-
-
-@contextmanager
-def _bytes_bar(what: str) -> Iterator[Callable[[int, int], None]]:
-    """The same for a directory on its way; it is told the bytes done and the bytes in all."""
-    if not sys.stderr.isatty():
-        yield lambda done, total: None
-        return
-    from rich.console import Console
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
-
-    columns = TextColumn("{task.description}", markup=False), BarColumn(), DownloadColumn(), TransferSpeedColumn()
-    with Progress(*columns, console=Console(stderr=True, markup=False), transient=True) as progress:
-        bar = progress.add_task(what, total=None)
-        yield lambda done, total: progress.update(bar, completed=done, total=total)
-
-
-def _where(task: Result) -> str:
-    from bootstrap.cli.console import clean
-
-    if task["state"] == "QUEUED":
-        return clean(f"{task['type']}: waiting ({task['reason'] or 'for an agent'})")
-    note = f": {task['note']}" if task["note"] else ""
-    return clean(f"{task['agent']} of {task['swarm']}{note}")
-
-
-def _print_result(value: object) -> None:
-    """A text as it is, but for what would steer the terminal; anything else as JSON."""
-    if isinstance(value, str):
-        from bootstrap.cli.console import show_text
-
-        show_text(value)
-    else:
-        print_json(value)
-
-
-def _show_submitted(task: Result) -> None:
-    from bootstrap.cli.console import say
-
-    short = task["id"][:8]
-    say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
-
-
-def _show_task(task: Result) -> None:
-    from bootstrap.cli.console import facts
-
-    where = f"{task['agent']} of {task['swarm']}" if task["agent"] else None
-    progress = f"{task['progress']:.0%} {task['note']}".strip() if task["state"] == "RUNNING" else None
-    facts(
-        {
-            "task": task["id"],
-            "type": task["type"],
-            "state": task["state"],
-            "agent": where,
-            "progress": progress,
-            "waits": task["reason"] if task["state"] == "QUEUED" else None,
-            "begun": task["reason"] if task["state"] == "RUNNING" else None,
-            "result": None if task["state"] != "DONE" else json.dumps(task["result"], ensure_ascii=False),
-            "error": task["error"],
-            "attempts": task["attempt"],
-        }
+def _on_screen(result: object, last_words: str) -> bool:
+    """A coding agent's result is its last words. A terminal has just shown them."""
+    return (
+        on_terminal()
+        and sys.stderr.isatty()
+        and isinstance(result, str)
+        and result.strip() == last_words.strip() != ""
     )
 
 
-def _show_tasks(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
-    if not result["tasks"]:
-        say("no tasks: `zenmesh task submit --type TYPE --wait` runs one")
-        return
-    rows = [
-        [
-            *(task["id"][:8], task["type"], task["state"], task["swarm"], task["agent"], f"{task['progress']:.0%}"),
-            _brief(task),
-        ]
-        for task in result["tasks"]
-    ]
-    table(["task", "type", "state", "swarm", "agent", "done", "note"], rows)
-
-
-def _brief(task: Result) -> str | None:
-    """The beginning of why it waits or failed, or of what its agent says."""
-    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
-    if not said:
-        return None
-    return said if len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"
-
-
-def _show_log(result: Result) -> None:
-    from bootstrap.cli.console import show_text
-
-    if result["log"]:
-        show_text(result["log"])
-    else:
-        print("zenmesh: it has no log: what an agent writes comes when the task ends", file=sys.stderr)
-
-
-def _show_cancelled(task: Result) -> None:
-    from bootstrap.cli.console import say
-
-    say(f"task {task['id'][:8]} is cancelled")
+def _show_next_steps(task: Result, applied: object) -> None:
+    short, steps = task["id"][:8], []
+    if applied is not None:
+        with redirect_stdout(sys.stderr):
+            show_changes({"changes": applied})
+    elif task.get("repo"):
+        steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
+    if spent := task_text.tokens(task):
+        steps.insert(0, f"tokens: {spent}")
+    if steps or applied is not None:
+        warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
+        warn(f"for another turn: zenmesh task submit --continue {short} --text …")

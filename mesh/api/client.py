@@ -31,8 +31,8 @@ class CallFailed(ZenmeshError):
 class Client:
     """Speaks to the node whose control socket is at `path`."""
 
-    def __init__(self, path: Path, timeout_s: float = TIMEOUT_S) -> None:
-        self._transport = SocketTransport(lambda: path, timeout_s)
+    def __init__(self, path: Path | SocketTransport, timeout_s: float = TIMEOUT_S) -> None:
+        self._transport = path if isinstance(path, SocketTransport) else SocketTransport(lambda: path, timeout_s)
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
         """Return the result of `operation` (a name of `mesh.api.routes.OPERATIONS`).

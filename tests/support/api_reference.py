@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NotRequired, TypedDict
 
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
@@ -44,8 +44,42 @@ class TakeoverRequest(results.TakeoverPlan):
     file: str
 
 
+class Change(TypedDict):
+    """A file that the agent changed."""
+
+    path: str
+    status: Literal["added", "modified", "deleted", "renamed"]
+    old_path: str | None
+
+
+class Changes(TypedDict):
+    """What the agent changed. In `diff`, a byte that is not UTF-8 is one of U+DC80 to U+DCFF."""
+
+    id: str
+    changes: list[Change]
+    diff: NotRequired[str]
+
+
+class Delivered(results.TaskInfo):
+    """A task. With --out it names the files that the agent deleted, with --apply the changes that were made."""
+
+    deleted: NotRequired[list[str]]
+    applied: NotRequired[list[Change]]
+
+
+class Batch(TypedDict):
+    """The task of each line, in order."""
+
+    key: str
+    tasks: list[results.TaskInfo]
+
+
 COMMANDS: dict[str, tuple[type, ...]] = {
-    **dict.fromkeys(("task submit", "task show", "task wait", "task cancel"), (results.TaskInfo,)),
+    **dict.fromkeys(("task submit", "task wait"), (Delivered,)),
+    **dict.fromkeys(("task show", "task cancel"), (results.TaskInfo,)),
+    **dict.fromkeys(("task diff", "task apply"), (Changes,)),
+    "task map": (Batch,),
+    "task rm": (results.Removed,),
     "task list": (results.TaskList,),
     "task logs": (results.TaskLog,),
     "agents": (results.Agents,),

@@ -167,7 +167,7 @@ def test_an_empty_swarm_of_errors_never_shows_a_traceback(alpha: Machine, monkey
     def broken(*_: object, **__: object) -> None:
         raise AssertionError("seq went back")
 
-    monkeypatch.setattr("mesh.api.client.Client.call", broken)
+    monkeypatch.setattr("zenmesh.Client.call", broken)
     ran = alpha("memory", "ls")
     assert ran.code == 1
     assert "Traceback" not in ran.err

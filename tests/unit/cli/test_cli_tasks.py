@@ -148,9 +148,6 @@ def test_what_cannot_be_is_said(machines: tuple[Machine, Machine, SimulatedAgent
     assert "no member of the federation is called 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
     assert "no task ffffff" in alpha("task", "show", "ffffff").err
     assert "not JSON" in alpha("task", "submit", "--type", "indexer", "--input", "{lang").err
-    assert (
-        "send that with --dir" in alpha("task", "submit", "--type", "indexer", "--input", f'"{"x" * 1_000_000}"').err
-    )
     assert tasks.PRIORITIES == PRIORITIES
     assert "low, normal, high, critical" in alpha("task", "submit", "--type", "indexer", "--priority", "urgent").err
     assert "--for 5" in alpha("request", "indexer", "--for", "5").err

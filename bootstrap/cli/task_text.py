@@ -1,0 +1,123 @@
+"""Tasks and their results, written for people."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+import time
+from contextlib import redirect_stdout, suppress
+from functools import partial
+
+from bootstrap.cli.asking import Result, print_json, warn
+from bootstrap.cli.console import facts, say, show_text, table
+from zenmesh import Task
+
+BRIEF = 60  # characters in a list
+
+
+def show_result(task: Task) -> None:
+    """Print a text so that it cannot steer a terminal, and other values as JSON. Warn if that changes the output."""
+    value = task.result()
+    with redirect_stdout(io.StringIO()) as page:
+        show_text(value) if isinstance(value, str) else print_json(value)
+    shown = page.getvalue()
+    sys.stdout.write(shown) if isinstance(value, str) else print_json(value)
+    changed = isinstance(value, str) and shown not in (value, f"{value}\n")
+    if changed or not (task.info.get("output_exact", True) or _says_the_same(task.output(), shown, value)):
+        warn(f"this is not exactly what the agent printed: `zenmesh task wait {task.id[:8]} --raw` gives the bytes")
+
+
+def _says_the_same(output: bytes, shown: str, value: object) -> bool:
+    """Return True if only a final newline, or the layout of JSON, differs."""
+    literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
+    with suppress(ValueError, RecursionError):
+        text = output.decode()
+        return shown in (text, f"{text}\n") or literally(text) == literally(json.dumps(value))
+    return False
+
+
+def show_failure(task: Result, with_output: bool) -> None:
+    """Say on standard error why a task has no result."""
+    short = task["id"][:8]
+    if with_output and task.get("output"):
+        with redirect_stdout(sys.stderr):
+            show_text(task["output"])
+    what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
+    hint = f"; `zenmesh task logs {short}` shows what the agent wrote" if task["agent"] else ""
+    warn(f"task {short} {what}{hint}")
+
+
+def show_submitted(task: Result) -> None:
+    """Name a task that nobody waits for."""
+    short = task["id"][:8]
+    say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
+
+
+def show_task(task: Result) -> None:
+    """Print all that is known of a task."""
+    state = task["state"]
+    result = json.dumps(task["result"], ensure_ascii=False) if state == "DONE" else None
+    facts(
+        {
+            "task": task["id"],
+            "type": task["type"],
+            "input": _input(task),
+            "state": state,
+            "agent": f"{task['agent']} of {task['swarm']}" if task["agent"] else None,
+            "progress": f"{task['progress']:.0%} {task['note']}".strip() if state == "RUNNING" else None,
+            "waits": task["reason"] if state == "QUEUED" else None,
+            "begun": task["reason"] if state == "RUNNING" else None,
+            "result": f"large: see `zenmesh task wait {task['id'][:8]} --raw`"
+            if task.get("output_files")
+            else result,
+            "error": task["error"],
+            "exit": task.get("exit_status") or None,
+            "output": (task.get("output") or "").expandtabs().splitlines() or None,
+            "tokens": tokens(task),
+            "follows": task.get("continues"),
+            "parent": task.get("parent"),
+            "warnings": task.get("warnings") or None,
+            "attempts": [task["attempt"], *map(_attempt, task.get("attempts", ()))],
+        }
+    )
+
+
+def tokens(task: Result) -> str | None:
+    """Return what a task spent at its model."""
+    usage = task.get("usage")
+    return f"{usage['input_tokens']:,} in, {usage['output_tokens']:,} out" if usage else None
+
+
+def _attempt(attempt: Result) -> str:
+    began = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(attempt["started_ms"] / 1000))
+    where = f"{began}  {attempt['agent']} of {attempt['swarm']}"
+    if attempt["ended_ms"] is None:
+        return f"{where}, running"
+    return f"{where}, {(attempt['ended_ms'] - attempt['started_ms']) / 1000:.1f} s: {attempt['cause'] or 'done'}"
+
+
+def show_tasks(result: Result, filtered: bool) -> None:
+    """Print one page of tasks as a table."""
+    if not result["tasks"]:
+        say("no tasks match" if filtered else "no tasks: `zenmesh task submit --type TYPE --wait` runs one")
+        return
+    rows = [
+        [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
+        for row in result["tasks"]
+    ]
+    table(["task", "type", "state", "swarm", "agent", "done", "note"], rows)
+    if result.get("next") is not None:
+        warn(f"there are older tasks: add --before {result['next']}")
+
+
+def _brief(task: Result) -> str | None:
+    """The beginning of why it waits or failed, of what its agent says, or of its input."""
+    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
+    said = said or _input(task)
+    return said if not said or len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"
+
+
+def _input(task: Result) -> str | None:
+    summary = " ".join(task.get("summary", "").split())
+    return None if summary in ("", "null") else summary
