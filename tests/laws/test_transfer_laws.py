@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import PurePath
+
 from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.protocol.work.transfers import PATIENCE
 from tests.support.transfer_pair import Nodes
+from wire.errors import StoreError
 from wire.time import SECOND
+from wire.types import MIB
 
 seeds = st.integers(0, 1 << 32)
 
@@ -89,3 +93,31 @@ def test_only_what_was_offered_is_served_and_the_rest_is_given_up(seed: int) -> 
     assert nodes["receiver"].ended == ["sender does not offer it any more"]
     assert PATIENCE <= nodes.now - begun < PATIENCE + 2 * SECOND
     assert not nodes.sent["sender"]
+
+
+def test_a_directory_over_the_limit_is_refused_after_its_root() -> None:
+    nodes = Nodes(1)
+    sender, receiver = nodes["sender"], nodes["receiver"]
+    root, ended = sender.hold(5), []
+    sender.transfers.offer(root, receiver.peer)
+    fetch = receiver.transfers.fetch
+    receiver.do(lambda now, out: fetch(root, sender.peer, lambda error, *_: ended.append(error), now, out, 4 * MIB))
+    nodes.run(lambda: ended)
+    assert "it has 5.0 MiB; at most 4 MiB" in ended[0]
+    assert nodes.sent[sender.peer] == 1
+
+
+def test_chunks_that_nobody_keeps_go_unless_a_keeper_cannot_be_asked() -> None:
+    def broken(now: int) -> list[bytes]:
+        raise StoreError(PurePath("archive"), "cannot be read")
+
+    nodes = Nodes(1)
+    node = nodes["sender"]
+    kept, other = node.hold(3), node.hold(3)
+    node.transfers.keep_found("archive", broken)
+    nodes.run(lambda: False, seconds=2 * 3600)
+    assert node.whole(other)
+    node.transfers.keep_found("archive", lambda now: [kept])
+    nodes.run(lambda: False, seconds=2 * 3600)
+    assert node.whole(kept)
+    assert len(node.store) == 5  # its root, its page and three files

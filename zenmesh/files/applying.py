@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 from zenmesh._manifest import Checkout
@@ -11,7 +12,7 @@ from zenmesh.files.disk import opened, parent_of
 from zenmesh.files.errors import Conflict, DirectoryError, Report, Tell, explained
 from zenmesh.files.merging import Merge
 from zenmesh.files.patch import Change, Patch
-from zenmesh.files.paths import in_git, parents
+from zenmesh.files.paths import file_name, in_git, parents
 from zenmesh.files.store import Chunks
 from zenmesh.files.working_tree import WorkingTree
 
@@ -37,10 +38,16 @@ def apply(sent: bytes, result: bytes, store: Chunks, tell: Tell, directory: Path
             if merge.conflicts:
                 raise Conflict(merge.conflicts)
             done = patch.describe({path: (tree.get(path), blob) for path, blob in merge.writes.items()})
+            new_rules = patch.checkout and any(file_name(path) == ".gitignore" for path in merge.writes)
+            known = {*git.repository_paths(place, lambda _: None), *merge.writes} if new_rules else None
             if done:
                 tree.change(merge.writes)
+        exposed = [] if known is None else _exposed(place, known)
+        for path in exposed:
+            report(path, "is no longer ignored by git. Warning: a new task would send it")
     if origin is not None and origin.directory == str(place) and result.hex() not in origin.applied:
         origin.applied.append(result.hex())
+        origin.exclude += ["/" + re.sub(r"[][*?\\ ]", r"\\\g<0>", os.fsdecode(path)) for path in exposed]
         origins.remember(sent, origin)
     return done
 
@@ -60,6 +67,16 @@ def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.
     if in_git(os.fsencode(place)):
         raise DirectoryError(f"{directory} lies in a .git")
     return place
+
+
+def _exposed(place: Path, known: set[bytes]) -> list[bytes]:
+    """Return the files, or whole directories, that git ignored until the agent changed its rules.
+
+    The conversation excludes them. Otherwise an agent could get `.env` in its next turn by editing `.gitignore`.
+    """
+    used = {parent for path in known for parent in parents(path)}
+    paths = set(git.repository_paths(place, lambda _: None)) - known
+    return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
 
 
 def _guard(patch: Patch, place: Path, tree: WorkingTree, report: Report) -> None:

@@ -16,11 +16,10 @@ from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.node import NodeChunks
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import Reader, RelocatingReader
-from zenmesh.files.paths import in_git, parents
+from zenmesh.files.paths import IGNORE_FILE, in_git, parents
 from zenmesh.files.store import Chunks, deleted, size_of
 from zenmesh.files.unpacking import check_out, unpack
 
-IGNORE_FILE = ".zenmeshignore"
 _ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
 
 Filter = Callable[[Found], bool]

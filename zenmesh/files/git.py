@@ -15,6 +15,7 @@ from zenmesh.files.paths import parents
 
 # A hook that calls zenmesh has these set for its own repository.
 _OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
+_CAREFUL = ("--no-optional-locks", "-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit")
 
 
 def run(
@@ -26,7 +27,7 @@ def run(
         env["GIT_CEILING_DIRECTORIES"] = str(directory.parent)
     else:
         env = {name: value for name, value in os.environ.items() if name not in _OF_A_HOOK}
-    command = ["git", "-C", str(directory), "--no-optional-locks", "-c", "core.fsmonitor=", *arguments]
+    command = ["git", "-C", str(directory), *_CAREFUL, *arguments]
     try:
         done = subprocess.run(command, input=stdin, capture_output=True, env=env | {"LC_ALL": "C"}, check=False)
     except FileNotFoundError as error:

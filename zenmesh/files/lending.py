@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import Checkout, Entry, Kind, ManifestError, read_root, shown
+from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, ManifestError, read_root, shown
 from zenmesh.files.disk import READ, Found, opened, stamp, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_writer import GitWriter, index_stamp
@@ -46,6 +46,8 @@ class Baseline(msgspec.Struct):
             saved = msgspec.msgpack.decode(data, type=Baseline)
         except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
             raise DirectoryError("the checkpoint's list of the task's files is damaged") from error
+        if any(len(path) > MAX_PATH for path in saved.stamps):
+            raise DirectoryError("the checkpoint's list of the task's files has a path that is too long")
         now = saved._stamps_in(directory)
         stamps = {path: now.get(path, _CHANGED) if same else _CHANGED for path, same in saved.stamps.items()}
         return Baseline(stamps, saved.checkout)

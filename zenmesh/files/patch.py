@@ -11,13 +11,15 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Literal
 
-from zenmesh._manifest import Checkout, Entry, Kind, read_root
+from zenmesh._manifest import GIB, Checkout, Entry, Kind, read_root
 from zenmesh.files import git
 from zenmesh.files.disk import opened
-from zenmesh.files.errors import Report, Tell, explained
+from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_writer import GitWriter
-from zenmesh.files.paths import LEADS_OUT, in_git, parents, safe_target
+from zenmesh.files.paths import IGNORE_FILE, LEADS_OUT, file_name, in_git, is_git_head, parents, safe_target
 from zenmesh.files.store import Chunks, Contents, deleted, entries_of, listed
+
+MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +95,8 @@ class Patch:
             base, was, new = (Blob.stored(one, contents) for one in (local.get(path, old), old, entry))
             if new == was and (path not in local or new == base):
                 continue
-            if in_git(self.prefix + path):
-                report(path, "belongs to a .git: left out")
+            if why := _forbidden(self.prefix + path, new):
+                report(path, f"{why}: left out")
                 continue
             if entry is not None and entry.kind is Kind.LINK:
                 target = safe_target(entry, self.prefix)
@@ -106,6 +108,8 @@ class Patch:
 
     def diff(self) -> bytes:
         """Return the patch as `git apply` takes it, with paths from the top of the repository."""
+        if _size(self.edits) > MAX_DIFF:
+            raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB, too much for a diff: use --out")
         return _compare(self.edits, self.prefix, "--patch", "--binary")
 
     @cached_property
@@ -113,7 +117,7 @@ class Patch:
         """The old path of each renamed file, by its new path."""
         added = {path: edit for path, edit in self.edits.items() if edit.base is None}
         gone = {path: edit for path, edit in self.edits.items() if edit.result is None}
-        if not added or not gone:
+        if not added or not gone or _size(added | gone) > MAX_DIFF:
             return {}
         rows = git.names(_compare(added | gone, b"", "-z", "--name-status", "--diff-filter=R"))
         return dict(zip(rows[2::3], rows[1::3], strict=True))
@@ -143,6 +147,19 @@ def changes(sent: bytes, result: bytes, store: Chunks, tell: Tell) -> list[Chang
         return patch.describe(
             {path: (one.base, one.result) for path, one in patch.edits.items() if one.base != one.result}
         )
+
+
+def _forbidden(path: bytes, new: Blob | None) -> str:
+    """Return why no agent may change this path, or an empty text."""
+    if in_git(path):
+        return "belongs to a .git"
+    if new is not None and is_git_head(path, [b"refs/"] if new.kind is Kind.LINK else new.pieces()):
+        return "would turn its directory into a .git"
+    return "decides what you send, so only you change it" if file_name(path) == IGNORE_FILE else ""
+
+
+def _size(edits: dict[bytes, Edit]) -> int:
+    return sum(blob.size for edit in edits.values() for blob in (edit.base, edit.result) if blob)
 
 
 def _changed(before: dict[bytes, Entry], result: bytes, store: Chunks) -> dict[bytes, Entry | None]:

@@ -4,19 +4,32 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 
 from zenmesh._manifest import Entry, stays_inside
 
+IGNORE_FILE = ".zenmeshignore"
 LEADS_OUT = "is a link that leads out of the directory"
 
 _INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # to HFS+
+_HEAD = re.compile(rb"ref:|refs/|[0-9a-fA-F]{40}")
 _GIT = re.compile(rb"(?:\A|[/\\])(?:\.git|git~1)[. ]*(?:[/\\:]|\Z)", re.IGNORECASE)
 
 
 def in_git(path: bytes) -> bool:
     """Return True if a part of `path` means `.git` on some file system."""
     return _GIT.search(path if path.isascii() else _INVISIBLE.sub(b"", path)) is not None
+
+
+def is_git_head(path: bytes, pieces: Iterable[bytes]) -> bool:
+    """Return True for a HEAD as git writes it. Git takes a directory with one for a `.git`, whatever its name."""
+    return file_name(path) == "head" and _HEAD.match(b"".join(islice(pieces, 2))) is not None
+
+
+def file_name(path: bytes) -> str:
+    """Return the last part of `path` as a file system that ignores case compares it."""
+    return _INVISIBLE.sub(b"", path.rpartition(b"/")[2]).decode(errors="replace").casefold()
 
 
 def parents(path: bytes) -> Iterator[bytes]:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from zenmesh._manifest import SMALL, Entry, Kind, ManifestError
 from zenmesh.files.disk import CREATE, DIRECTORY, empty, opened, remove, write_pieces
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
-from zenmesh.files.paths import LEADS_OUT, in_git, safe_target
+from zenmesh.files.paths import LEADS_OUT, in_git, is_git_head, safe_target
 from zenmesh.files.store import Caps, Chunks, Contents, entries_of
 
 _SPARE_LOADS = 4096  # reads of chunks beyond what the size of the files explains
@@ -37,7 +37,12 @@ def unpack(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None
     with Report(tell or (lambda _: None)) as report, filling(real) as top:
         if in_git(os.fsencode(real)):
             report(os.fsencode(real), "lies in a .git: git may run what the agent wrote there")
-        write_tree(top, _for_a_person(entries_of(root, store, caps), report), contents_in_order(store), exact=False)
+        write_tree(
+            top,
+            _for_a_person(entries_of(root, store, caps), Contents(store), report),
+            contents_in_order(store),
+            exact=False,
+        )
 
 
 def check_out(path: Path) -> None:
@@ -126,13 +131,15 @@ def write_tree(
             os.close(handle)
 
 
-def _for_a_person(entries: Iterable[Entry], report: Report) -> Iterator[Entry]:
+def _for_a_person(entries: Iterable[Entry], contents: Contents, report: Report) -> Iterator[Entry]:
     for entry in entries:
         if entry.kind is Kind.LINK:
             entry = replace(entry, target=safe_target(entry))
             if not entry.target:
                 report(entry.path, f"{LEADS_OUT}: left out")
                 continue
-        if in_git(entry.path.rpartition(b"/")[2]):
-            report(entry.path, "comes from the agent. Warning: git runs what its config and hooks name")
+        above, _, name = entry.path.rpartition(b"/")
+        pieces = [entry.target] if entry.kind is Kind.LINK else contents.of(entry)
+        if (in_git(name) or is_git_head(name, pieces)) and not in_git(above):
+            report(entry.path, "is git data from the agent. Warning: git would run its config and hooks")
         yield entry

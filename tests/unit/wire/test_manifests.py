@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import msgspec
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from wire import cbor
 from wire.errors import DecodeError
@@ -80,3 +84,17 @@ def test_a_link_that_leads_out_is_refused_by_name() -> None:
 )
 def test_where_a_link_may_lead(target: bytes, inside: bool) -> None:
     assert stays_inside(b"a/link", target) is inside
+
+
+@pytest.mark.parametrize(
+    "chunk", [b"", b"\x81\x80\x00", b"\x81\x9f\xff", b"\x81\xc2\x41\x01", b"\x81" * 999, b"\xff"]
+)
+def test_a_page_is_plain_deterministic_cbor(chunk: bytes) -> None:
+    with pytest.raises(DecodeError):
+        read_page(chunk)
+
+
+@given(st.binary(max_size=30))
+def test_any_bytes_are_a_root_or_a_decode_error(tail: bytes) -> None:
+    with suppress(DecodeError):
+        assert read_root(b"\x85\x01\x00\x00\x40" + tail).entries == 0

@@ -1,0 +1,76 @@
+"""A turn on a repository at another swarm, on real nodes, beside a local `rsync -a` of the same files.
+
+A turn is everything: choose and send the files, make the lender's repository, run a program that edits one file,
+and apply its change. rsync only copies one way, into a directory that it keeps.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from unittest import mock
+
+from benchmarks.report import Figure
+from mesh.api.client import Client
+from tests.support.processes import SOCKET_NAME, Federation, Home
+from tests.support.trees import repository, write
+from zenmesh import files
+
+AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
+MEAN_SIZE = 6_000  # bytes of a file
+PAUSE_S = 3.0  # between turns, as a person reads the answer
+
+
+def run() -> Iterator[Figure]:
+    """All figures of this module."""
+    pool = {"type": "editor", "command": ["sh", "-c", "echo more >> README"]}
+    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
+        home, _ = federation.form("alpha", "beta", agents={"beta": pool})
+        home.wait_until(lambda _: home.call("agents")["offers"], "agents are offered")
+        with mock.patch.dict(os.environ, XDG_STATE_HOME=directory):
+            for count in AIMS:
+                yield from _turns(home, make_repository(Path(directory, str(count)), count), count)
+
+
+def make_repository(top: Path, count: int) -> Path:
+    """Write and commit files of different sizes, twenty in a directory."""
+    draw = random.Random(count)
+    names = (f"part{number // 400}/module{number // 20}/file{number}.py" for number in range(count))
+    for name in names:
+        write(top, {name: draw.randbytes(int(draw.expovariate(2 / MEAN_SIZE))).hex()})
+    return repository(top, {"README": ""})
+
+
+def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
+    store = files.NodeChunks(Client(home.directory / SOCKET_NAME).call_raw)
+
+    def turn() -> None:
+        sent = files.send_repository(top, store, print)
+        task = home.call("task/submit", {"type": "editor", "files": sent.hex(), "repo": True, "want_files": True})
+        while task["state"] in ("QUEUED", "RUNNING"):
+            task = home.call("task/wait", {"task": task["id"], "wait_s": 20})
+        assert files.apply(sent, bytes.fromhex(task["files"]), store, print) == [files.Change("README", "modified")]
+
+    def rsync() -> None:
+        subprocess.run(["rsync", "-a", "--exclude=.git", f"{top}/", f"{top}.copy"], check=True)
+
+    for when, aim in zip(("the first time", "after one edit"), AIMS[count], strict=True):
+        base = _timed(rsync) if shutil.which("rsync") else None
+        took = _timed(turn)
+        yield Figure(
+            name=f"a turn on {count:,} files, {when}", value=f"{took:.2f} s", ratio=base and took / base, aim=aim
+        )
+
+
+def _timed(work: Callable[[], None]) -> float:
+    os.sync()
+    time.sleep(PAUSE_S)
+    start = time.perf_counter()
+    work()
+    return time.perf_counter() - start

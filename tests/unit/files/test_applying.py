@@ -1,0 +1,220 @@
+"""Diff and apply: what comes back, how it merges, and each promise of the manual against a dishonest lender."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+
+import pytest
+
+from tests.support.trees import LINES, as_git_sees, exactly, sh, write
+from zenmesh import files
+from zenmesh._manifest import CHUNK, Entry, Kind
+from zenmesh.files import working_tree
+from zenmesh.files.packer import Packer
+
+MIXED = r"""
+echo more >> app.py; chmod +x app.py; git mv old.py new.py; rm -r lib; echo now a file > lib
+mkdir -p a/b; printf '\0\1' > a/b/logo.png; touch .gitignore app.pyc; git commit -qam done
+"""
+
+
+def forge(loan, script):
+    """Let a lender return whatever `script` makes in an empty directory."""
+    loan.turn("true")
+    files.empty(loan.task)
+    sh(loan.task, script)
+    loan.result = files.snapshot(loan.task, loan.store, pytest.fail)
+
+
+def test_edits_renames_modes_and_binaries_come_back(loan):
+    loan.turn(MIXED)
+    expected = {"app.py": "modified", "new.py": "renamed", "lib/util.py": "deleted"}
+    assert loan.changes() == expected | {"lib": "added", "a/b/logo.png": "added"}
+    assert all(text in loan.diff() for text in (b"rename from old.py", b"new mode 100755", b"GIT binary patch"))
+    git = exactly(loan.directory / ".git")
+    assert files.Change("new.py", "renamed", "old.py") in loan.apply()
+    assert exactly(loan.directory / ".git") == git
+    assert loan.apply() == []
+
+
+def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
+    loan.turn(MIXED)
+    write(loan.directory, {"app.py": "mine\n" + LINES, "old.py": "mine\n" + LINES.upper()})
+    (loan.directory / "app.py").chmod(0o640)
+    loan.apply()
+    assert sh(loan.directory, "cat app.py new.py; test ! -e old.py") == f"mine\n{LINES}more\nmine\n{LINES.upper()}"
+    assert (loan.directory / "app.py").stat().st_mode & 0o777 == 0o750
+    assert loan.apply() == []
+
+
+@pytest.mark.parametrize(
+    ("user", "path", "why"),
+    [
+        ("echo other >> app.py", "app.py", "the same lines"),
+        (r"printf '\0' >> app.py", "app.py", "binary"),
+        ("rm app.py", "app.py", "you deleted it"),
+        ("rm old.py", "old.py", "the agent renamed it"),
+        ("echo mine > new.py", "new.py", "another file there"),
+        ("echo mine >> lib/util.py", "lib/util.py", "the agent deleted it"),
+        ("touch lib/mine", "lib", "lib/mine is in the way"),
+        ("ln -s ../decoy a", "a/b/logo.png", "a is in the way"),
+        ("ln -sf ../decoy/secret app.py", "app.py", "links cannot be merged"),
+        ("rm -r lib; ln -s ../decoy lib", "lib", "another file there"),
+        ("rm app.py; mkfifo app.py", "app.py", "no regular file"),
+    ],
+)
+def test_a_conflict_is_named_and_nothing_is_written(loan, decoy, user, path, why):
+    loan.turn(MIXED)
+    sh(loan.directory, user)
+    before = exactly(loan.directory)
+    with pytest.raises(files.Conflict, match=why) as caught:
+        loan.apply()
+    assert path in caught.value.paths
+    assert exactly(loan.directory) == before
+
+
+@pytest.mark.parametrize("failure", [OSError(errno.ENOSPC, "full"), KeyboardInterrupt()], ids=["full", "ctrl-c"])
+def test_a_failure_at_any_step_is_undone(loan, monkeypatch, failure):
+    loan.turn(MIXED)
+    before = as_git_sees(loan.directory), exactly(loan.directory).keys()
+    rename, left = os.rename, 0
+
+    def failing(*arguments, **options):
+        nonlocal left
+        left -= 1
+        if left == 0:
+            raise failure
+        rename(*arguments, **options)
+
+    monkeypatch.setattr(os, "rename", failing)
+    for step in itertools.count(1):
+        left = step
+        try:
+            loan.apply()
+            break
+        except (files.DirectoryError, KeyboardInterrupt):
+            assert (as_git_sees(loan.directory), exactly(loan.directory).keys()) == before
+    assert step > 6
+
+
+@pytest.mark.parametrize("step", range(7))
+def test_a_second_run_finishes_what_a_killed_one_began(loan, step):
+    loan.turn(MIXED + "rm app.pyc")
+    if not (child := os.fork()):
+        rename, count = os.rename, itertools.count()
+        os.rename = lambda *names, **places: os._exit(9) if next(count) == step else rename(*names, **places)
+        try:
+            loan.apply()
+        finally:
+            os._exit(0)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 9
+    loan.apply()
+    sh(loan.directory, "rm -r .env .zenmesh-apply-*")
+    assert as_git_sees(loan.directory) == as_git_sees(loan.task)
+
+
+def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypatch):
+    loan.turn(MIXED)
+    change = working_tree.WorkingTree.change
+    monkeypatch.setattr(
+        working_tree.WorkingTree, "change", lambda *all_: (write(loan.directory, {"app.py": "saved"}), change(*all_))
+    )
+    with pytest.raises(files.Conflict, match="changed just now"):
+        loan.apply()
+    assert (loan.directory / "app.py").read_text() == "saved"
+
+
+@pytest.mark.parametrize(
+    ("script", "why"),
+    [
+        ("mkdir -p .git/hooks; touch .git/config .git/hooks/pre-commit", "belongs to a .git"),
+        (
+            "mkdir .GIT '.git. ' git~1 .g\u200cit; for d in .??* git~1; do touch \"$d/config\"; done",
+            "belongs to a .git",
+        ),
+        ("mkdir lib; echo gitdir: x > lib/.git", "belongs to a .git"),
+        ("mkdir lib; echo ref: refs/heads/main > lib/HEAD", "turn its directory into a .git"),
+        ("ln -s .git/hooks hooks", "a link into a .git"),
+        ("ln -s ../decoy out; ln -s /etc etc", "leads out"),
+        ("mkdir .venv; touch .venv/start.pth .venv/.gitignore .env", "git ignores it"),
+        ("touch .zenmeshignore", "only you change it"),
+    ],
+)
+def test_what_could_do_harm_is_left_out_and_named(loan, script, why):
+    forge(loan, script)
+    before = exactly(loan.directory)
+    assert loan.apply() == []
+    assert exactly(loan.directory) == before
+    assert {why in line for line in loan.told} == {True}
+
+
+def test_a_git_directory_of_another_name_is_not_written(loan):
+    sh(loan.directory, "git init -q --separate-git-dir=meta")
+    forge(loan, "mkdir -p meta/hooks; touch meta/hooks/pre-commit")
+    assert loan.apply() == []
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [Entry(b"../decoy/secret", Kind.DELETED)],
+        [Entry(b"../decoy/new", Kind.FILE)],
+        [Entry(b"x", Kind.LINK, target=b"../decoy"), Entry(b"x/new", Kind.FILE)],
+        [Entry(b"x", Kind.LINK, target=b"../decoy"), Entry(b"x", Kind.DIRECTORY), Entry(b"x/new", Kind.FILE)],
+        [Entry(b"x", Kind.PROGRAM, mode=0o4755)],
+        [Entry(b"a", Kind.FILE), Entry(b"b", Kind.FILE, 1, 0, bytes(32))],
+        [Entry(b"a", Kind.FILE), Entry(b"x" * 300, Kind.FILE)],
+    ],
+)
+def test_a_broken_result_writes_nothing_anywhere(loan, decoy, entries, tmp_path):
+    loan.turn("true")
+    packer = Packer(loan.store)
+    for entry in entries:
+        packer.add(entry)
+    loan.result, before = packer.finish(), as_git_sees(loan.directory)
+    with pytest.raises(files.DirectoryError):
+        loan.apply()
+    with pytest.raises(files.DirectoryError):
+        files.restore(loan.result, loan.store, tmp_path / "restored")
+    assert as_git_sees(loan.directory) == before
+    assert not (tmp_path / "restored").exists()
+
+
+def test_a_file_that_was_not_sent_is_neither_deleted_nor_replaced(loan):
+    loan.turn("echo theirs > app.py", "app.py")
+    with pytest.raises(files.Conflict):
+        loan.apply()
+    packer = Packer(loan.store)
+    packer.add(Entry(b".env", Kind.DELETED))
+    loan.result = packer.finish()
+    assert loan.apply() == []
+
+
+def test_a_hard_link_does_not_carry_a_change_outside(loan, decoy):
+    sh(loan.directory, "ln -f ../decoy/util.py lib/util.py")
+    loan.turn("echo changed > lib/util.py")
+    assert loan.apply() == [files.Change("lib/util.py", "modified")]
+
+
+def test_a_huge_change_is_not_given_to_git(loan):
+    loan.turn("true")
+    packer = Packer(loan.store)
+    packer.add(Entry(b"huge", Kind.FILE, 2048 * CHUNK, 0, loan.store.put(bytes(CHUNK)) * 2048))
+    loan.result = packer.finish()
+    with pytest.raises(files.DirectoryError, match="too much for a diff"):
+        loan.diff()
+
+
+def test_out_tells_deletions_links_and_git_data(loan, tmp_path):
+    loan.turn("rm old.py; ln -s /etc '\x1b[2J'")
+    files.download(loan.result, loan.store, tmp_path / "one", loan.told.append)
+    assert loan.told == [
+        r"\x1b[2J is a link that leads out of the directory: left out",
+        "old.py was deleted by the agent",
+    ]
+    forge(loan, "git init -q --template=; git init -q --bare --template= bare")
+    told = []
+    files.download(loan.result, loan.store, tmp_path / "two", told.append)
+    assert [line.split()[0] for line in told if "Warning" in line] == [".git", "bare/HEAD"]

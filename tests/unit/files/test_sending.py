@@ -1,0 +1,134 @@
+"""Which files an agent gets: from directories, from repositories, and in later turns of a conversation."""
+
+from __future__ import annotations
+
+import io
+import os
+
+import pytest
+
+from tests.support.trees import LINES, Loan, MemoryChunks, as_git_sees, repository, sh, write
+from zenmesh import files
+from zenmesh._manifest import CHUNK
+
+
+def test_a_repository_travels_as_it_is_without_what_git_ignores(loan):
+    sh(loan.directory, "rm old.py; touch new.py kept.pyc; git add -f kept.pyc; git init -q inner; touch inner/x")
+    seen = loan.turn("git ls-files; git rev-list --count HEAD; echo changed > kept.pyc")
+    assert seen.split() == [".gitignore", "app.py", "kept.pyc", "lib/util.py", "new.py", "1"]
+    assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
+    assert loan.changes() == {"kept.pyc": "modified"}
+    assert loan.told == ["inner/ is a repository of its own, and no submodule: left out"]
+
+
+def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):
+    write(loan.directory, {".git/info/exclude": "/lib/notes\n"})
+    part = Loan(loan.directory / "lib", loan.task)
+    assert part.turn("touch a.pyc; echo more >> util.py; git status -s; touch notes") == " M util.py\n"
+    assert sh(part.directory, "git apply --numstat", part.diff()) == "1\t0\tlib/util.py\n"
+    assert part.apply(loan.directory) == [files.Change("util.py", "modified")]
+
+
+def test_worktrees_and_submodules(loan, tmp_path):
+    repository(tmp_path / "module", {"inner.py": "inner\n", ".gitignore": "*.o\n"})
+    sh(loan.directory, "git submodule -q add ../module; git commit -qm module; git worktree add -q ../second")
+    second = Loan(tmp_path / "second", loan.task)
+    second.turn("true")
+    assert second.told == ["module is a submodule that is not checked out: left out"]
+    sh(second.directory, "git submodule -q update --init; touch module/a.o")
+    assert second.turn("cd module; ls -A; echo more >> inner.py; touch new.py b.o").split() == [
+        ".gitignore",
+        "inner.py",
+    ]
+    second.apply()
+    assert sh(second.directory / "module", "git status -s") == " M inner.py\n?? new.py\n"
+
+
+def test_a_hook_of_another_repository_can_send(loan, monkeypatch):
+    monkeypatch.setenv("GIT_DIR", "elsewhere")
+    assert loan.turn("cat lib/util.py") == "util\n"
+
+
+def test_no_repository_is_said(tmp_path):
+    with pytest.raises(files.DirectoryError, match="is not in a git repository"):
+        files.send_repository(tmp_path, MemoryChunks(), pytest.fail)
+
+
+def test_a_directory_warns_of_ignored_files_and_names_what_stays(loan):
+    sh(loan.directory, 'mkdir .venv; ln -s /usr/bin/python3 .venv/python; mkfifo pipe; ln -s "$PWD/app.py" main')
+    files.receive(files.send_directory(loan.directory, loan.store, loan.told.append), loan.store, loan.task)
+    assert [os.readlink(loan.task / name) for name in (".venv/python", "main")] == ["/usr/bin/python3", "app.py"]
+    assert loan.told[0] == "pipe is a socket or a named pipe: left out"
+    assert "what git ignores: .env, .venv." in loan.told[1]
+    assert "sending .git," in loan.told[2]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_excludes(loan, encoding):
+    (loan.directory / ".zenmeshignore").write_bytes(".*\r\n*.py\r\n!app.py\r\n!util.py\r\n".encode(encoding))
+    root = files.send_directory(loan.directory, loan.store, pytest.fail, ["./lib/"])
+    assert [entry.path for entry in files.entries_of(root, loan.store)] == [b"app.py"]
+
+
+@pytest.mark.parametrize("how", ["not", "by zenmesh", "by git"])
+def test_the_next_turn_has_the_work_of_both_however_it_was_applied(loan, how):
+    loan.turn("echo one >> app.py; echo new > new.py", "lib")
+    if how == "by zenmesh":
+        loan.apply()
+    elif how == "by git":
+        sh(loan.directory, "git apply", loan.diff())
+    write(loan.directory, {"app.py": "mine\n" + (loan.directory / "app.py").read_text()})
+    assert loan.turn("cat app.py new.py; test ! -e lib; echo two >> app.py") == f"mine\n{LINES}one\nnew\n"
+    sh(loan.directory, "git apply --check", loan.diff())
+    loan.apply()
+    assert sh(loan.directory, "cat app.py new.py") == f"mine\n{LINES}one\ntwo\nnew\n"
+
+
+def test_what_the_user_undid_stays_undone(loan):
+    loan.turn("echo one >> app.py; touch new.py")
+    loan.apply()
+    sh(loan.directory, "git checkout -q app.py; rm new.py")
+    assert loan.turn("cat app.py; test ! -e new.py") == LINES
+
+
+def test_turns_can_be_applied_in_order_afterwards(loan):
+    loan.turn("echo one >> app.py; touch draft")
+    first = loan.sent, loan.result
+    loan.turn("echo two >> app.py; rm draft")
+    files.apply(*first, loan.store, pytest.fail)
+    loan.apply()
+    (loan.directory / ".env").unlink()
+    assert as_git_sees(loan.directory) == as_git_sees(loan.task)
+
+
+def test_the_users_lines_win_in_the_next_turn(loan):
+    loan.turn(lambda task: write(task, {"app.py": f"top\n{LINES}theirs\n"}))
+    write(loan.directory, {"app.py": LINES + "mine\n"})
+    assert loan.turn("cat app.py") == f"top\n{LINES}mine\n"
+    assert loan.told == ["app.py goes to the agent with your edit: both of you changed the same lines"]
+
+
+def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):
+    write(loan.directory, {".venv/a/key": "made-up", "lib/[a] *.pyc": "made-up"})
+    loan.turn("rm .gitignore")
+    loan.apply()
+    assert [line.partition(" is no longer ignored")[0] for line in loan.told] == [".env", ".venv", "lib/[a] *.pyc"]
+    for _ in range(2):
+        loan.turn("true")
+    assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
+
+
+def test_without_a_note_the_directory_is_asked_for(loan, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
+    loan.turn("touch new.py")
+    with pytest.raises(files.DirectoryError, match="name it with --repo"):
+        loan.apply()
+    assert loan.apply(loan.directory / "lib") == [files.Change("new.py", "added")]
+
+
+@pytest.mark.parametrize("size", [0, 1, CHUNK, 2 * CHUNK + 1])
+def test_a_single_file(size):
+    store, data = MemoryChunks(), (bytes(range(251)) * (size // 251 + 1))[:size]
+    root = files.pack_file("input", data, store)
+    assert root == files.pack_file("input", io.BytesIO(data), store)
+    assert b"".join(files.read_file(root, store)) == data
