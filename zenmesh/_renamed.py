@@ -44,6 +44,7 @@ MODULES = {
     "bootstrap.takeovers": "bootstrap.identity.takeovers",
     "bootstrap.trace_file": "bootstrap.daemon.trace_file",
     "bootstrap.verifying": "bootstrap.client.verify",
+    "mesh.agents.directories": "zenmesh.files",
     "mesh.protocol.admission": "mesh.protocol.members.admission",
     "mesh.protocol.agent_files": "mesh.protocol.work.files",
     "mesh.protocol.agent_messages": "mesh.protocol.work.messages",
