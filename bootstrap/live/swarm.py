@@ -11,7 +11,7 @@ import json
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -63,6 +63,20 @@ class Swarm:
             self.process = self.launch(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
+
+    @contextlib.contextmanager
+    def web(self, *arguments: str) -> Iterator[str]:
+        """Run `zenmesh web` on a free port of loopback; its login link. Raises Unavailable if it does not start."""
+        command = [*ZENMESH, "web", "--home", str(self.path), "--listen", "127.0.0.1:0", "--json", *arguments]
+        with self.launch(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as server:
+            try:
+                assert server.stdout is not None, "it is a pipe"
+                said = json.loads(server.stdout.readline() or "{}")
+                if "link" not in said:
+                    raise Unavailable(f"`zenmesh web` did not start: {said}")
+                yield said["link"]
+            finally:
+                server.terminate()
 
     def discover(self) -> set[str]:
         """The swarms that `zenmesh discover` shows where this one's node is."""

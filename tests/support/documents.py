@@ -31,7 +31,7 @@ ROOT = Path(__file__).parents[2]
 
 SHOWN = ("console", "sh")
 OTHER = ("text", "json", "python", "toml", "mermaid", "layout")
-NODE = "zenmesh run"  # the one command that does not come back
+SERVERS = ("zenmesh run ", "zenmesh up ", "zenmesh web ")  # the commands that do not come back
 
 _BLOCK = re.compile(
     r"(?:^<!-- not run: (?P<reason>.+) -->\n)?^```(?P<language>.*)\n(?P<text>(?:.*\n)*?)```$", re.MULTILINE
@@ -56,7 +56,7 @@ class Command:
     @property
     def is_node(self) -> bool:
         """Whether it stays in the foreground until it is ended."""
-        return self.text == NODE or self.text.startswith(f"{NODE} ")
+        return f"{self.text} ".startswith(SERVERS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
