@@ -107,7 +107,7 @@ def _live(directory: Path, decisions: int) -> None:
             chain.append(block, chain.validators().certify(core, {me.swarm: sign_core(core, key)}))
     store, _ = Store.open(home.state, expected=True)
     store.compact({CHAIN_FILE: cbor.encode([cbor.encode_struct(BlockRecord(*one)) for one in chain.records()])})
-    newest = chain.landmarks.newest(chain.height)
+    newest = chain.checkpoints.newest(chain.height)
     assert newest is not None
     store.save_file(CHECKPOINT_FILE, checkpoint.encode(chain.saved(newest)), durable=False)
     store.close(None)

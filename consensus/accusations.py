@@ -20,7 +20,7 @@ from consensus.fields import Bytes16, Bytes32, Natural
 from consensus.statements import Statement, open_statement
 from consensus.validators import ValidatorSet
 from wire import cbor, cose, keys
-from wire.errors import BadSignature, Overtaken, ProtocolViolation
+from wire.errors import BadSignature, ProtocolViolation, Stale
 from wire.ids import SwarmId
 from wire.types import KIB, ContentType
 
@@ -54,12 +54,12 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
     """The accusation in `raw`, by a voter against another one.
 
     Raises:
-        Overtaken: of an epoch that is not that of `voters`.
+        Stale: of an epoch that is not that of `voters`.
         RemoteError: malformed, forged, or about nobody who votes.
     """
     body, key = open_statement(raw, ContentType.ACCUSE, Accusation, federation, MAX_ACCUSATION, verify)
     if body.epoch != voters.epoch:
-        raise Overtaken(f"an accusation of epoch {body.epoch}, not {voters.epoch}")
+        raise Stale(f"an accusation of epoch {body.epoch}, not {voters.epoch}")
     accuser, accused = (voters.validator(SwarmId(swarm)) for swarm in (body.accuser, body.accused))
     if accuser is None or key != accuser.key:
         raise BadSignature("an accusation that no voting queen signed")
@@ -80,7 +80,7 @@ def open_certificate(
     """The accusations of a certificate: all of one charge, each of another accuser, together heavy enough.
 
     Raises:
-        Overtaken: of another epoch.
+        Stale: of another epoch.
         RemoteError: one of them is malformed or forged, or together they confirm nothing.
     """
     bodies = [open_accusation(raw, voters, federation, verify) for raw in raws]

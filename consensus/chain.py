@@ -42,8 +42,8 @@ from consensus.checkpoint import Saved
 from consensus.clock import ChainClock
 from consensus.genesis import Genesis, parse_genesis
 from consensus.growth import Growth
-from consensus.history import Checkpoint, History, Landmarks, Record, bounded, hash_of
-from consensus.reader import Moment, Reader
+from consensus.history import Checkpoint, CheckpointIndex, History, Record, bounded, hash_of
+from consensus.reader import HistoricalState, Reader
 from consensus.replays import Replays
 from consensus.state import Context, State, Step, Surplus
 from consensus.tickets import Anchor
@@ -78,7 +78,7 @@ class Chain(Reader):
         self._verify = verify
         self._anchor = anchor
         self._history = History()
-        self.landmarks = Landmarks()
+        self.checkpoints = CheckpointIndex()
         self.replays = Replays()
         self.growth = Growth()
         self._clock = ChainClock()
@@ -99,9 +99,9 @@ class Chain(Reader):
         """The same chain, to grow on its own; what it is made of never changes, so nothing is verified again."""
         twin = Chain(self.genesis, verify or self._verify, self._anchor)
         twin.adopt(self)
-        twin._history, twin.landmarks, twin.replays = (
+        twin._history, twin.checkpoints, twin.replays = (
             self._history.copy(),
-            self.landmarks.copy(),
+            self.checkpoints.copy(),
             self.replays.copy(),
         )
         twin.growth = self.growth.copy()
@@ -109,7 +109,7 @@ class Chain(Reader):
 
     def adopt(self, other: Chain) -> None:
         """Be where `other` is, which has grown from a copy of this and is used no more."""
-        self._history, self.landmarks, self.replays = other._history, other.landmarks, other.replays
+        self._history, self.checkpoints, self.replays = other._history, other.checkpoints, other.replays
         self.growth = other.growth
         self._last, self.state, self.head_hash = other._last, other.state, other.head_hash
         self._base, self._remembers = other._base, other._remembers
@@ -119,12 +119,12 @@ class Chain(Reader):
 
     def saved(self, height: int) -> Saved:
         """The checkpoint at `height`, and all that a node knows by the blocks before it."""
-        state, position = self.landmarks.checkpoint(height)
+        state, position = self.checkpoints.checkpoint(height)
         return Saved(
             position=position,
             epoch=state.epoch,
-            state=self.landmarks.whole_image(height),
-            turns=tuple(self.landmarks.turns.between(0, height)),
+            state=self.checkpoints.whole_image(height),
+            turns=tuple(self.checkpoints.turns.between(0, height)),
             replays=self.replays.rows(),
             growth=self.growth.rows(),
             time_ms=self.time_ms,
@@ -151,13 +151,13 @@ class Chain(Reader):
         if not whole or said != (history.height + 1, state.epoch, hash_of(head) or block.parent_hash, state.hash):
             raise DecodeError("a checkpoint of another state than the one that the next block names")
         self._check_certificate(
-            Moment(self.genesis, state), block, block_hash(following.block), following.certificate
+            HistoricalState(self.genesis, state), block, block_hash(following.block), following.certificate
         )
         self._history, self._last, self.state = history, last, state
         self.head_hash = self._base = Digest(block.parent_hash)
         for first in history.tail(0)[:1]:
             self._base = Digest(cbor.decode_as(first.block, Block, MAX_BLOCK).parent_hash)
-        self.landmarks.resume(history.height, Checkpoint(state, saved.position), saved.turns)
+        self.checkpoints.resume(history.height, Checkpoint(state, saved.position), saved.turns)
         self.replays, self.growth = Replays(dict(saved.replays)), Growth.restored(saved.growth, saved.time_ms)
         return saved.position
 
@@ -213,7 +213,7 @@ class Chain(Reader):
 
     def changes(self, after: int) -> list[bytes]:
         """The blocks behind the height `after` that changed the membership: each ended an epoch."""
-        return [self._history.nth(turn.position).block for turn in self.landmarks.turns.between(after, self.height)]
+        return [self._history.nth(turn.position).block for turn in self.checkpoints.turns.between(after, self.height)]
 
     def records(self) -> list[Record]:
         """What makes this chain of its genesis, in order."""
@@ -221,13 +221,13 @@ class Chain(Reader):
 
     def way_to(self, height: int) -> list[Record]:
         """What proves the block of `height`, from `first` on, to who has the genesis."""
-        return self.landmarks.way(self._history, height)
+        return self.checkpoints.way(self._history, height)
 
     def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[Record]:
         """Records by which a chain of `height` comes to the last checkpoint here, and over no more than `pass_not`;
         up to `max_bytes` and 256 of them."""
         end = self.height if pass_not is None else pass_not
-        return bounded(self.landmarks.course(self._history, height, end), max_bytes, _PAGE)
+        return bounded(self.checkpoints.course(self._history, height, end), max_bytes, _PAGE)
 
     # growing
 
@@ -255,7 +255,7 @@ class Chain(Reader):
         self._check_certificate(self, block, digest, record.certificate)
         state = self._judge(block, digest)
         self._check_anchor(block.height, digest)
-        self.landmarks.note(block.height, self.state, state, self._history.size, landed=landed)
+        self.checkpoints.note(block.height, self.state, state, self._history.size, landed=landed)
         self.replays.note(self.standing, state.standing, block.time_ms)
         self.growth.note(block.txs, block.time_ms)
         self._history.append(record)
@@ -381,7 +381,7 @@ class Chain(Reader):
         known = self._history.at(block.height)
         if known is None or known.block == raw:  # what is held no more proves nothing against anybody
             return False
-        then = Moment(self.genesis, self.landmarks.during(block.height, self.genesis) or self.state)
+        then = HistoricalState(self.genesis, self.checkpoints.during(block.height, self.genesis) or self.state)
         self._check_certificate(then, block, block_hash(raw), certificate)
         raise Equivocation(
             f"two blocks are certified for height {block.height}",

@@ -21,7 +21,7 @@ from consensus.governance.standing import Standing
 from consensus.membership import Membership, MemberState
 from consensus.view import MAX_STATEMENT, View
 from wire import cbor, cose
-from wire.errors import BadSignature, Overtaken, ProtocolViolation
+from wire.errors import BadSignature, ProtocolViolation, Stale
 from wire.ids import SwarmId
 from wire.types import ContentType
 
@@ -46,7 +46,7 @@ def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, Standing]:
 def _handed_over(view: View, ready: Sequence[SwarmId]) -> tuple[Membership, Standing]:
     """Who is ready governs; the others learn again, until they prove to be alive."""
     if view.standing.governed:
-        raise Overtaken("the queens govern already")
+        raise Stale("the queens govern already")
     membership = view.membership
     for member in membership.members():
         if member.state is MemberState.ACTIVE and member.swarm not in ready:

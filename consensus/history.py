@@ -107,7 +107,7 @@ class Checkpoint(NamedTuple):
     position: int
 
 
-class Landmarks:
+class CheckpointIndex:
     """The states by which a way is shown: before each block that ended an epoch, and at the last checkpoints."""
 
     def __init__(self, spacing: int = SPACING) -> None:
@@ -117,9 +117,9 @@ class Landmarks:
         self._images: dict[int, bytes] = {}  # of checkpoints, whole
         self.saved: int | None = None  # the checkpoint that the disk has
 
-    def copy(self) -> Landmarks:
+    def copy(self) -> CheckpointIndex:
         """The same, to grow on its own."""
-        twin = Landmarks(self.spacing)
+        twin = CheckpointIndex(self.spacing)
         twin.turns, twin._checkpoints, twin.saved = self.turns.copy(), dict(self._checkpoints), self.saved
         return twin
 

@@ -30,7 +30,7 @@ from consensus.certificates import Backup, MemberCert
 from consensus.quorum import SMALL_FEDERATION, QuorumRule, QuorumSetting, clamped
 from consensus.state_hash import hash_of
 from consensus.validators import Validator, ValidatorSet
-from wire.errors import Offence, Overtaken, ProtocolViolation, RemoteError
+from wire.errors import Offence, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, PeerId, PublicKey, SwarmId
 
 
@@ -176,7 +176,7 @@ class Membership:
         """The swarm of `cert` belongs, with `weight`, else what its certificate claims; raises RemoteError when it
         does already, its name is taken, or it was expelled."""
         if self.member(cert.swarm) is not None:
-            raise Overtaken(f"{cert.name} is a member already")
+            raise Stale(f"{cert.name} is a member already")
         if self.by_name(cert.name) is not None:
             raise ProtocolViolation(f"the name {cert.name!r} is taken: choose another with `zenmesh init --swarm`")
         self._check_nodes(cert)
@@ -203,16 +203,16 @@ class Membership:
         return self._with(member, consumed)
 
     def check_returns(self, swarm: SwarmId) -> None:
-        """Raises Overtaken for one that was expelled: no ticket and no admission undoes what was decided."""
+        """Raises Stale for one that was expelled: no ticket and no admission undoes what was decided."""
         past = self.everyone.get(swarm)
         if past is not None and past.state is MemberState.EXPELLED:
-            raise Overtaken("this swarm was expelled: the members alone bring it back (`zenmesh reinstate`)")
+            raise Stale("this swarm was expelled: the members alone bring it back (`zenmesh reinstate`)")
 
     def promote(self, swarm: SwarmId) -> Membership:
         """A learner, or one that was suspended, gets its weight."""
         member = self._require(swarm)
         if member.state not in _RETURNS:
-            raise Overtaken(f"{member.name} is no learner")
+            raise Stale(f"{member.name} is no learner")
         return self._with(replace(member, state=MemberState.ACTIVE, certified_weight=max(member.certified_weight, 1)))
 
     def bump(self, cert: MemberCert, close: tuple[int, bytes]) -> Membership:
@@ -232,9 +232,9 @@ class Membership:
         if cert.body.root_key != member.root_key or cert.name != member.name:
             raise ProtocolViolation("a certificate keeps the swarm's root key and name")
         if (cert.term, cert.queen_key, cert.peer) != (member.term, member.queen_key, member.peer):
-            raise Overtaken(f"a certificate of another term or queen than the one that {member.name} has")
+            raise Stale(f"a certificate of another term or queen than the one that {member.name} has")
         if cert.body.not_after_ms <= member.not_after_ms:
-            raise Overtaken(f"a certificate that ends no later than the one that {member.name} has")
+            raise Stale(f"a certificate that ends no later than the one that {member.name} has")
         self._check_nodes(cert)
         return self._with(_certified(member, cert))
 
@@ -257,16 +257,16 @@ class Membership:
         detail = f"{member.name} is in term {member.term} already"
         known = member.terms.get(cert.term)
         ordered = known is not None and (known.queen_key, known.peer) == (cert.queen_key, cert.peer)
-        return Overtaken(detail) if ordered else ProtocolViolation(detail, Offence.REPLAY)
+        return Stale(detail) if ordered else ProtocolViolation(detail, Offence.REPLAY)
 
     def put(self, swarm: SwarmId, state: MemberState) -> Membership:
         """A member's standing becomes `state`: it goes, is suspended, quarantined, expelled, or learns again."""
         return self._with(replace(self._require(swarm), state=state))
 
     def leave(self, swarm: SwarmId) -> Membership:
-        """A member goes, of its own will; raises Overtaken from a quarantine, which a ticket would end otherwise."""
+        """A member goes, of its own will; raises Stale from a quarantine, which a ticket would end otherwise."""
         if self._require(swarm).state is MemberState.QUARANTINED:
-            raise Overtaken("who is in quarantine cannot leave: the members reinstate or expel it")
+            raise Stale("who is in quarantine cannot leave: the members reinstate or expel it")
         return self.put(swarm, MemberState.LEFT)
 
     def readmit(self, swarm: SwarmId) -> Membership:

@@ -101,7 +101,7 @@ class Reader:
         return known.close if known else None
 
 
-class Moment(Reader):
+class HistoricalState(Reader):
     """What could be asked of a chain while this was its state."""
 
     def __init__(self, genesis: Genesis, state: State) -> None:

@@ -20,14 +20,14 @@ from functools import cached_property
 from consensus import transactions
 from consensus.blocks import Block, decode_tx
 from consensus.genesis import Genesis
-from consensus.governance.actions import ACTIONS, Scene, goes_on, left_out, read_details
+from consensus.governance.actions import ACTIONS, ActionContext, goes_on, left_out, read_details
 from consensus.governance.standing import OpenProposal, Outcome, Standing
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.membership import VOTING, Membership, MemberState
 from consensus.validators import ValidatorSet
 from consensus.view import View
 from wire import keys
-from wire.errors import Offence, Overtaken, ProtocolViolation, RemoteError
+from wire.errors import Offence, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, tagged_hash
 
 MOST_CHANGED = 6  # a block changes voters of at most such a part of the weight, or a single one
@@ -159,7 +159,7 @@ class Step:
     def _effect(self, entry: OpenProposal, tally: Tally) -> None:
         body = entry.proposal.body
         details = read_details(body.subject, body.action, body.details)
-        scene = Scene(
+        scene = ActionContext(
             membership=self.membership,
             standing=self.standing,
             proposal=entry.proposal.id,
@@ -206,7 +206,7 @@ class Step:
         if not voters.validators:
             raise ProtocolViolation("nobody would be left who has a vote, and so nothing could be decided any more")
         if not voters.is_quorum(voter.swarm for voter in voters.validators):
-            raise Overtaken(  # what one node could do with, another one that is a block further may not
+            raise Stale(  # what one node could do with, another one that is a block further may not
                 "those who would be left with a vote could decide nothing any more: first bring back, or expel, who"
                 " is suspended or expired"
             )

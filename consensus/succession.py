@@ -22,7 +22,7 @@ from consensus.certificates import parse_member_cert
 from consensus.membership import VOTING, Member, Membership, MemberState
 from consensus.statements import open_statement
 from consensus.view import MAX_STATEMENT, View
-from wire.errors import Offence, Overtaken, ProtocolViolation
+from wire.errors import Offence, ProtocolViolation, Stale
 from wire.ids import SwarmId
 from wire.types import ContentType
 
@@ -37,7 +37,7 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
     accused = _failed(view, tx.accusations, ACCUSED_FOR_MS)
     member = view.membership.member(accused)
     if member is None or member.state not in VOTING:
-        raise Overtaken("the accused has no weight (any more)")
+        raise Stale("the accused has no weight (any more)")
     return view.membership.put(accused, MemberState.SUSPENDED)
 
 
@@ -49,14 +49,12 @@ def fail_over(view: View, tx: FailoverTx) -> Membership:
     )
     member = view.membership.member(SwarmId(statement.swarm))
     if member is None or statement.term != member.term + 1:
-        raise Overtaken("a failover into a term that does not come next: another queen took over, or it left")
+        raise Stale("a failover into a term that does not come next: another queen took over, or it left")
     backup = next((backup for backup in member.backups if backup.key == key), None)
     if backup is None:
-        raise Overtaken(
-            f"a failover by who is no backup of {member.name}: not any more, or not yet as far as we know"
-        )
+        raise Stale(f"a failover by who is no backup of {member.name}: not any more, or not yet as far as we know")
     if backup.not_after_ms <= view.time_ms:
-        raise Overtaken(f"a failover by a backup of {member.name} whose time has passed")
+        raise Stale(f"a failover by a backup of {member.name} whose time has passed")
     _check_fresh(view, statement.made_ms, FAILOVER_FOR_MS, "a failover")
     _check_confirmed(view, member, tx.accusations)
     return view.membership.fail_over(member.swarm, backup, (statement.close_seq, statement.close_hash))
@@ -66,7 +64,7 @@ def renew(view: View, tx: RenewTx) -> Membership:
     """The root key says anew, for the present term, who may take over and until when."""
     cert = parse_member_cert(tx.certificate, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
-        raise Overtaken("the certificate has expired: make a new one")
+        raise Stale("the certificate has expired: make a new one")
     return view.membership.renew(cert)
 
 
@@ -75,9 +73,9 @@ def expire(view: View, tx: ExpireTx) -> Membership:
     view.governed()
     member = view.membership.member(SwarmId(tx.swarm))
     if member is None or member.state not in VOTING or member.not_after_ms != tx.not_after_ms:
-        raise Overtaken("the end of a certificate that is not in force (any more), or of one who has no vote")
+        raise Stale("the end of a certificate that is not in force (any more), or of one who has no vote")
     if member.not_after_ms > view.time_ms:
-        raise Overtaken(f"the certificate of {member.name} has not ended yet, by the time of the block")
+        raise Stale(f"the certificate of {member.name} has not ended yet, by the time of the block")
     return view.membership.put(member.swarm, MemberState.EXPIRED)
 
 
@@ -86,7 +84,7 @@ def _check_confirmed(view: View, member: Member, raws: tuple[bytes, ...]) -> Non
     if member.state is MemberState.SUSPENDED and not raws:
         return
     if member.state not in VOTING:
-        raise Overtaken(f"{member.name} has no vote that somebody could take over")
+        raise Stale(f"{member.name} has no vote that somebody could take over")
     if not raws or _failed(view, raws, FAILOVER_FOR_MS) != member.swarm:
         raise ProtocolViolation("a failover without accusations, or by those of another swarm")
 
@@ -103,4 +101,4 @@ def _check_fresh(view: View, made_ms: int, for_ms: int, what: str) -> None:
     if made_ms > view.time_ms + CLOCKS_APART_MS:
         raise ProtocolViolation(f"{what} from the future", Offence.FUTURE_CLOCK)
     if made_ms <= view.time_ms - for_ms:
-        raise Overtaken(f"{what} that is too old: the accused may have recovered since")
+        raise Stale(f"{what} that is too old: the accused may have recovered since")

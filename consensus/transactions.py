@@ -41,7 +41,7 @@ from consensus.membership import Member, Membership, MemberState
 from consensus.validators import Validator, ValidatorSet
 from consensus.view import MAX_STATEMENT, View
 from wire import cbor, cose, keys
-from wire.errors import BadSignature, Overtaken, ProtocolViolation
+from wire.errors import BadSignature, ProtocolViolation, Stale
 from wire.ids import PublicKey, SwarmId
 from wire.types import ContentType
 
@@ -99,7 +99,7 @@ def new_queen_of(tx: TxBody, swarm: SwarmId, federation: bytes, verify: keys.Ver
 def _join(view: View, tx: JoinTx) -> Membership:
     cert = parse_member_cert(tx.certificate, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
-        raise Overtaken("the certificate has expired: make a new one with `zenmesh join`")
+        raise Stale("the certificate has expired: make a new one with `zenmesh join`")
     view.membership.check_returns(cert.swarm)  # before anybody is asked to vote on it
     inviter, ticket_id = _voucher(view, tx)
     decided = tx.approved and not view.standing.governed
@@ -125,9 +125,9 @@ def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
     grant = tickets.open_grant(tx.grant, inviter.queen_key, view.federation, view.verify)
     tickets.check_join(tx.join, grant, tx.certificate, view.verify)
     if grant.expires_ms <= view.time_ms:
-        raise Overtaken("the ticket has expired: ask for a new one (`zenmesh invite`)")
+        raise Stale("the ticket has expired: ask for a new one (`zenmesh invite`)")
     if grant.ticket_id in view.membership.consumed:
-        raise Overtaken("the ticket was used already: each admits one swarm; ask for a new one")
+        raise Stale("the ticket was used already: each admits one swarm; ask for a new one")
     _check_allowance(view, inviter, approved=tx.approved)
     return inviter.swarm, grant.ticket_id
 
@@ -154,14 +154,14 @@ def _check_allowance(view: View, inviter: Member, *, approved: bool) -> None:
 def _promote(view: View, tx: PromoteTx) -> Membership:
     member = view.membership.member(SwarmId(tx.swarm))
     if member is None:
-        raise Overtaken("a promotion of a swarm that is no member: not any more, or not yet as far as we know")
+        raise Stale("a promotion of a swarm that is no member: not any more, or not yet as far as we know")
     envelope = cose.open_as(
         tx.statement, ContentType.PROMOTE, view.federation, limit=MAX_STATEMENT, verify=view.verify
     )
     statement = cbor.decode_as(envelope.payload, PromoteStatement)
     about = (statement.federation, statement.swarm) == (view.federation, tx.swarm)
     if about and statement.height > view.height:  # which may have made another one its queen
-        raise Overtaken("a promotion that names a block which this chain does not have yet")
+        raise Stale("a promotion that names a block which this chain does not have yet")
     if envelope.kid != member.queen_key or not about:
         _check_fenced(member, envelope.kid, "a promotion")
         raise BadSignature("a promotion that the learner's queen did not sign")
@@ -169,11 +169,11 @@ def _promote(view: View, tx: PromoteTx) -> Membership:
     if known not in (None, statement.block_hash):
         raise ProtocolViolation("a promotion that names no recent block of this chain")
     if statement.height < view.height - PROMOTE_HEIGHTS:
-        raise Overtaken("a promotion that names no recent block of this chain: it has grown since")
+        raise Stale("a promotion that names no recent block of this chain: it has grown since")
     if member.not_after_ms <= view.time_ms:
-        raise Overtaken(f"the certificate of {member.name} has expired: a vote takes another one (`zenmesh renew`)")
+        raise Stale(f"the certificate of {member.name} has expired: a vote takes another one (`zenmesh renew`)")
     if reason := against_vote(view.genesis, view.membership, view.standing, member):
-        raise Overtaken(f"{member.name} has no vote until the members give it one: {reason}")
+        raise Stale(f"{member.name} has no vote until the members give it one: {reason}")
     return view.membership.promote(SwarmId(tx.swarm))
 
 
@@ -191,7 +191,7 @@ def against_vote(genesis: Genesis, membership: Membership, standing: Standing, m
 def _bump(view: View, tx: TermBumpTx) -> Membership:
     cert, statement = _open_bump(tx, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
-        raise Overtaken("the certificate of this new term has expired: make another one")
+        raise Stale("the certificate of this new term has expired: make another one")
     return view.membership.bump(cert, (statement.close_seq, statement.close_hash))
 
 
@@ -226,16 +226,16 @@ def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[
 
 
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
-    """Raises Overtaken when a queen of an earlier term signed: it may not know yet that its time is over."""
+    """Raises Stale when a queen of an earlier term signed: it may not know yet that its time is over."""
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):
-        raise Overtaken(f"{what} by a queen of the term before: another one speaks for the swarm since")
+        raise Stale(f"{what} by a queen of the term before: another one speaks for the swarm since")
 
 
 def _check_known(member: Member | None, term: int, what: str) -> None:
-    """Raises Overtaken for a term that is still to come here: whoever is ahead knows its queen."""
+    """Raises Stale for a term that is still to come here: whoever is ahead knows its queen."""
     if member is not None and term > member.term:
-        raise Overtaken(f"{what} in term {term} of {member.name}, of which this chain does not know yet")
+        raise Stale(f"{what} in term {term} of {member.name}, of which this chain does not know yet")
 
 
 def _leave(view: View, tx: LeaveTx) -> Membership:
@@ -249,7 +249,7 @@ def _leave(view: View, tx: LeaveTx) -> Membership:
     if statement.federation != view.federation:
         raise BadSignature("a leave of another federation")
     if member.state is MemberState.LEFT:
-        raise Overtaken(f"{member.name} has left already")
+        raise Stale(f"{member.name} has left already")
     if member.swarm == view.genesis.creator and not view.standing.governed:
         raise ProtocolViolation("the creator governs this federation and cannot leave it")
     return view.membership.leave(member.swarm)
@@ -261,13 +261,13 @@ def _propose(view: View, tx: ProposalTx) -> Standing:
     body = proposal.body
     _check_voter(view, proposal.proposer, body.term, signer, "a proposal")
     if proposal.id in standing.open or proposal.id in standing.outcomes:
-        raise Overtaken("this proposal is on the chain already")
+        raise Stale("this proposal is on the chain already")
     if body.deadline_ms <= view.time_ms:
-        raise Overtaken("the deadline of this proposal has passed")
+        raise Stale("the deadline of this proposal has passed")
     if body.deadline_ms > view.time_ms + MAX_DEADLINE_MS:
         raise ProtocolViolation("the deadline of a proposal is at most 7 days away")
     if len(standing.open) >= MAX_OPEN or standing.open_of(proposal.proposer) >= MAX_OPEN_OF_ONE:
-        raise Overtaken("too many proposals are open: wait until some are decided")
+        raise Stale("too many proposals are open: wait until some are decided")
     read_details(body.subject, body.action, body.details)
     check_rules(body, standing.protocol_version)
     return standing.proposed(OpenProposal(proposal=proposal, height=view.height + 1))
@@ -280,9 +280,9 @@ def _vote(view: View, tx: BallotTx) -> Standing:
     _check_voter(view, swarm, ballot.term, signer, "a ballot")
     entry = standing.open.get(ballot.proposal)
     if entry is None or swarm in entry.ballots:
-        raise Overtaken("the proposal of this ballot is not open (any more), or its voter has voted")
+        raise Stale("the proposal of this ballot is not open (any more), or its voter has voted")
     if entry.proposal.hash != ballot.proposal_hash:
-        raise Overtaken("a ballot on another proposal under this id: its proposer has made two")
+        raise Stale("a ballot on another proposal under this id: its proposer has made two")
     return standing.voted(ballot.proposal, swarm, ballot.choice)
 
 
@@ -293,7 +293,7 @@ def _check_voter(view: View, swarm: SwarmId, term: int, signer: bytes, what: str
         return
     member = view.membership.everyone.get(swarm)
     if member is not None and term in member.terms and member.terms[term].queen_key == signer:
-        raise Overtaken(f"{what} of {member.name}, which has no vote in this epoch")
+        raise Stale(f"{what} of {member.name}, which has no vote in this epoch")
     _check_known(member, term, what)
     raise BadSignature(f"{what} that no queen of its swarm signed")
 
@@ -303,9 +303,9 @@ def _quarantine(view: View, tx: QuarantineTx) -> Membership:
     key = evidence.convicted(tx.first, tx.second, view.federation, view.verify)
     culprits = [member for member in view.membership.members() if member.queen_key == key]
     if not culprits:
-        raise Overtaken("evidence against a key that speaks for nobody (any more)")
+        raise Stale("evidence against a key that speaks for nobody (any more)")
     if all(culprit.state is MemberState.QUARANTINED for culprit in culprits):
-        raise Overtaken(f"{culprits[0].name} is in quarantine already")
+        raise Stale(f"{culprits[0].name} is in quarantine already")
     membership = view.membership
     for culprit in culprits:  # one, unless an accomplice names the same key
         membership = membership.put(culprit.swarm, MemberState.QUARANTINED)

@@ -88,7 +88,7 @@ class ProtocolViolation(RemoteError):
     """Well-formed and authentic, but not allowed here and now."""
 
 
-class Overtaken(RemoteError):
+class Stale(RemoteError):
     """Right when it was sent, and settled since, or about what is not known here yet: who repeats until he sees the
     outcome sends some of these, and so does who is ahead."""
 

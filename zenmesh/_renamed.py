@@ -87,7 +87,7 @@ MODULES = {
     "mesh.protocol.moves": "mesh.protocol.work.migration_source",
     "mesh.protocol.neighbours": "mesh.protocol.peers.neighbours",
     "mesh.protocol.node": "mesh.protocol.node.node",
-    "mesh.protocol.operations": "mesh.protocol.node.operations",
+    "mesh.protocol.operations": "mesh.protocol.node.status",
     "mesh.protocol.paces": "mesh.protocol.replication.slow_peers",
     "mesh.protocol.penalties": "mesh.protocol.node.penalties",
     "mesh.protocol.places": "mesh.protocol.peers.addresses",

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from mesh.protocol.core.reachability import QuorumState, common_reach
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
-from mesh.protocol.node.operations import work
+from mesh.protocol.node.status import Status
 from mesh.runtime import clock
 
 FREE_MEMORY = "MemAvailable:"
@@ -15,7 +16,7 @@ def gauges_of(node: Node) -> dict[str, int | float]:
     context = node.context
     now = clock.now()
     seen = common_reach(context, now)
-    health = node.operations.health.counts(now)
+    health = node.services.find(Status).health.counts(now)
     return {
         "node_links": len(context.links),
         "node_members": len(context.chain.members()),
@@ -24,10 +25,10 @@ def gauges_of(node: Node) -> dict[str, int | float]:
         "node_epoch": context.chain.epoch,
         "node_quorate": int(seen.state is QuorumState.QUORATE),
         "node_weight_in_reach": seen.weight,
-        "node_view": node.deciding.replica.view,
+        "node_view": node.services.find(ReplicaDriver).replica.view,
         "node_open_proposals": len(context.chain.standing.open),
         "node_decisions_remembered": len(context.chain.standing.outcomes),
-        **{f"node_{name}": int(count) for name, count in work(node).items()},
+        **{f"node_{name}": int(count) for name, count in node.services.find(Status).work().items()},
     }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from chaos.rules import Rules
+from mesh.protocol.replication.anti_entropy import AntiEntropy
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -14,6 +15,6 @@ class Sleeping(Rules):
     """A node wants no session with anybody: it lives on what it is told in passing."""
 
     def booted(self, process: Running) -> None:
-        doubts = process.node.syncing.doubts
+        doubts = process.node.services.find(AntiEntropy).scheduler
         doubts.certain = lambda peer: None  # type: ignore[method-assign]
         doubts.differs = lambda peer, root, now, patient=False: None  # type: ignore[method-assign]

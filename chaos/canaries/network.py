@@ -10,10 +10,11 @@ from crdt.ops import Author
 from crdt.owner_log import Limits
 from crdt.sync.shares import Shares
 from crdt.sync.staging import Staging
-from mesh.protocol.governance.replica_driver import Deciding
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Contact, Dialer
 from mesh.protocol.peers.relaying import carrier_of, through
+from mesh.protocol.replication.anti_entropy import AntiEntropy
 from wire.errors import ProtocolViolation
 from wire.ids import PeerId, SwarmId
 from wire.types import Channel, MessageType
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from chaos.host import Running
 
 
-class _Direct(Deciding):
+class _Direct(ReplicaDriver):
     """Knows of no carriers."""
 
     def _send(self, swarms: Iterable[SwarmId], channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
@@ -35,7 +36,7 @@ class Shortsighted(Rules):
     """What queens say to decide travels over direct links alone."""
 
     def booted(self, process: Running) -> None:
-        process.node.deciding.__class__ = _Direct
+        process.node.services.find(ReplicaDriver).__class__ = _Direct
 
 
 class Attaching(Rules):
@@ -70,8 +71,8 @@ class Mingling(Rules):
     """What several peers send of one log is taken for the words of each."""
 
     def booted(self, process: Running) -> None:
-        process.node.syncing._staging.__class__ = _Single
-        process.node.syncing._shares.__class__ = _Unshared
+        process.node.services.find(AntiEntropy)._staging.__class__ = _Single
+        process.node.services.find(AntiEntropy)._shares.__class__ = _Unshared
 
 
 class _Loyal(Dialer):

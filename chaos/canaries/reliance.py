@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from chaos.rules import Rules
 from consensus.blocks import BallotTx, decode_tx
 from consensus.governance.proposals import peek_ballot
-from mesh.protocol.governance.replica_driver import Deciding
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.own_log_check import Startup
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from wire.errors import ProtocolViolation
 from wire.time import Instant
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from chaos.host import Running
 
 
-class _Meek(Startup):
+class _Meek(OwnLogCheck):
     """Waits for whatever somebody claims to have."""
 
     def _forget_claims(self, now: Instant) -> None:
@@ -28,10 +28,10 @@ class Meek(Rules):
     """A claim that nobody shows keeps a queen from signing, for as long as she runs."""
 
     def booted(self, process: Running) -> None:
-        process.node.startup.__class__ = _Meek
+        process.node.services.find(OwnLogCheck).__class__ = _Meek
 
 
-class _Sure(Deciding):
+class _Sure(ReplicaDriver):
     """Takes what it knows for all that there is."""
 
     def on_transaction(self, tx: bytes, now: Instant, out: Outbox) -> bool:
@@ -47,4 +47,4 @@ class Sure(Rules):
     """A ballot on a proposal that a node was not shown is an offence of the voter."""
 
     def booted(self, process: Running) -> None:
-        process.node.deciding.__class__ = _Sure
+        process.node.services.find(ReplicaDriver).__class__ = _Sure

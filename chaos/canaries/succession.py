@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from chaos.rules import Rules
+from mesh.protocol.failover.backup import BackupQueen
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -22,4 +23,4 @@ class Shy(Rules):
     """A backup never takes over."""
 
     def booted(self, process: Running) -> None:
-        process.node.understudy._take_over = lambda *arguments: None  # type: ignore[method-assign]
+        process.node.services.find(BackupQueen)._take_over = lambda *arguments: None  # type: ignore[method-assign]

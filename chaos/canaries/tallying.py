@@ -14,6 +14,7 @@ from consensus.governance.standing import OpenProposal
 from consensus.governance.tally import Status, count, judge
 from consensus.state import State, Step
 from consensus.validators import ValidatorSet
+from mesh.protocol.governance.voting import Voting
 from wire.ids import Digest, SwarmId
 
 if TYPE_CHECKING:
@@ -110,16 +111,16 @@ class Gullible(Rules):
     def booted(self, process: Running) -> None:
         process.node.context.chain.__class__ = _Gullible
         if process.host.name == _BOASTER:
-            voting: Any = process.node.voting
-            deciding = voting._deciding
+            voting: Any = process.node.services.find(Voting)
+            deciding = voting._driver
             heavy = SimpleNamespace(validator=lambda swarm: SimpleNamespace(weight=_BOAST))
             cast = voting._cast
 
             def boast(*arguments: object) -> None:
-                voting._deciding = SimpleNamespace(replica=SimpleNamespace(validators=heavy), submit=deciding.submit)
+                voting._driver = SimpleNamespace(replica=SimpleNamespace(validators=heavy), submit=deciding.submit)
                 try:
                     cast(*arguments)
                 finally:
-                    voting._deciding = deciding
+                    voting._driver = deciding
 
             voting._cast = boast

@@ -10,6 +10,8 @@ from chaos.rules import Rules
 from crdt.replica import Receipt
 from crdt.sync.messages import Hello, VectorRow, Want, Wants
 from crdt.sync.session import SyncEvent, SyncSession, _Heard
+from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.writer import Writer
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -31,7 +33,7 @@ class Timeless(Rules):
     """Whatever clock a batch goes by is taken for right: one's own stamps follow it."""
 
     def booted(self, process: Running) -> None:
-        replica, clock = process.node.context.replica, process.node.writer._clock
+        replica, clock = process.node.context.replica, process.node.services.find(Writer)._clock
         receive = replica.receive
 
         def adopting(raw: bytes) -> Receipt:
@@ -65,7 +67,7 @@ class Numb(Rules):
     """To compare version vectors is to compare numbers."""
 
     def booted(self, process: Running) -> None:
-        syncing = process.node.syncing
+        syncing = process.node.services.find(AntiEntropy)
         prepared = syncing._prepared
 
         def numb(peer: PeerId, now: Instant) -> _Active:

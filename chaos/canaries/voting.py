@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from chaos.rules import Rules
 from consensus.bft.messages import Phase
-from consensus.bft.ordering import Ordering
+from consensus.bft.ordering import NormalCase
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.replica import Replica
 from consensus.bft.safety import SafetyRules
@@ -21,6 +21,7 @@ from consensus.reader import Reader
 from consensus.takeover import certifiers
 from consensus.validators import ValidatorSet
 from mesh.protocol.effects import Effect, RecordKind
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.group_commit import Commit
 from wire.ids import Digest, SwarmId
 from wire.time import Instant
@@ -61,7 +62,7 @@ class Oblivious(Rules):
     """Who begins a view, and who enters it, ignores what may have been decided before."""
 
     def booted(self, process: Running) -> None:
-        views = process.node.deciding.replica._views
+        views = process.node.services.find(ReplicaDriver).replica._views
         views.__class__ = _Heedless
         views._elections.__class__ = _Careless
 
@@ -73,7 +74,7 @@ class _Lax(SafetyRules):
         return core.epoch == self.epoch and self.voted(phase, core.view, core.height) in (None, core.block_hash)
 
 
-class _Stubborn(Ordering):
+class _Stubborn(NormalCase):
     """A quorum that prepared in a view that was left is still answered."""
 
     def count(self, now: Instant) -> None:
@@ -91,7 +92,7 @@ class Clinging(Rules):
     """COMMIT is said in a view that was left."""
 
     def booted(self, process: Running) -> None:
-        replica = process.node.deciding.replica
+        replica = process.node.services.find(ReplicaDriver).replica
         replica._ordering.__class__ = _Stubborn
         replica._desk.rules.__class__ = _Lax
 
@@ -109,7 +110,7 @@ class Dragging(Rules):
     """The timer of views never begins anew."""
 
     def booted(self, process: Running) -> None:
-        process.node.deciding.replica._desk.pacemaker.__class__ = _Tired
+        process.node.services.find(ReplicaDriver).replica._desk.pacemaker.__class__ = _Tired
 
 
 # who decides
@@ -207,6 +208,6 @@ class Belated(Rules):
 def _take_over(process: Running, chain: type[Chain]) -> None:
     """The node's chain is of another kind, and its replica counts by that from now on."""
     process.node.context.chain.__class__ = chain
-    replica: Replica = process.node.deciding.replica
+    replica: Replica = process.node.services.find(ReplicaDriver).replica
     desk = replica._desk
     desk.validators = desk.votes.validators = replica._views._elections._validators = desk.chain.validators()

@@ -17,6 +17,7 @@ from chaos.checkers.statements import Statement, kept_in, promised, read, said_i
 from chaos.ledger import quorum
 from consensus.bft.messages import NewView, ViewChangeHeader, open_view_change
 from mesh.protocol.effects import Effect, Persist, Send
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from wire import cbor
 from wire.errors import RemoteError
 from wire.ids import SwarmId
@@ -89,7 +90,7 @@ class Bound(Checker):
         said = kept[1]
         if said.kind is MessageType.NEW_VIEW:  # its own: a vote of this very step may rest on it
             self._shown(world, process, said)
-        opening = process.node.deciding.replica.opening
+        opening = process.node.services.find(ReplicaDriver).replica.opening
         if opening is not None:
             self._shown(world, process, read(MessageType.NEW_VIEW, opening))
         if said.kind not in (MessageType.PRE_PREPARE, MessageType.PREPARE) or said.view == 0:

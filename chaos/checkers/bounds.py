@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING
 from chaos.checkers.base import Checker
 from chaos.process import MAX_INBOX
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.discovery.announcing import MAX_HELD
+from mesh.protocol.discovery.announcing import MAX_HELD, Announcing
+from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.events import InEvent
 from mesh.protocol.peers.links import CLOCK_SAMPLES
+from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.sync_scheduler import MAX_ROOTS
+from mesh.protocol.replication.writer import Writer
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -37,10 +40,22 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = 
         lambda process: max(map(len, map(_SAMPLES, process.node.context.links.all())), default=0),
         lambda config: CLOCK_SAMPLES,
     ),
-    "foreign roots": (lambda process: process.node.syncing.doubts.roots, lambda config: MAX_ROOTS),
-    "discoveries of strangers": (lambda process: process.node.announcing.held, lambda config: MAX_HELD),
-    "writes that wait": (lambda process: process.node.writer.pending, lambda config: config.max_pending_ops),
-    "foreign peers": (lambda process: len(process.node.greeting.foreign), lambda config: config.max_book),
+    "foreign roots": (
+        lambda process: process.node.services.find(AntiEntropy).scheduler.roots,
+        lambda config: MAX_ROOTS,
+    ),
+    "discoveries of strangers": (
+        lambda process: process.node.services.find(Announcing).held,
+        lambda config: MAX_HELD,
+    ),
+    "writes that wait": (
+        lambda process: process.node.services.find(Writer).pending,
+        lambda config: config.max_pending_ops,
+    ),
+    "foreign peers": (
+        lambda process: len(process.node.services.find(Handshake).foreign),
+        lambda config: config.max_book,
+    ),
 }
 
 

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 from chaos.checkers.base import Checker
 from crdt.owner_log import Flag
 from mesh.protocol.lifecycle import Lifecycle
+from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
+from mesh.protocol.replication.signing import Signing
 
 if TYPE_CHECKING:
     from chaos.host import Host
@@ -63,8 +65,9 @@ class Convergence(Checker):
                 yield f"{host.name} is down although nothing is wrong with it"
             elif not in_service(world, host):
                 node = host.process.node
-                unsigned = node.read_only_reason(host.clocks.monotonic(world.now))
-                yield f"{host.name} is {node.lifecycle}: {node.lifecycle_reason()}; {unsigned or 'it may sign'}"
+                unsigned = node.services.find(Signing).read_only_reason(host.clocks.monotonic(world.now))
+                reason = node.services.find(LifecycleTracker).reason()
+                yield f"{host.name} is {node.lifecycle}: {reason}; {unsigned or 'it may sign'}"
             elif missed := _missed(world, host, hosts):
                 yield f"{host.name} has no link to {', '.join(missed)}"
         if len(_held(hosts)) > 1:

@@ -21,6 +21,7 @@ from mesh.protocol.commands import MemoryPut, MemoryRemove, Operation, Success
 from mesh.protocol.effects import Effect, Persist, Publish, RecordKind, Reply, Send, Subscribe
 from mesh.protocol.messages import Heartbeat
 from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from wire import cbor, cose
 from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, MessageType
@@ -105,7 +106,7 @@ class DurableFirst(Checker):
             self._met[process.host.name] = process
             author = process.node.context.me.author
             head = process.node.context.replica.head(author)
-            found = max(head.seq if head is not None else 0, process.node.startup.beyond)
+            found = max(head.seq if head is not None else 0, process.node.services.find(OwnLogCheck).beyond)
             self._durable[author] = max(self._durable.get(author, 0), found)
 
 

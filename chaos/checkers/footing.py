@@ -15,6 +15,7 @@ from crdt.batch import parse
 from crdt.ops import Author
 from crdt.replica import Row
 from mesh.protocol.effects import Effect, Persist, RecordKind, Subscribe
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -42,7 +43,7 @@ class Footing(Checker):
         head = context.replica.head(context.me.author)
         if head is not None:
             self._sees(context.me.author, head.seq, head.hash)
-        self._sees(context.me.author, process.node.startup.beyond, b"")
+        self._sees(context.me.author, process.node.services.find(OwnLogCheck).beyond, b"")
         for name in process.host.disk.volatile():
             if name.endswith(_NEEDED):
                 yield f"it begins with what a power cut would take: {name}"

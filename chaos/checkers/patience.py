@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from chaos.checkers.statements import kept_in
 from consensus.bft.pacemaker import Pace
 from mesh.protocol.effects import Persist, RecordKind
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from wire.types import MessageType
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ class Patience:
 
 
 def _views(core: Sequence[Host], failed: int, unable: int) -> int:
-    base = max((host.process.node.deciding.replica.patience for host in core if host.process), default=0)
+    base = max(
+        (host.process.node.services.find(ReplicaDriver).replica.patience for host in core if host.process), default=0
+    )
     doublings = (min(failed + number, MOST_DOUBLINGS) for number in range(unable + _MORE))
     return sum(min(Pace().cap, base << power) for power in doublings)

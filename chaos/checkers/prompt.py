@@ -17,6 +17,7 @@ from consensus.bft.pacemaker import Pace
 from mesh.protocol.commands import Operation, Propose
 from mesh.protocol.effects import Effect, Persist, Trace
 from mesh.protocol.events import InEvent
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.trace import TraceKind
 from wire.time import SECOND
 
@@ -39,7 +40,11 @@ def _left(host: Host) -> list[str]:
     node = host.process.node
     open_ = node.context.chain.standing.open.values()
     left = [f"proposal {entry.proposal.id.hex()[:8]} ({entry.proposal.body.action})" for entry in open_]
-    return [*left, f"{node.deciding.submitted} transactions of its own"] if node.deciding.submitted else left
+    return (
+        [*left, f"{node.services.find(ReplicaDriver).submitted} transactions of its own"]
+        if node.services.find(ReplicaDriver).submitted
+        else left
+    )
 
 
 class Prompt(Checker):
@@ -72,7 +77,9 @@ class Prompt(Checker):
         if fields["step"] != NoteKind.VIEW_LEFT or process.host.byzantine:
             return
         given, failed = int(str(fields["detail"]).split()[0]), self._patience.failed(process.host)
-        most = min(Pace().cap, process.node.deciding.replica.patience << min(failed, MOST_DOUBLINGS))
+        most = min(
+            Pace().cap, process.node.services.find(ReplicaDriver).replica.patience << min(failed, MOST_DOUBLINGS)
+        )
         if given > most:
             yield f"it gives the next view {given / SECOND:.0f} s, though {failed} failed since the last decision"
 

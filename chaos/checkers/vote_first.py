@@ -26,6 +26,8 @@ from chaos.checkers.statements import (
 from consensus.bft.safety import MAX_RECORD, Record
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send, Subscribe
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.voting import Voting
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from wire import cbor
 from wire.frame import code_of, unpack_message
@@ -115,6 +117,6 @@ class VoteFirst(Checker):
         """What the process read from its disk."""
         kept, node = self._kept.of(process), process.node
         kept.height = node.context.chain.height
-        kept.ballots.update(dict.fromkeys(node.voting.records()))
-        for raw in node.deciding.records():
+        kept.ballots.update(dict.fromkeys(ballot for _, ballot in node.services.find(Voting).records()))
+        for _, raw in node.services.find(ReplicaDriver).records():
             kept.votes[cbor.decode_as(raw, Record, MAX_RECORD).body] = None

@@ -117,5 +117,5 @@ class Council:
     @staticmethod
     def _stand_in(replica: Replica, chain: Chain) -> Any:
         """What a canary needs to see of a process."""
-        deciding = SimpleNamespace(replica=replica)
-        return SimpleNamespace(node=SimpleNamespace(deciding=deciding, context=SimpleNamespace(chain=chain)))
+        services = SimpleNamespace(find=lambda kind: SimpleNamespace(replica=replica))
+        return SimpleNamespace(node=SimpleNamespace(services=services, context=SimpleNamespace(chain=chain)))

@@ -1,6 +1,6 @@
 """What the parts of a replica share: where it stands, what it has heard, and the list of effects under construction.
 
-`Ordering` and `Views` read and write here; each field has one of them, or the replica itself, that changes it.
+`NormalCase` and `Views` read and write here; each field has one of them, or the replica itself, that changes it.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Round:
     handed: dict[tuple[int, bytes], None] = field(default_factory=dict)  # what the leader of a view was handed
 
 
-class Desk:
+class ReplicaState:
     """The state of one replica."""
 
     def __init__(

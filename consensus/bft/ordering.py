@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-from consensus.bft.desk import Desk
+from consensus.bft.desk import ReplicaState
 from consensus.bft.effects import Decided, NoteKind
 from consensus.bft.messages import CONTENT, CertificateNews, Phase, PrePrepare, Vote, check_vote, open_core
 from consensus.bft.safety import Signed
@@ -23,10 +23,10 @@ from wire.time import Instant
 from wire.types import MessageType
 
 
-class Ordering:
+class NormalCase:
     """From transactions to decided blocks, as long as the view holds."""
 
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: ReplicaState) -> None:
         self._desk = desk
 
     # hearing

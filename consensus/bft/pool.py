@@ -15,7 +15,7 @@ from consensus.chain import Chain
 from consensus.governance.proposals import ProposalId, peek_ballot
 from consensus.growth import PROPOSED, added_by
 from consensus.state import Surplus
-from wire.errors import Overloaded, Overtaken, ProtocolViolation, RemoteError
+from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
 
@@ -116,13 +116,13 @@ class Pool:
         """The proposal that `tx`, a ballot, has to wait for, if it has to. Raises RemoteError for what may not be."""
         self._next.time_ms = max(self._next.time_ms, wall_ms)
         if self._chain.replays.within([tx]):
-            raise Overtaken("a proposal that was decided, and a while ago")
+            raise Stale("a proposal that was decided, and a while ago")
         self._check_growth(tx, body, wall_ms)
         try:
             self._next.transact(tx)
         except Surplus:
             return None
-        except Overtaken:
+        except Stale:
             proposal = peek_ballot(body.ballot).proposal if isinstance(body, BallotTx) else None
             if proposal is None or self._known(proposal):
                 raise

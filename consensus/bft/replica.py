@@ -9,7 +9,7 @@
     again what may have been decided
 
 A value driven from outside: messages and time go in, effects come out in the order in which they must happen. What it
-signs is up to `SafetyRules`; what a block may do, to the chain; the normal case is in `Ordering`, what happens when a
+signs is up to `SafetyRules`; what a block may do, to the chain; a round is in `NormalCase`, what happens when a
 leader fails in `Views`. With more than `all_to_all` validators votes go to the leader, who hands certificates on.
 Whatever is of an earlier height or epoch is answered with blocks, whatever is of a later one makes us ask for them.
 What cannot be judged yet is held, within bounds.
@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import msgspec
 
-from consensus.bft.desk import Desk, ReplicaConfig, Round
+from consensus.bft.desk import ReplicaConfig, ReplicaState, Round
 from consensus.bft.effects import Blame, Effect, Submit
 from consensus.bft.heard import remembered
 from consensus.bft.messages import (
@@ -32,7 +32,7 @@ from consensus.bft.messages import (
     Vote,
     open_core,
 )
-from consensus.bft.ordering import Ordering
+from consensus.bft.ordering import NormalCase
 from consensus.bft.safety import SafetyRules, Signed
 from consensus.bft.views import Views
 from consensus.chain import Chain
@@ -61,8 +61,8 @@ class Replica:
     def __init__(
         self, chain: Chain, me: SwarmId, rules: SafetyRules, config: ReplicaConfig, verify: keys.Verify
     ) -> None:
-        self._desk = Desk(chain, me, rules, config, verify)
-        self._ordering = Ordering(self._desk)
+        self._desk = ReplicaState(chain, me, rules, config, verify)
+        self._ordering = NormalCase(self._desk)
         self._views = Views(self._desk)
         self._height = chain.height
         self._repeat_at: Instant | None = None

@@ -9,7 +9,7 @@ never counts. Who restarts inside a view asks its way back in by the change it h
 
 from __future__ import annotations
 
-from consensus.bft.desk import Desk
+from consensus.bft.desk import ReplicaState
 from consensus.bft.effects import NoteKind
 from consensus.bft.messages import NewView, ViewChange
 from consensus.bft.viewchange import Beginning, Change, Elections, weakest
@@ -23,7 +23,7 @@ from wire.types import MessageType
 class Views:
     """Changes of view of one replica, in the present epoch."""
 
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: ReplicaState) -> None:
         self._desk = desk
         self.begin_epoch()
 

@@ -153,7 +153,7 @@ Details = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scene:
+class ActionContext:
     """What an approved action meets: the state as it is, and where it was approved."""
 
     membership: Membership
@@ -174,10 +174,10 @@ class Action:
 
     subject: Subject
     layout: type[Details]
-    effect: Callable[[Scene, Any], Changed]
+    effect: Callable[[ActionContext, Any], Changed]
 
 
-def _directive(scene: Scene, details: AllocateAgents | PreemptLease) -> Changed:
+def _directive(scene: ActionContext, details: AllocateAgents | PreemptLease) -> Changed:
     if isinstance(details, AllocateAgents):
         for swarm in (details.lender, details.borrower):
             _member(scene, swarm)
@@ -185,11 +185,11 @@ def _directive(scene: Scene, details: AllocateAgents | PreemptLease) -> Changed:
     return scene.membership, scene.standing.directed(scene.proposal, directive)
 
 
-def _priority(scene: Scene, details: SetPriority) -> Changed:
+def _priority(scene: ActionContext, details: SetPriority) -> Changed:
     return scene.membership, scene.standing.prioritized((details.kind, details.target), details.priority.value)
 
 
-def _admit(scene: Scene, details: Admit) -> Changed:
+def _admit(scene: ActionContext, details: Admit) -> Changed:
     cert = parse_member_cert(bytes.fromhex(details.certificate), scene.federation, scene.verify)
     if cert.body.not_after_ms <= scene.time_ms:
         raise ProtocolViolation("the certificate has expired: make a new one with `zenmesh join`")
@@ -198,7 +198,7 @@ def _admit(scene: Scene, details: Admit) -> Changed:
     return scene.membership.join(cert, MemberState.LEARNER, inviter, None, weight), scene.standing
 
 
-def _expel(scene: Scene, details: Expel) -> Changed:
+def _expel(scene: ActionContext, details: Expel) -> Changed:
     if not details.with_invited:
         return scene.membership.put(_member(scene, details.swarm).swarm, MemberState.EXPELLED), scene.standing
     if details.swarm == scene.creator.hex():
@@ -213,7 +213,7 @@ def _expel(scene: Scene, details: Expel) -> Changed:
     return membership, scene.standing
 
 
-def _expelled_with(scene: Scene, details: Expel) -> list[Member]:
+def _expelled_with(scene: ActionContext, details: Expel) -> list[Member]:
     """Those of a group that belong still, the one who began it first."""
     first = SwarmId(bytes.fromhex(details.swarm))
     group = brought_in(scene.membership, first, scene.creator)
@@ -221,23 +221,23 @@ def _expelled_with(scene: Scene, details: Expel) -> list[Member]:
     return sorted(found, key=lambda member: member.swarm != first)
 
 
-def goes_on(scene: Scene, details: Details) -> bool:
+def goes_on(scene: ActionContext, details: Details) -> bool:
     """An approved action has more to do in the next block: of a group that is expelled, one voter goes a block."""
     return isinstance(details, Expel) and details.with_invited and bool(_expelled_with(scene, details))
 
 
-def _reinstate(scene: Scene, details: Reinstate) -> Changed:
+def _reinstate(scene: ActionContext, details: Reinstate) -> Changed:
     known = scene.membership.everyone.get(SwarmId(bytes.fromhex(details.swarm)))
     if known is None or known.state not in (MemberState.SUSPENDED, MemberState.QUARANTINED, MemberState.EXPELLED):
         raise ProtocolViolation("only a member that was suspended, quarantined or expelled is reinstated")
     return scene.membership.readmit(known.swarm), scene.standing
 
 
-def _weight(scene: Scene, details: SetWeight) -> Changed:
+def _weight(scene: ActionContext, details: SetWeight) -> Changed:
     return scene.membership.reweigh(_member(scene, details.swarm).swarm, details.weight), scene.standing
 
 
-def _parameter(scene: Scene, details: SetParameter) -> Changed:
+def _parameter(scene: ActionContext, details: SetParameter) -> Changed:
     params = parameter_changed(scene.standing.params, details)
     membership = scene.membership
     if details.name == "quorum":
@@ -245,7 +245,7 @@ def _parameter(scene: Scene, details: SetParameter) -> Changed:
     return membership, scene.standing.parametrized(params)
 
 
-def _policy(scene: Scene, details: SetPolicy) -> Changed:
+def _policy(scene: ActionContext, details: SetPolicy) -> Changed:
     swarm = None if details.swarm is None else _member(scene, details.swarm).swarm
     policy = Policy(
         max_agents=details.max_agents,
@@ -257,7 +257,7 @@ def _policy(scene: Scene, details: SetPolicy) -> Changed:
     return scene.membership, scene.standing.ruled(swarm, policy)
 
 
-def _version(scene: Scene, details: SetProtocolVersion) -> Changed:
+def _version(scene: ActionContext, details: SetProtocolVersion) -> Changed:
     if details.version <= scene.standing.protocol_version:
         raise ProtocolViolation(f"the rules are of version {scene.standing.protocol_version} already")
     return scene.membership, scene.standing.upgraded(details.version)
@@ -373,7 +373,7 @@ def parameter_changed(params: Params, change: SetParameter) -> Params:
         raise UsageError(f"{change.name} = {change.value!r} does not fit: {what}{rule}") from error
 
 
-def _member(scene: Scene, swarm: str) -> Member:
+def _member(scene: ActionContext, swarm: str) -> Member:
     member = scene.membership.member(SwarmId(bytes.fromhex(swarm)))
     if member is None:
         raise ProtocolViolation(f"no member has the id {swarm}")

@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import TypeVar
+from typing import Annotated, TypeVar
+
+from msgspec import Meta
 
 
 class FailureKind(IntEnum):
@@ -43,6 +45,38 @@ class Failure:
 
 
 Outcome = Success | Failure
+
+
+def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) -> Failure:
+    """A refusal that may pass. `what` says what did not happen."""
+    return Failure(kind=kind, message=f"{what}: {reason}", retry_after_s=1.0)
+
+
+class ServiceOperation:
+    """An operation that a service of the node answers (`mesh.protocol.core.service`). A frozen dataclass of this base
+    gets its place in the control API by `@operation`; fields, checks and the answer's form are as with all others."""
+
+    __slots__ = ()
+
+    def patience_s(self) -> float:
+        """How much longer than others this operation may take."""
+        return 0.0
+
+
+ServiceOperationT = TypeVar("ServiceOperationT", bound=type[ServiceOperation])
+
+SERVICE_OPERATIONS: dict[str, type[ServiceOperation]] = {}
+
+
+def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
+    """Serve the decorated class at `/v1/` and `path`."""
+
+    def register(kind: ServiceOperationT) -> ServiceOperationT:
+        assert path not in SERVICE_OPERATIONS, f"two operations are called {path}"
+        SERVICE_OPERATIONS[path] = kind
+        return kind
+
+    return register
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,11 +180,19 @@ class GetProposals:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetDecisions:
-    """What was decided from height `since` on; or one decision, by the beginning of its id, with its proof."""
+class GetDecisions(ServiceOperation):
+    """The decisions from height `since` on, or the newest `limit` of them.
+
+    With `proposal` (the beginning of its id): that decision with its proof. While it is open, wait up to `wait_s`.
+    """
 
     since: int = 0
     proposal: str | None = None
+    limit: Annotated[int, Meta(ge=1)] | None = None
+    wait_s: Annotated[float, Meta(ge=0, le=8 * 24 * 3600)] = 0.0
+
+    def patience_s(self) -> float:
+        return self.wait_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,33 +218,6 @@ class TakeOver:
 
     block: str
     signatures: tuple[str, ...]
-
-
-class ServiceOperation:
-    """An operation that a service of the node answers (`mesh.protocol.core.service`). A frozen dataclass of this base
-    gets its place in the control API by `@operation`; fields, checks and the answer's form are as with all others."""
-
-    __slots__ = ()
-
-    def patience_s(self) -> float:
-        """How much longer than others this operation may take."""
-        return 0.0
-
-
-ServiceOperationT = TypeVar("ServiceOperationT", bound=type[ServiceOperation])
-
-SERVICE_OPERATIONS: dict[str, type[ServiceOperation]] = {}
-
-
-def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
-    """Serve the decorated class at `/v1/` and `path`."""
-
-    def register(kind: ServiceOperationT) -> ServiceOperationT:
-        assert path not in SERVICE_OPERATIONS, f"two operations are called {path}"
-        SERVICE_OPERATIONS[path] = kind
-        return kind
-
-    return register
 
 
 @operation("agents/reload")

@@ -1,14 +1,15 @@
 """The list of effects under construction, with the few phrases that every machine of the node says.
 
-One `Outbox` lives for one call of `Node.handle` or `Node.tick`; the machines append to it in the order in which the
-interpreter must act.
+One `Outbox` lives for one step of a node: one event or one timer. The services append to it in the order in which
+the interpreter must act.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from mesh.protocol.effects import Disconnect, Effect, Persist, RecordKind, Send, Trace
+from mesh.protocol.commands import Outcome
+from mesh.protocol.effects import Disconnect, Effect, Persist, RecordKind, Reply, Send, Trace
 from mesh.protocol.trace import TraceKind, TraceRecord
 from wire import cbor
 from wire.errors import Offence
@@ -25,15 +26,30 @@ def pack(kind: MessageType, body: msgspec.Struct | bytes) -> bytes:
 class Outbox:
     """Effects in the order in which they must happen; and who is to be charged for what, once all is done."""
 
-    __slots__ = ("blamed", "effects", "grew")
+    __slots__ = ("blamed", "effects", "grew", "notices")
 
     def __init__(self) -> None:
         self.effects: list[Effect] = []
-        self.blamed: list[tuple[PeerId, Offence, str]] = []
-        self.grew = False  # a block was decided here: whoever follows the chain is to be told
+        self.blamed: list[tuple[PeerId | None, Offence, str]] = []
+        self.grew = False  # the chain grew: the node calls `chain_grew` of all services
+        self.notices: list[msgspec.Struct] = []
 
     def add(self, effect: Effect) -> None:
         self.effects.append(effect)
+
+    def extend(self, other: Outbox) -> None:
+        """Append everything that `other` collected."""
+        self.effects += other.effects
+        self.blamed += other.blamed
+        self.notices += other.notices
+        self.grew |= other.grew
+
+    def notify(self, notice: msgspec.Struct) -> None:
+        """Tell the other services of this node, later in this step."""
+        self.notices.append(notice)
+
+    def reply(self, request_id: int, outcome: Outcome) -> None:
+        self.effects.append(Reply(request_id=request_id, outcome=outcome))
 
     def send(self, peer: PeerId, channel: Channel, kind: MessageType, body: msgspec.Struct | bytes) -> None:
         self.effects.append(Send(peer=peer, channel=channel, message=pack(kind, body)))
@@ -44,7 +60,7 @@ class Outbox:
     def disconnect(self, peer: PeerId, reason: str) -> None:
         self.effects.append(Disconnect(peer=peer, reason=reason))
 
-    def blame(self, peer: PeerId, offence: Offence, detail: str) -> None:
+    def blame(self, peer: PeerId | None, offence: Offence, detail: str) -> None:
         """Charge `peer` for something that could be dealt with; what could not is raised as a RemoteError."""
         self.blamed.append((peer, offence, detail))
 

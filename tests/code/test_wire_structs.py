@@ -21,7 +21,8 @@ EXACT = (
     *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.ListType, inspect.DictType),
     *(inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType, inspect.StructType, inspect.Field),
 )
-SEAM = tuple(f"mesh.protocol.{name}" for name in ("events", "effects", "agent_io", "chunk_io"))  # passed on in memory
+# These are passed on in memory alone.
+SEAM = tuple(f"mesh.protocol.{name}" for name in ("events", "effects", "agent_io", "chunk_io", "core.notices"))
 
 KEPT = ("mesh.protocol.work.tasks",)  # what its node changes in memory, and writes to its own disk alone
 

@@ -48,9 +48,9 @@ def hashes(chain: Chain) -> dict[int, bytes]:
 
 def follows(chain: Chain, source: Chain, spacing: int, start: int) -> None:
     """From `start` on, block by block or by leaps: at each height that it stands on it holds what replay leads to."""
-    source.landmarks.spacing = spacing
+    source.checkpoints.spacing = spacing
     seen = Chain.from_genesis(source.genesis.raw)
-    seen.landmarks.spacing = spacing
+    seen.checkpoints.spacing = spacing
     for block, certificate in source.all_blocks():
         seen.append(block, certificate)
     expected = hashes(source)

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from mesh.protocol.effects import Send
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.anti_entropy import Syncing
+from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.support.small_swarms import Town
 from wire.frame import unpack_message
 from wire.time import SECOND
@@ -34,7 +35,7 @@ class _Side:
     def __init__(self, name: str) -> None:
         context = _town().node(name).context
         (self.link,) = context.links.members()
-        self.syncing = Syncing(context)
+        self.syncing = AntiEntropy(context, _town().node(name).services.find(OwnLogCheck))
         self.inbox: deque[bytes] = deque()
         self.other: _Side | None = None
 
@@ -52,7 +53,7 @@ class _Side:
             return False
         code, payload = unpack_message(self.inbox.popleft())
         out = Outbox()
-        self.syncing.on_message(self.link, code, payload, now, out)
+        self.syncing.on_message(code, self.link, payload, now, out)
         self._deliver(out)
         return True
 

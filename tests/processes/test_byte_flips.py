@@ -17,8 +17,7 @@ from bootstrap.daemon.daemon import Daemon
 from bootstrap.home.home import Home
 from mesh.protocol.node.node import Node
 from mesh.protocol.replication.memory import COLLECTION
-from mesh.protocol.replication.own_log_check import Verdict
-from mesh.runtime import clock
+from mesh.protocol.replication.own_log_check import OwnLogCheck, Verdict
 from mesh.runtime.reporting import Reporting
 from mesh.storage.store import Store
 from tests.support.processes import Federation, agree
@@ -103,7 +102,7 @@ def test_a_flipped_byte_is_repaired_or_named(tmp_path: Path) -> None:
         else:
             wrong = {key: value for key, value in contents(node).items() if truth.get(key) != value}
             assert not wrong, f"{what}: served {wrong}"
-            confirmed = node.startup.verdict(clock.now()) is Verdict.CONFIRMED
+            confirmed = node.services.find(OwnLogCheck).verdict is Verdict.CONFIRMED
             assert own_seq(node) == seq or not confirmed, f"{what}: would sign behind what it forgot"
             started += 1
         shutil.rmtree(copy)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from consensus.genesis import Params
-from consensus.governance.actions import ACTIONS, Scene
+from consensus.governance.actions import ACTIONS, ActionContext
 from consensus.governance.standing import Standing
 from consensus.membership import Member, Membership, MemberState, Term
 from consensus.quorum import QuorumRule, QuorumSetting
@@ -28,7 +28,7 @@ def _decided(name: str) -> Callable[[Membership, SwarmId], Membership]:
     """What an approved action about a member makes of it."""
 
     def effect(membership: Membership, swarm: SwarmId) -> Membership:
-        scene = Scene(
+        scene = ActionContext(
             membership=membership,
             standing=Standing(params=Params()),
             proposal=bytes(16),

@@ -13,6 +13,7 @@ from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, GetDecisions, GetProposals, Outcome, Propose, Success
 from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from tests.support.small_swarms import Town
 from wire import cbor, cose
@@ -43,7 +44,9 @@ def town_of(
 def voting(node: Node) -> bool:
     """This node votes, and all members that it knows of do."""
     members = node.context.chain.members()
-    return node.deciding.replica.voting and all(member.state is MemberState.ACTIVE for member in members)
+    return node.services.find(ReplicaDriver).replica.voting and all(
+        member.state is MemberState.ACTIVE for member in members
+    )
 
 
 def propose(town: Town, name: str, action: str = "set_priority", **details: Any) -> Outcome:

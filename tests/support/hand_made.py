@@ -30,9 +30,18 @@ from crdt.owner_log import Flag
 from crdt.replica import Row
 from mesh.protocol.commands import Operation
 from mesh.protocol.config import PROFILES, ProfileName
+from mesh.protocol.discovery.announcing import Announcing
+from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.effects import Effect, Persist, RecordKind
 from mesh.protocol.events import WallClock
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.voting import Voting
 from mesh.protocol.lifecycle import Lifecycle
+from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
+from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.own_log_check import OwnLogCheck
+from mesh.protocol.replication.signing import Signing
+from mesh.protocol.replication.writer import Writer
 from mesh.storage.store import Doubt
 from wire.ids import ZERO_DIGEST, Digest, sha256
 
@@ -99,23 +108,22 @@ class Actor:
             wall_ms=lambda now: self.wall_ms,
             neighbours=lambda: [home.swarm for home in HOMES.values() if home.swarm != self.host.home.swarm],
         )
-        return SimpleNamespace(
-            context=context,
-            greeting=SimpleNamespace(foreign=self.foreign),
-            syncing=SimpleNamespace(doubts=SimpleNamespace(roots=len(self.roots))),
-            announcing=SimpleNamespace(held=len(self.held)),
-            writer=SimpleNamespace(pending=len(self.waiting)),
-            startup=SimpleNamespace(beyond=self.beyond),
-            voting=SimpleNamespace(records=lambda: self.ballots),
-            deciding=SimpleNamespace(
-                records=lambda: self.votes,
+        services = {
+            Handshake: SimpleNamespace(foreign=self.foreign),
+            AntiEntropy: SimpleNamespace(scheduler=SimpleNamespace(roots=len(self.roots))),
+            Announcing: SimpleNamespace(held=len(self.held)),
+            Writer: SimpleNamespace(pending=len(self.waiting)),
+            OwnLogCheck: SimpleNamespace(beyond=self.beyond),
+            Voting: SimpleNamespace(records=lambda: [(RecordKind.BALLOT, ballot) for ballot in self.ballots]),
+            ReplicaDriver: SimpleNamespace(
+                records=lambda: [(RecordKind.VOTE, vote) for vote in self.votes],
                 submitted=self.submitted,
                 replica=SimpleNamespace(patience=self.patience, opening=self.opening),
             ),
-            lifecycle=self.lifecycle,
-            lifecycle_reason=lambda: "it waits",
-            read_only_reason=lambda now: self.read_only,
-        )
+            LifecycleTracker: SimpleNamespace(reason=lambda: "it waits"),
+            Signing: SimpleNamespace(read_only_reason=lambda now: self.read_only),
+        }
+        return SimpleNamespace(context=context, services=SimpleNamespace(find=services.get), lifecycle=self.lifecycle)
 
     def _entry(self, swarm: bytes, key: str) -> object:
         value = self.memory.get((swarm, key))

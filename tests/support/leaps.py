@@ -28,7 +28,7 @@ class Story:
     def __init__(self, epochs: int = 3, calm: int = 20, size: int = 4) -> None:
         self.chamber = Chamber(size)
         self.chain = self.chamber.chain
-        self.chain.landmarks.spacing = SPACING
+        self.chain.checkpoints.spacing = SPACING
         self.states: dict[int, State] = {self.chain.height: self.chain.state}
         self._number = 0
         for epoch in range(epochs):
@@ -93,7 +93,7 @@ def caught_up(chain: Chain, story: Story) -> Chain:
 def creators(blocks: int) -> Realm:
     """A chain that its creator governs alone."""
     realm = Realm()
-    realm.chain.landmarks.spacing = SPACING
+    realm.chain.checkpoints.spacing = SPACING
     realm.order(realm.approve("beta"))
     for number in range(blocks):
         realm.order(realm.bump("beta", number + 2))

@@ -14,6 +14,7 @@ from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.events import Command
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.node.node import Node
+from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.trace import TraceKind
 from tests.support.small_swarms import Town
 from wire.time import SECOND
@@ -79,7 +80,7 @@ class Arrival:
         """A moment passes."""
         self.world.run(STEP)
         if isinstance(self.late.machine, Node):
-            received, expected = self.late.machine.syncing.progress()
+            received, expected = self.late.machine.services.find(AntiEntropy).progress()
             self.shown.append(received / expected if expected else self.shown[-1])
 
     @property

@@ -15,6 +15,7 @@ from crdt.replica import Replica
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.core.verifier import MemoVerifier
+from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.peers.dialer import Dialer
 from mesh.protocol.peers.links import Links
 from mesh.protocol.peers.neighbours import neighbours
@@ -99,13 +100,16 @@ class Context:
     addresses: tuple[str, ...] = ()
     incarnation: int = 0  # how often this node has refuted accusations in its term
     returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # nodes of new terms, which no block names yet
+    lifecycle: Lifecycle = Lifecycle.INIT
+    queen: bool = False  # the chain names this node as its swarm's queen, by term and key
+    signing: bool = False  # and it may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
     forked_at: int | None = None  # a height at which two blocks are certified
     counters: Counter[str] = field(default_factory=Counter)
     _neighbours: list[SwarmId] = field(default_factory=list)
     _voters_near: list[SwarmId] = field(default_factory=list)
     _population: int = 0
-    _understudy: Backup | None = None
+    _backup: Backup | None = None
     _epoch: int | None = None  # of what follows from it
 
     def wall_ms(self, now: Instant) -> int:
@@ -189,10 +193,14 @@ class Context:
         self._follow()
         return self._voters_near
 
-    def understudy(self) -> Backup | None:
+    def backup(self) -> Backup | None:
         """What the chain says of this node while it is a backup of its swarm's queen."""
         self._follow()
-        return self._understudy
+        return self._backup
+
+    def admitted(self) -> bool:
+        """The chain held here reaches the block that admitted this swarm."""
+        return self.chain.member(self.me.swarm) is not None and self.chain.anchored
 
     def has_left(self) -> bool:
         """The chain held here says that this swarm has left."""
@@ -209,4 +217,4 @@ class Context:
             self._population = len(self.chain.members()) + (mine is None)
             part = self.me.queen_key.public, self.me.peer
             backups = mine.backups if mine is not None else ()
-            self._understudy = next((one for one in backups if (one.key, one.peer) == part), None)
+            self._backup = next((one for one in backups if (one.key, one.peer) == part), None)

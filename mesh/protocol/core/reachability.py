@@ -158,7 +158,7 @@ def _mute(context: Context, swarm: SwarmId) -> str:
     return MUTE if mine and context.abstains else ""
 
 
-def growing_pain(context: Context, now: Instant) -> str:
+def quorum_loss(context: Context, now: Instant) -> str:
     """Why one more member cannot be afforded now: by the rule of so many, who is in reach would decide no more, not
     even that it votes. Empty when it can, or when nothing can be decided anyway."""
     chain, voters, seen = context.chain, context.chain.validators(), reach(context, now)

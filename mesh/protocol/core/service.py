@@ -1,4 +1,4 @@
-"""Services: machines of a node that register themselves.
+"""Services: the parts of a node. Each is a state machine with one job.
 
 A service says what it answers and what it keeps; `Node` is a loop over them and knows none by name. To add a message,
 a command or a durable record to a service takes three places: its code (`MessageType` with its row in `REGISTRY`, or
@@ -11,8 +11,8 @@ a command or a durable record to a service takes three places: its code (`Messag
             return {MessageType.LEASE_REQUEST: Inbound(LeaseRequest, self._on_request)}
 
 Services get time and randomness as arguments or from `Context`, and set timers (`mesh.protocol.core.timers`) instead
-of being polled. Two services that need each other meet through a small protocol of their own, handed in where they
-are made (`mesh.protocol.node.services`).
+of being polled. A service calls those that were handed to it (`mesh.protocol.node.services`), and tells all others
+by a notice (`mesh.protocol.core.notices`). No service receives the node.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.protocol.commands import Outcome
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -30,24 +31,47 @@ from wire.types import MessageType
 
 
 class Inbound(NamedTuple):
-    """A message that a service understands: the type of its body, and who handles it. `handle` gets the link of a
-    member, never a stranger's. It may raise RemoteError, which blames the peer; then it must have changed nothing."""
+    """A message on a link: the type of its body (`bytes` leaves it undecoded), and its handler.
 
-    body: type[msgspec.Struct]
+    The link is a member's, unless the message's row in `REGISTRY` admits strangers. The handler may raise
+    RemoteError, which blames the peer; then it must have changed nothing.
+    """
+
+    body: type[msgspec.Struct] | type[bytes]
     handle: Callable[[Link, Any, Instant, Outbox], None]
+
+
+class Gossip(NamedTuple):
+    """A signed message that counts whoever passes it on, by gossip or on a link.
+
+    `verify` decides whether gossip relays it: False if this node cannot tell. Both raise RemoteError for a forgery.
+    """
+
+    verify: Callable[[bytes], bool]
+    handle: Callable[[bytes, Instant, Outbox], None]
 
 
 OnCommand = Callable[[int, Any, Instant, Outbox], None]  # request id, operation; answers by a `Reply`, now or later
 OnNotice = Callable[[Any, Instant, Outbox], None]
 
 
+def at_once(answer: Callable[[Any, Instant, Outbox], Outcome]) -> OnCommand:
+    """The handler of a command that never waits."""
+    return lambda request_id, operation, now, out: out.reply(request_id, answer(operation, now, out))
+
+
 class Service:
     """The base of all services: it answers nothing and keeps nothing."""
 
-    name = ""  # of its snapshot on disk
+    name = ""  # of its snapshot on disk; empty if it keeps nothing
+    only_kind: RecordKind | None = None  # all its records are of this kind, and its snapshot does not repeat it
 
     def messages(self) -> Mapping[MessageType, Inbound]:
-        """What other members may send it."""
+        """What other nodes may send it."""
+        return {}
+
+    def gossip(self) -> Mapping[MessageType, Gossip]:
+        """What it takes from gossip; also from links, unless `messages` has a row for that."""
         return {}
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -55,7 +79,7 @@ class Service:
         return {}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
-        """What the interpreter tells it: the bodies of `Notice` events."""
+        """What it listens to: events, the bodies of `Notice` events, and notices of other services."""
         return {}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
@@ -79,8 +103,14 @@ class Service:
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Blocks were decided: members, terms or policies may have changed."""
 
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        """An event or a timer was handled. This runs very often: prefer a notice or a timer."""
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        """The node shuts down cleanly."""
+
     def status(self, now: Instant) -> Mapping[str, object]:
-        """Its fields of `zenmesh status`."""
+        """Its fields of `zenmesh status`. Objects of the same name from several services are merged."""
         return {}
 
     def warnings(self, now: Instant) -> Iterable[str]:

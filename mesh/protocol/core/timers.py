@@ -7,8 +7,10 @@ timers.cancel(("lease", lease.id))
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from itertools import count
+
+import msgspec
 
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
@@ -22,14 +24,20 @@ class Timers:
     """Timers by key."""
 
     def __init__(self) -> None:
-        self._live: dict[Hashable, tuple[int, Call]] = {}
+        self._live: dict[Hashable, tuple[int, Instant, Call]] = {}
         self._heap: list[tuple[Instant, int, Hashable]] = []
         self._numbers = count()
 
-    def set(self, key: Hashable, at: Instant, call: Call) -> None:
-        """Call `call` once it is `at`; a timer of the same key is replaced."""
+    def set(self, key: Hashable, at: Instant | None, call: Call) -> None:
+        """Call `call` once it is `at`, or never for None. A timer of the same key is replaced."""
+        if at is None:
+            self.cancel(key)
+            return
+        live = self._live.get(key)
+        if live is not None and live[1] == at and live[2] == call:
+            return
         number = next(self._numbers)
-        self._live[key] = number, call
+        self._live[key] = number, at, call
         heapq.heappush(self._heap, (at, number, key))
         if len(self._heap) > 2 * len(self._live) + _STALE:
             self._heap = [entry for entry in self._heap if self._is_live(entry)]
@@ -39,17 +47,34 @@ class Timers:
         """Forget the timer of `key`, if there is one."""
         self._live.pop(key, None)
 
+    def when(self, key: Hashable) -> Instant | None:
+        """When the timer of `key` is due; None if it is not set."""
+        live = self._live.get(key)
+        return None if live is None else live[1]
+
+    def alarm(self, notice: msgspec.Struct) -> Callable[[Instant | None], None]:
+        """A function that sets one timer, which sends `notice`. For shared state that is no service itself."""
+
+        def ring(now: Instant, out: Outbox) -> None:
+            out.notify(notice)
+
+        return lambda at: self.set(type(notice), at, ring)
+
     def next_deadline(self) -> Instant | None:
         """When the next timer is due."""
         while self._heap and not self._is_live(self._heap[0]):
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
-    def tick(self, now: Instant, out: Outbox) -> None:
-        """Call whatever is due by `now`, in the order of time."""
-        while (due := self.next_deadline()) is not None and due <= now:
+    def due(self, now: Instant) -> Iterator[Call]:
+        """Take the timers that are due by `now`, in the order of time, and those that are set meanwhile."""
+        while (at := self.next_deadline()) is not None and at <= now:
             _, _, key = heapq.heappop(self._heap)
-            _, call = self._live.pop(key)
+            yield self._live.pop(key)[2]
+
+    def tick(self, now: Instant, out: Outbox) -> None:
+        """Call whatever is due by `now`."""
+        for call in self.due(now):
             call(now, out)
 
     def _is_live(self, entry: tuple[Instant, int, Hashable]) -> bool:

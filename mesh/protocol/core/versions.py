@@ -8,9 +8,11 @@ not updated when it is decided stops at that very block, and says what to do; no
 
 from __future__ import annotations
 
+import json
+
 from consensus.governance.actions import SetProtocolVersion, read_details
 from consensus.governance.proposals import ProposalBody
-from consensus.governance.standing import unknown_rules
+from consensus.governance.standing import BOUND_INVITATIONS, unknown_rules
 from mesh.protocol.core.context import Context
 
 
@@ -24,3 +26,19 @@ def beyond_us(context: Context, body: ProposalBody) -> str:
     details = read_details(body.subject, body.action, body.details)
     version, known = details.version if isinstance(details, SetProtocolVersion) else 0, context.config.rules
     return f"this node knows rules up to version {known}, not {version}: update it first" if version > known else ""
+
+
+def old_rules(context: Context) -> str:
+    """What the first rules leave open, and the decision that mends it."""
+    version = {"version": BOUND_INVITATIONS}
+    decide = f"FEDERATION_POLICY --action set_protocol_version --details '{json.dumps(version)}' --deadline 7d"
+    heavy = [
+        f"{member.name} ({member.certified_weight})"
+        for member in context.chain.members()
+        if member.certified_weight > 1
+    ]
+    looked = f"; look first at those that claim more than 1: {', '.join(heavy)}" if heavy else ""
+    return (
+        "by this federation's rules, of version 1, whoever joins says itself what it weighs, so that one ticket in"
+        f" wrong hands may take over: once the nodes are updated, `zenmesh propose {decide}`{looked}"
+    )

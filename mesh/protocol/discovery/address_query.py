@@ -12,9 +12,17 @@ alone, and if it was replaced meanwhile nobody looks for it.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    LinkClosed,
+)
+from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.discovery.announcing import Announcing
-from mesh.protocol.events import PeerFound
+from mesh.protocol.events import (
+    PeerFound,
+)
 from mesh.protocol.messages import MAX_SOUGHT, Seek, Sought
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -23,26 +31,34 @@ from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import Channel, MessageType
 
+TIMER = "address query"
 
-class Seeking:
+
+class AddressQuery(Service):
     """Asks others where members are, and answers."""
 
     def __init__(self, context: Context, announcing: Announcing) -> None:
         self._context = context
         self._announcing = announcing
-        self._next: Instant = context.started
         self._last: Instant | None = None
 
-    def met(self, link: Link, now: Instant, out: Outbox) -> None:
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.SEEK: Inbound(Seek, self.on_seek)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {PeerFound: self.found, LinkClosed: lambda closed, now, out: self._set_timer(now)}
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self._set_timer(now)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """A new link stands: it may know those whom nobody asked so far knew."""
         if self._last is None or now >= self._last + self._context.config.seek_pause:
             self._ask(link, now, out)
 
-    def tick(self, now: Instant, out: Outbox) -> None:
+    def search(self, now: Instant, out: Outbox) -> None:
         """Ask somebody, while there is something to ask."""
-        if now < self._next:
-            return
-        self._next = now + self._context.config.profile.probe
+        self._set_timer(now + 1)
         context = self._context
         if self._lost():
             context.dialer.visit(context.dialer.unwanted(now), out)
@@ -54,9 +70,12 @@ class Seeking:
         if len(links) < min(context.config.few_links, len(context.neighbours())):
             context.dialer.visit((PeerId(member.peer) for member in context.chain.members()), out)
 
-    def next_deadline(self) -> Instant | None:
-        """When to ask next; None while nobody is missing."""
-        return self._next if self._context.dialer.missing or self._lost() else None
+    def _set_timer(self, now: Instant) -> None:
+        """Search once a probe period while a member is missing. Periods count from this node's start, so that the
+        two ends of a lost link do not dial each other at the same moment."""
+        context = self._context
+        if context.timers.when(TIMER) is None and (context.dialer.missing or self._lost()):
+            context.timers.set(TIMER, now + (context.started - now) % context.config.profile.probe, self.search)
 
     def _lost(self) -> bool:
         """No member is linked, and the book names peers that the chain held here does not."""
@@ -74,6 +93,7 @@ class Seeking:
         if context.dialer.learn(peer, found.addresses, found.source, now):
             addresses = ", ".join(found.addresses)
             out.trace(TraceKind.PEER_FOUND, source=found.source, peer=peer, addresses=addresses)
+            self._set_timer(now)
 
     def on_seek(self, link: Link, seek: Seek, now: Instant, out: Outbox) -> None:
         """Answer with what is newer than what the asker holds, a link's questions at a steady pace at most."""

@@ -14,12 +14,20 @@ whoever the chain names as queen says where it is, though it has to wait for oth
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    HeartbeatReceived,
+    Refuted,
+    SigningChanged,
+)
+from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish
+from mesh.protocol.events import AddressesChanged
 from mesh.protocol.messages import Discovery, Heartbeat
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
@@ -44,7 +52,7 @@ class Announcement:
     raw: bytes
 
 
-class Announcing:
+class Announcing(Service):
     """Speaks for this swarm, listens to the others."""
 
     def __init__(self, context: Context) -> None:
@@ -65,33 +73,51 @@ class Announcing:
         """How many DISCOVERY of swarms wait that the chain does not name (yet)."""
         return len(self._held)
 
+    def gossip(self) -> Mapping[MessageType, Gossip]:
+        return {
+            MessageType.DISCOVERY: Gossip(partial(self.verify, MessageType.DISCOVERY), self.on_discovery),
+            MessageType.HEARTBEAT: Gossip(partial(self.verify, MessageType.HEARTBEAT), self.on_heartbeat),
+        }
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {
+            AddressesChanged: self._moved,
+            Refuted: self._refuted,
+            SigningChanged: lambda changed, now, out: self._set_timers(),
+        }
+
     # speaking
 
-    def changed(self, now: Instant) -> None:
-        """Addresses or capabilities changed: announce at the next tick."""
+    def _moved(self, event: AddressesChanged, now: Instant, out: Outbox) -> None:
+        self._context.addresses = event.addresses
         self._next_announce = now
+        self._set_timers()
 
-    def urge(self, now: Instant) -> None:
-        """There is something that others should know at once: send a HEARTBEAT at the next tick."""
+    def _refuted(self, notice: Refuted, now: Instant, out: Outbox) -> None:
+        """The others must hear a refutation before they believe the accusation."""
         self._next_heartbeat = now
+        self._set_timers()
 
-    def tick(self, now: Instant, signing: bool, out: Outbox) -> None:
-        """Announce when due, and beat while this node is `signing` for its swarm. Only a queen is asked."""
+    def _set_timers(self) -> None:
         context = self._context
-        if now >= self._next_announce:
-            self._next_announce = self._after(context.config.profile.announce, now)
-            self._own = self._sign(ContentType.DISCOVERY, cbor.encode_struct(self._discovery(now)))
-            self._publish(MessageType.DISCOVERY, self._own, out)
-            small = len(context.chain.members()) <= context.config.direct_members
-            for link in context.links.members() if small else ():
-                out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, self._own)
-        if signing and now >= self._next_heartbeat:
-            self._next_heartbeat = self._after(context.config.profile.heartbeat, now)
-            self._beat(now, out)
+        context.timers.set("announce", self._next_announce if context.queen else None, self._announce)
+        context.timers.set("heartbeat", self._next_heartbeat if context.signing else None, self._beat)
+
+    def _announce(self, now: Instant, out: Outbox) -> None:
+        context = self._context
+        self._next_announce = self._after(context.config.profile.announce, now)
+        self._set_timers()
+        self._own = self._sign(ContentType.DISCOVERY, cbor.encode_struct(self._discovery(now)))
+        self._publish(MessageType.DISCOVERY, self._own, out)
+        small = len(context.chain.members()) <= context.config.direct_members
+        for link in context.links.members() if small else ():
+            out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, self._own)
 
     def _beat(self, now: Instant, out: Outbox) -> None:
         """Publish a HEARTBEAT that tells something new, or the same again after long enough."""
         context, body = self._context, self._heartbeat()
+        self._next_heartbeat = self._after(context.config.profile.heartbeat, now)
+        self._set_timers()
         news = (body.term, body.incarnation, body.seq, body.load_permille)
         if news == self._news and self._told(body) and now < self._repeat_at:
             return
@@ -115,18 +141,18 @@ class Announcing:
         """About a period from now: a little sooner or later each time, so that swarms do not speak all at once."""
         return now + round(period * self._context.rng.uniform(0.9, 1.1))
 
-    def introduce(self, link: Link, out: Outbox) -> None:
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Tell a new link where we are."""
+        if self._context.links.established == 1:  # nobody heard the earlier announcements
+            self._next_announce = now
+            self._set_timers()
         if self._own is not None:
             out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, self._own)
 
-    def next_deadline(self, signing: bool = True) -> Instant:
-        return min(self._next_announce, self._next_heartbeat) if signing else self._next_announce
-
     # listening
 
-    def on_discovery(self, raw: bytes, now: Instant) -> bool:
-        """Book a DISCOVERY and its addresses; True when it is newer than what was known.
+    def on_discovery(self, raw: bytes, now: Instant, out: Outbox) -> None:
+        """Book a DISCOVERY and its addresses, if it is newer than what was known.
 
         One of a swarm that the chain does not name (yet) is held until the chain grows.
 
@@ -134,19 +160,19 @@ class Announcing:
             RemoteError: forged, or from the future.
         """
         if raw in self._booked or raw == self._own:
-            return False
+            return
         envelope = self._open(raw, ContentType.DISCOVERY, MessageType.DISCOVERY)
         body = _discovery_of(envelope.payload)
         if not self._by_queen(envelope, body.swarm, body.term):
             self._held[SwarmId(body.swarm)] = raw
             while len(self._held) > MAX_HELD:
                 del self._held[next(iter(self._held))]
-            return False
+            return
         known = self.announcements.get(SwarmId(body.swarm))
         own = envelope.kid == self._context.me.queen_key.public
         latest_ms = self._context.wall_ms(now) + FUTURE_TOLERANCE_MS
         if own or (known and body.timestamp_ms <= known.body.timestamp_ms <= latest_ms):
-            return False  # what is from the future was heard when clocks were wrong, and holds back nothing
+            return  # what is from the future was heard when clocks were wrong, and holds back nothing
         if body.timestamp_ms > latest_ms:
             raise ProtocolViolation("DISCOVERY from the future", Offence.FUTURE_CLOCK)
         if known is not None:
@@ -158,28 +184,28 @@ class Announcing:
         suffix = _P2P + member.peer
         addresses = [a.removesuffix(suffix) for a in body.addresses if a.endswith(suffix)]
         self._context.dialer.learn(PeerId(member.peer), addresses, "announcement", now)
-        return True
 
-    def chain_grew(self, now: Instant) -> None:
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
         """What could not be judged before may be now; what turns out forged is dropped."""
         held, self._held = self._held, {}
         for raw in held.values():
             with suppress(RemoteError):
-                self.on_discovery(raw, now)
+                self.on_discovery(raw, now, out)
+        self._set_timers()
 
-    def on_heartbeat(self, raw: bytes) -> Heartbeat | None:
-        """Book a HEARTBEAT; the body when it is newer than what was known. Raises RemoteError when forged."""
+    def on_heartbeat(self, raw: bytes, now: Instant, out: Outbox) -> None:
+        """Book a HEARTBEAT, if it is newer than what was known. Raises RemoteError when forged."""
         envelope = self._open(raw, ContentType.HEARTBEAT, MessageType.HEARTBEAT)
         body = _heartbeat_of(envelope.payload)
         if body.federation != self._context.federation:
             raise BadSignature("HEARTBEAT names another federation", Offence.FEDERATION)
         if not self._by_queen(envelope, body.swarm, body.term):
-            return None
+            return
         known = self.heartbeats.get(SwarmId(body.swarm))
         if known and _age(known) >= _age(body):
-            return None
+            return
         self.heartbeats[SwarmId(body.swarm)] = body
-        return body
+        out.notify(HeartbeatReceived(body, raw))
 
     def verify(self, kind: MessageType, raw: bytes) -> bool:
         """A DISCOVERY or HEARTBEAT is authentic; books nothing (for relaying). Raises RemoteError when forged."""

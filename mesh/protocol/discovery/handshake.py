@@ -13,6 +13,7 @@ The transport has proven the peer id, so HELLO proves nothing: it says where eac
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
 from consensus.admission import JoinRequest
@@ -20,10 +21,20 @@ from consensus.blocks import MAX_BLOCK, Block
 from consensus.history import Record
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    DialsDue,
+    HeartbeatReceived,
+    LinkClosed,
+    Linked,
+    PingsDue,
+    Probed,
+)
 from mesh.protocol.core.reachability import quorate
+from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
-from mesh.protocol.discovery.state_sync import CHAIN_BYTES, Leaping
+from mesh.protocol.discovery.state_sync import CHAIN_BYTES, StateSync
 from mesh.protocol.effects import RecordKind, Trust
+from mesh.protocol.events import DialFailed, PeerDown, PeerUp
 from mesh.protocol.features import FEATURES
 from mesh.protocol.messages import (
     PROTOCOL_VERSION,
@@ -51,18 +62,50 @@ OTHER_VERSION = "other-version"
 LEAST_ANSWER = 4 * KIB  # bytes that any answer to a CHAIN_REQUEST counts, however short it is
 
 
-class Greeting:
+class Handshake(Service):
     """Brings links up to membership and keeps them probed."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.leaping = Leaping(context)
+        self.state_sync = StateSync(context)
         self.foreign: dict[PeerId, bytes] = {}  # peers that turned out to belong to another federation (bounded)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {
+            MessageType.HELLO: Inbound(Hello, self.on_hello),
+            MessageType.REFUSAL: Inbound(Refusal, self.on_refusal),
+            MessageType.PING: Inbound(Ping, self.on_ping),
+            MessageType.PONG: Inbound(Ping, self.on_pong),
+            MessageType.CHAIN_REQUEST: Inbound(ChainRequest, self.on_chain_request),
+            MessageType.CHAIN_BLOCKS: Inbound(ChainBlocks, self.on_chain_blocks),
+        }
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {
+            PeerUp: self._peer_up,
+            PeerDown: self._peer_down,
+            DialFailed: self._dial_failed,
+            DialsDue: lambda due, now, out: self._context.dialer.tick(now, out),
+            PingsDue: self._ping,
+            HeartbeatReceived: self._check_head,
+        }
+
+    def warnings(self, now: Instant) -> list[str]:
+        height = self._context.forked_at
+        if height is None:
+            return []
+        return [
+            f"two blocks are certified at height {height}: more members lie, or more keys are stolen, "
+            "than decisions can bear. Decide nothing more; compare `zenmesh decisions` with the other operators"
+        ]
 
     # links
 
-    def peer_up(self, peer: PeerId, address: str, inbound: bool, now: Instant, out: Outbox) -> None:
-        context = self._context
+    def _peer_up(self, event: PeerUp, now: Instant, out: Outbox) -> None:
+        context, peer, address, inbound = self._context, event.peer, event.address, event.inbound
+        if context.scores.banned(peer, now) and context.swarm_of(peer) is None:
+            out.disconnect(peer, "banned")
+            return
         if context.links.get(peer) is not None:
             context.dialer.linked(peer, address, inbound, now)  # a dial crossed with another: the link stands already
             return
@@ -78,6 +121,21 @@ class Greeting:
             out.add(Trust(peer=peer, trusted=True))
         if link.swarm is not None or not inbound:
             self.greet(link, now, out)
+
+    def _peer_down(self, event: PeerDown, now: Instant, out: Outbox) -> None:
+        link = self._context.links.down(event.peer)
+        self._context.dialer.closed(event.peer, link is not None and link.established, event.reason, now)
+        if link is not None:
+            out.trace(TraceKind.LINK_DOWN, peer=event.peer, reason=event.reason)
+            out.notify(LinkClosed(link))
+
+    def _dial_failed(self, event: DialFailed, now: Instant, out: Outbox) -> None:
+        out.trace(TraceKind.DIAL_FAILED, peer=event.peer, address=event.address, cause=event.cause)
+        if event.final:
+            self._context.dialer.failed(event.peer, event.cause, now)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._context.dialer.established(link.peer)
 
     def greet(self, link: Link, now: Instant, out: Outbox) -> None:
         """Say HELLO, once per link."""
@@ -110,17 +168,17 @@ class Greeting:
         request = JoinRequest(federation, None, me.certificate, None, self._context.config.rules)
         out.send(link.peer, Channel.JOIN, MessageType.JOIN_REQUEST, request)
 
-    def on_hello(self, link: Link, hello: Hello, now: Instant, out: Outbox) -> bool:
-        """Book a HELLO; True when the link became established by it."""
+    def on_hello(self, link: Link, hello: Hello, now: Instant, out: Outbox) -> None:
+        """Book a HELLO; it may establish the link."""
         context = self._context
         if hello.protocol_version != PROTOCOL_VERSION:
             rule = f"this node speaks protocol version {PROTOCOL_VERSION}, not {hello.protocol_version}"
             self.refuse(link, OTHER_VERSION, f"{rule}: update the older", out)
-            return False
+            return
         if hello.federation != context.federation:
             self._remember_foreign(link.peer, hello.federation)
             self.refuse(link, OTHER_FEDERATION, "this node belongs to another federation", out)
-            return False
+            return
         link.shows(hello.height, context.chain.height)
         if link.swarm is not None and hello.swarm != link.swarm:
             raise ProtocolViolation("HELLO names another swarm than the chain does")
@@ -134,14 +192,15 @@ class Greeting:
             self.request_chain(link, out)
         elif link.swarm is None and hello.height < context.chain.height and context.chain.belonged(link.peer):
             self.greet(link, now, out)  # our height says that there are blocks; they say why it is a stranger now
-            return False
+            return
         elif link.swarm is None and self._may_return(hello):
-            return False  # its certificate is on its way
+            return  # its certificate is on its way
         elif link.swarm is None:
             self.refuse(link, NOT_A_MEMBER, "the federation's chain names no such member", out)
-            return False
+            return
         self.greet(link, now, out)
-        return (fresh or anew) and link.established
+        if (fresh or anew) and link.established:
+            out.notify(Linked(link))
 
     def _may_return(self, hello: Hello) -> bool:
         """Somebody speaks for a member in a term that is still to be ordered."""
@@ -156,7 +215,7 @@ class Greeting:
         out.send(link.peer, Channel.PRIORITY, MessageType.REFUSAL, Refusal(code=code, reason=reason))
         out.disconnect(link.peer, code)
 
-    def on_refusal(self, link: Link, refusal: Refusal, out: Outbox) -> None:
+    def on_refusal(self, link: Link, refusal: Refusal, now: Instant, out: Outbox) -> None:
         """The other side closes the link and says why. Raises ProtocolViolation when it has done so before: what it
         says is logged."""
         if link.refused:
@@ -171,18 +230,21 @@ class Greeting:
 
     def request_chain(self, link: Link, out: Outbox) -> None:
         """Ask for the blocks that we lack."""
-        out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, self.leaping.request(link.peer))
+        out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, self.state_sync.request(link.peer))
 
-    def request_block(self, link: Link, height: int, out: Outbox) -> None:
-        """Ask for a block that is another than ours."""
-        out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, ChainRequest(height))
+    def _check_head(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
+        """Ask for a block that a heartbeat names, if ours at that height is another."""
+        beat = received.beat
+        link = self._context.links.of_swarm(SwarmId(beat.swarm))
+        if link is not None and self._context.chain.contradicted(beat.height, beat.chain_head):
+            out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, ChainRequest(beat.height))
 
-    def on_chain_request(self, link: Link, request: ChainRequest, out: Outbox) -> None:
+    def on_chain_request(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
         """Serve blocks: to members freely, to a stranger that speaks of our federation just as well (no secret)."""
         if link.swarm is None and link.asked_chain and not self._context.chain.belonged(link.peer):
             raise ProtocolViolation("a stranger asked for the chain twice")
         link.asked_chain = True
-        self._answer(link, request, link.last_heard, out)
+        self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
         """At once; who has asked for much gets the answer to its last request later: a few bytes ask for a MiB."""
@@ -192,7 +254,7 @@ class Greeting:
             later = partial(self._answer, link, request)
             self._context.timers.set(("blocks", link.peer), now + wait, later)
             return
-        course = self.leaping.course(request)
+        course = self.state_sync.course(request)
         size = self._send_records(link, course, out) if course else self.send_blocks(link, request.from_height, out)
         link.blocks.spend(LEAST_ANSWER + size, now)
 
@@ -207,13 +269,21 @@ class Greeting:
         out.send(link.peer, Channel.MESH, MessageType.CHAIN_BLOCKS, news)
         return sum(len(part) for record in records for part in record if part is not None)
 
-    def on_chain_blocks(self, link: Link, message: ChainBlocks, out: Outbox) -> bool:
+    def on_chain_blocks(self, link: Link, message: ChainBlocks, now: Instant, out: Outbox) -> None:
+        """Take blocks. Refuse a stranger that has shown its whole chain and is still no member."""
+        if self._append(link, message, out):
+            out.grew = True
+            self.chain_grew(now, out)  # the blocks may admit their sender
+        if link.height <= self._context.chain.height and link.swarm is None and link.hello is not None:
+            self.refuse(link, NOT_A_MEMBER, "the federation's chain names no such member", out)
+
+    def _append(self, link: Link, message: ChainBlocks, out: Outbox) -> bool:
         """Append what is new, durably; True when the chain grew. Who is told of a later block asks first. Raises
         RemoteError for a first block that may not be; a later one undoes nothing."""
         chain = self._context.chain
         link.shows(message.height, chain.height)
-        if self.leaping.concerns(link.peer, message):
-            grew, more = self.leaping.take(link.peer, message, out)
+        if self.state_sync.concerns(link.peer, message):
+            grew, more = self.state_sync.take(link.peer, message, out)
             if more:
                 self.request_chain(link, out)
             return grew
@@ -253,11 +323,10 @@ class Greeting:
             shown_by = link.peer if link.swarm is None else self._context.name_of(link.swarm)
             out.trace(TraceKind.CHAIN_FORKED, height=height, shown_by=shown_by, detail=fork.detail)
 
-    def chain_grew(self, now: Instant, out: Outbox) -> list[Link]:
-        """The chain changed: links may have become members' (returned when established) or strangers'."""
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """The chain changed: links may have become members' or strangers'."""
         context = self._context
         context.dialer.want(self._wanted(), now)
-        established: list[Link] = []
         for link in context.links.all():
             swarm = context.swarm_of(link.peer)
             was = link.swarm
@@ -274,12 +343,11 @@ class Greeting:
                 link.greeted_early = link.hello is None
                 self.greet(link, now, out)
                 if link.hello is not None:
-                    established.append(link)
-        return established
+                    out.notify(Linked(link))
 
     # probes
 
-    def tick(self, now: Instant, out: Outbox) -> None:
+    def _ping(self, notice: PingsDue, now: Instant, out: Outbox) -> None:
         """Ping who is due, close who fell silent or never said HELLO, send strangers off whose time is up."""
         context = self._context
         due, lost = context.links.due_pings(now)
@@ -301,11 +369,13 @@ class Greeting:
         self._context.links.pinged(link, now)
         out.send(link.peer, Channel.PRIORITY, MessageType.PONG, self._probe(ping.nonce, now))
         self._compare(link, ping, out)
+        out.notify(Probed(link, ping.state_root, pong=False))
 
     def on_pong(self, link: Link, pong: Ping, now: Instant, out: Outbox) -> None:
         if not self._context.links.pong(link, pong, self._context.wall_ms(now), now):
             self._context.counters["late_pongs"] += 1  # the answer to a probe given up already is no offence
         self._compare(link, pong, out)
+        out.notify(Probed(link, pong.state_root, pong=True))
 
     def _compare(self, link: Link, probe: Ping, out: Outbox) -> None:
         news = probe.height > max(link.height, self._context.chain.height)

@@ -61,7 +61,7 @@ def asked(chain: Chain, leaps: Leaps, pass_not: int | None) -> ChainRequest:
     return ChainRequest(from_height=chain.height + 1, leaps=need, pass_not=anchor)
 
 
-class Leaping:
+class StateSync:
     """Both sides of it, for one node."""
 
     def __init__(self, context: Context) -> None:

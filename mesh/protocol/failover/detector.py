@@ -23,6 +23,7 @@ All this is about voters alone, since who has no weight stops nobody; and it res
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from enum import StrEnum
 from typing import NamedTuple
@@ -34,20 +35,26 @@ from consensus.succession import CLOCKS_APART_MS, FAILOVER_FOR_MS
 from consensus.validators import Validator, ValidatorSet
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    HeartbeatReceived,
+    Refuted,
+)
+from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
-from mesh.protocol.failover.failure_evidence import Case, Charge, proof
-from mesh.protocol.failover.probes import Watching
-from mesh.protocol.governance.replica_driver import Deciding
+from mesh.protocol.failover.failure_evidence import Case, FailureEvidence, proof
+from mesh.protocol.failover.probes import Probes
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
 from mesh.protocol.topics import state_topic
 from mesh.protocol.trace import TraceKind
 from wire import cbor
-from wire.errors import Overloaded, Overtaken, RemoteError
+from wire.errors import Overloaded, RemoteError, Stale
 from wire.ids import ZERO_DIGEST, SwarmId
 from wire.time import Instant
 from wire.types import Channel, ContentType, MessageType
 
+TIMER = "detector"
 MOST_FORGOTTEN = 1 << 20  # refutations that a damaged disk may have lost; so no liar makes us count past all bounds
 
 
@@ -71,18 +78,31 @@ class _Refutation(NamedTuple):
     heartbeat: bytes  # that says so
 
 
-class Detector:
+class Detector(Service):
     """Accuses others when they are silent, and speaks up for this node."""
 
-    def __init__(self, context: Context, deciding: Deciding) -> None:
+    name = "incarnation"
+    only_kind = RecordKind.INCARNATION
+
+    def __init__(self, context: Context, driver: ReplicaDriver, probes: Probes) -> None:
         self._context = context
-        self._deciding = deciding
-        self.watching = Watching(context)
+        self._driver = driver
+        self._probes = probes
         self._cases: dict[SwarmId, Case] = {}
         self._refutations: dict[SwarmId, _Refutation] = {}
         self._early: dict[tuple[bytes, bytes], bytes] = {}  # of epochs to come, by accuser and accused
         self._epoch: int | None = None  # that the cases belong to; None while nobody is watched
         self._cut_off: dict[SwarmId, Instant] = {}  # when too few were heard, last, to confirm the failure of each
+
+    def gossip(self) -> Mapping[MessageType, Gossip]:
+        return {MessageType.ACCUSE: Gossip(self.verify, self.on_accusation)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {HeartbeatReceived: self._heartbeat_received}
+
+    def _heartbeat_received(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
+        beat = received.beat
+        self.on_heartbeat(SwarmId(beat.swarm), beat.term, beat.incarnation, received.raw)
 
     # what others ask
 
@@ -95,8 +115,8 @@ class Detector:
         case = self._cases.get(swarm)
         if case is not None and case.failed_at is not None:
             return Health.FAILED, case.failed_at
-        if self.watching.suspected(swarm, now):
-            return Health.SUSPECTED, now - self.watching.silence(swarm, now)
+        if self._probes.suspected(swarm, now):
+            return Health.SUSPECTED, now - self._probes.silence(swarm, now)
         return Health.ACTIVE, None
 
     def accusers(self, swarm: SwarmId, now: Instant) -> tuple[SwarmId, ...]:
@@ -104,7 +124,7 @@ class Detector:
         context, case = self._context, self._cases.get(swarm)
         return () if case is None else tuple(case.against(context.chain.validators(), context.chain_ms(now)))
 
-    def charge(self, swarm: SwarmId, wall_ms: int) -> Charge | None:
+    def evidence(self, swarm: SwarmId, wall_ms: int) -> FailureEvidence | None:
         """What proves now that `swarm` has failed, fresh enough for a failover; None when it has not."""
         case = self._cases.get(swarm)
         if case is None or case.failed_at is None:
@@ -116,60 +136,61 @@ class Detector:
             return None
         seq = max(body.seq for body, _ in against.values())
         certificate = tuple(raw for _, raw in proof(swarm, against, voters, wall_ms).values())
-        return Charge(since=case.failed_at, seq=seq, accusations=certificate)
+        return FailureEvidence(since=case.failed_at, seq=seq, accusations=certificate)
 
-    def records(self) -> list[bytes]:
-        """What a journal that is written anew has to hold."""
-        me = self._context.me
-        return [cbor.encode([me.term, self._context.incarnation])] if self._context.incarnation else []
+    def records(self) -> list[tuple[RecordKind, bytes]]:
+        term, incarnation = self._context.me.term, self._context.incarnation
+        return [(RecordKind.INCARNATION, cbor.encode([term, incarnation]))] if incarnation else []
 
-    def restore(self, record: bytes) -> None:
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
         """The disk remembers an incarnation; one of an earlier term is over with it."""
-        match cbor.decode(record):
+        if kind is not RecordKind.INCARNATION:
+            return False
+        match cbor.decode(body):
             case [int() as term, int() as incarnation] if term == self._context.me.term:
                 self._context.incarnation = max(self._context.incarnation, incarnation)
-
-    def next_deadline(self) -> Instant | None:
-        """When to look next; None while this node watches nobody."""
-        return self.watching.next_look if self._context.chain.governed and self._me() is not None else None
+        return True
 
     # time
 
-    def tick(self, now: Instant, out: Outbox) -> None:
-        """Look at every other voter, if it is time to, and do what follows."""
-        due = self.next_deadline()
-        if due is None:
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """This node may have got its vote, or lost it."""
+        if not self._context.chain.governed or self._me() is None:
             self._epoch = None
-            return
+            self._context.timers.cancel(TIMER)
+        elif self._epoch is None:
+            self._context.timers.set(TIMER, now, self.look)
+
+    def look(self, now: Instant, out: Outbox) -> None:
+        """Look at every other voter, and do what follows."""
         if self._epoch is None:
             self._cases = {}
-            self.watching.begin(now)
-        elif now < due:
-            return
+            self._probes.reset(now)
         voters = self._context.chain.validators()
-        own = None if self._context.understudy() else self._context.me.swarm  # a backup looks at its own queen too
+        own = None if self._context.backup() else self._context.me.swarm  # a backup looks at its own queen too
         others = [voter.swarm for voter in voters.validators if voter.swarm != own]
-        self.watching.look(others, now, out)
+        self._probes.look(others, now, out)
+        self._context.timers.set(TIMER, self._probes.next_look, self.look)
         if self._follow(voters.epoch, others):
             early, self._early = self._early, {}
             for raw in early.values():
                 with suppress(RemoteError):
                     self.on_accusation(raw, now, out)
-        heard = [self._context.me.swarm, *(swarm for swarm in others if not self.watching.watched(swarm, now))]
+        heard = [self._context.me.swarm, *(swarm for swarm in others if not self._probes.watched(swarm, now))]
         for swarm in others:
-            if self.watching.watched(swarm, now):
+            if self._probes.watched(swarm, now):
                 if not confirmed(swarm, heard, voters):
                     self._cut_off[swarm] = now
-                elif self.watching.suspected(swarm, now) and self._in_touch(swarm, now):
+                elif self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
                     self._accuse(swarm, voters, now, out)
-            elif self.watching.silence(swarm, now) == 0 and swarm in self._cases:
+            elif self._probes.silence(swarm, now) == 0 and swarm in self._cases:
                 self._answered(swarm, out)
         for swarm, case in self._cases.items():
             self._confirm(swarm, case, voters, now, out)
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
         """For long enough this node has heard from enough others to confirm the failure of `swarm`."""
-        return now >= self._cut_off.get(swarm, self._context.started) + self.watching.patience
+        return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
     def _follow(self, epoch: int, others: list[SwarmId]) -> bool:
         """With an epoch end its accusations; True when another one has begun. Those who do not vote any more are
@@ -196,7 +217,7 @@ class Detector:
 
     # accusing
 
-    def met(self, link: Link, out: Outbox) -> None:
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """A link stands anew: what this node says of others counts there, too; a backup may be here to take over."""
         for swarm, case in self._cases.items():
             mine = case.said.get(self._context.me.swarm)
@@ -209,9 +230,9 @@ class Detector:
         case = self._cases.setdefault(swarm, Case())
         if case.accused_at is not None and now < case.accused_at + context.config.accuse_again:
             return
-        if me is None or self._deciding.abstaining:
+        if me is None or self._driver.abstaining:
             return
-        silent_ms = self.watching.silence(swarm, now) // 1_000
+        silent_ms = self._probes.silence(swarm, now) // 1_000
         out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
         case.accused_at = now
         accused = voters.validator(swarm)
@@ -231,7 +252,7 @@ class Detector:
         raw = seal_accusation(body, context.me.queen_key)
         case.said[me.swarm] = body, raw
         out.add(Publish(topic=state_topic(context.federation), message=pack(MessageType.ACCUSE, raw)))
-        self._deciding.tell(Channel.PRIORITY, MessageType.ACCUSE, raw, out)
+        self._driver.tell(Channel.PRIORITY, MessageType.ACCUSE, raw, out)
         for link in context.links.members():
             if link.swarm == swarm and not link.queen:  # a backup has to know as soon as the others do
                 out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, raw)
@@ -246,7 +267,7 @@ class Detector:
         if body is None:
             return
         swarm, accuser = SwarmId(body.accused), SwarmId(body.accuser)
-        if swarm == self._context.me.swarm and self._context.understudy() is None:
+        if swarm == self._context.me.swarm and self._context.backup() is None:
             self._refute(body, out)
             return
         if body.incarnation < self._incarnation(swarm, body.term):
@@ -254,7 +275,7 @@ class Detector:
             self._show(swarm, accuser, out)
             return
         self._cases.setdefault(swarm, Case()).hear(body, raw)
-        self.watching.heed(swarm, now)
+        self._probes.heed(swarm, now)
 
     def _opened(self, raw: bytes) -> Accusation | None:
         """The accusation in `raw`; None for one of another epoch, or while nobody votes."""
@@ -263,7 +284,7 @@ class Detector:
             return None
         try:
             return open_accusation(raw, context.chain.validators(), context.federation, context.verify)
-        except Overtaken:
+        except Stale:
             context.counters["accusations_overtaken"] += 1
             self._keep(raw)
             return None
@@ -289,19 +310,19 @@ class Detector:
         """
         wall_ms = self._context.chain_ms(now)
         against = case.against(voters, wall_ms)
-        if not self.watching.watched(swarm, now) or not confirmed(swarm, against, voters):
+        if not self._probes.watched(swarm, now) or not confirmed(swarm, against, voters):
             return
         if case.failed_at is None:
             case.failed_at = now
             out.trace(TraceKind.FAILED, swarm=self._context.name_of(swarm), accusers=len(against))
-        if self._deciding.abstaining or now < case.failed_at + self._turn(voters):
+        if self._driver.abstaining or now < case.failed_at + self._turn(voters):
             return
         again = self._context.config.accuse_again
         if case.handed_in_at is None or now >= case.handed_in_at + again:
             case.handed_in_at = now
             with suppress(RemoteError, Overloaded):  # the chain knows better, or too much waits: tried again later
                 certificate = tuple(raw for _, raw in proof(swarm, against, voters, wall_ms).values())
-                self._deciding.submit(encode_tx(SuspendTx(certificate)), now, out)
+                self._driver.submit(encode_tx(SuspendTx(certificate)), now, out)
 
     def _turn(self, voters: ValidatorSet) -> int:
         """How long after its failure this node asks for a suspension: one after another of those who have not
@@ -316,13 +337,14 @@ class Detector:
     def _refute(self, body: Accusation, out: Outbox) -> None:
         """This node is alive: what was said of it is void with the next incarnation."""
         context = self._context
-        if body.incarnation < context.incarnation or self._deciding.abstaining:
+        if body.incarnation < context.incarnation or self._driver.abstaining:
             return
         if body.incarnation > context.incarnation + MOST_FORGOTTEN:
             context.counters["accusations_absurd"] += 1
             return
         context.incarnation = body.incarnation + 1
-        out.persist(RecordKind.INCARNATION, self.records()[0])
+        out.persist(*self.records()[0])
+        out.notify(Refuted())
         out.trace(TraceKind.REFUTED, by=context.name_of(SwarmId(body.accuser)), incarnation=context.incarnation)
 
     def on_heartbeat(self, swarm: SwarmId, term: int, incarnation: int, raw: bytes) -> None:

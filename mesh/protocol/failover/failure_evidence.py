@@ -23,7 +23,7 @@ Words = dict[SwarmId, tuple[Accusation, bytes]]  # by accuser: what it says, as 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Charge:
+class FailureEvidence:
     """That a swarm has failed, for whom who takes over has to convince: since when, how far its log is held by one of
     those who say so, and their accusations."""
 

@@ -15,9 +15,13 @@ stopped for a while does not take its own silence for that of all others.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    Probed,
+)
+from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -29,7 +33,7 @@ LOOKS = 4  # at all others, in a probe period
 MAX_ASKERS = 64  # of one member, that wait for its answer
 
 
-class Watching:
+class Probes(Service):
     """The silence of others, and the lag of this node itself."""
 
     def __init__(self, context: Context) -> None:
@@ -40,7 +44,22 @@ class Watching:
         self._next: Instant = context.started
         self.lag = 0  # microseconds by which this node is late itself, of late
 
-    def begin(self, now: Instant) -> None:
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {
+            MessageType.PROBE_REQUEST: Inbound(
+                ProbeRequest, lambda link, body, now, out: self.on_request(link, body, now)
+            ),
+            MessageType.PROBE_REPORT: Inbound(ProbeReport, lambda link, body, now, out: self.on_report(body)),
+        }
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {Probed: self._probed}
+
+    def _probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
+        if probed.pong:
+            self.on_pong(probed.link, out)
+
+    def reset(self, now: Instant) -> None:
         """Nothing was watched until now."""
         self._silent_since, self._next, self.lag = {}, now, 0
 
@@ -77,7 +96,7 @@ class Watching:
             since = self._since(swarm, before.get(swarm), now)
             if since is not None:
                 self._silent_since[swarm] = since
-                if self.watched(swarm, now) and self._context.understudy() is None:
+                if self.watched(swarm, now) and self._context.backup() is None:
                     self._ask_others(swarm, now, out)
         self._asked_at = {swarm: at for swarm, at in self._asked_at.items() if swarm in self._silent_since}
 

@@ -1,61 +1,98 @@
-"""Commands that wait until the chain has a proposal, or with `wait` until it is decided, or until it is too late."""
+"""Commands that read proposals and decisions, and those that wait for one."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from consensus.governance.proposals import ProposalId
-from mesh.protocol.commands import Failure, FailureKind, Propose, Success
+from mesh.protocol.commands import (
+    Failure,
+    FailureKind,
+    GetDecisions,
+    GetProposals,
+    Outcome,
+    Propose,
+    Success,
+    not_now,
+)
 from mesh.protocol.core.context import Context
-from mesh.protocol.effects import Reply
+from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.governance import decisions
 from mesh.protocol.outbox import Outbox
-from wire.time import SECOND, Instant
+from wire.time import Instant, seconds
+
+MAX_WAITERS = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class _Asker:
-    request_id: int
-    deadline: Instant
-    wait: bool
+class _Waiter:
+    proposal: ProposalId
+    until_decided: bool  # else until the chain has it
+    answer: Callable[[], Outcome]
 
 
-class Askers:
-    """Who asked for which proposal."""
+class DecisionWaiters(Service):
+    """The one place where commands wait for a proposal."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._askers: dict[ProposalId, _Asker] = {}
+        self._waiters: dict[int, _Waiter] = {}  # by request
 
-    def promise(self, request_id: int, opened: ProposalId, command: Propose, now: Instant, out: Outbox) -> None:
-        """Answer once it is ordered, or decided; a federation of one has done that already."""
-        patience = self._context.config.decision_patience_s + (command.deadline_s if command.wait else 0)
-        self._askers[opened] = _Asker(request_id, now + patience * SECOND, command.wait)
-        self.answer(out)
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {GetProposals: at_once(self._proposals), GetDecisions: self._decisions}
 
-    def answer(self, out: Outbox) -> None:
-        """Tell those who wait what was ordered, or decided."""
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
         standing = self._context.chain.standing
-        for proposal, asker in list(self._askers.items()):
-            found = standing.outcomes.get(proposal) or (None if asker.wait else standing.open.get(proposal))
-            if found is None:
-                continue
-            outcome = Success(result={"proposal": proposal.hex(), "height": found.height})
-            if asker.wait:
-                outcome = decisions.outcome_of(self._context, proposal)
-            del self._askers[proposal]
-            out.add(Reply(request_id=asker.request_id, outcome=outcome))
+        for request_id, waiter in list(self._waiters.items()):
+            if waiter.proposal in standing.outcomes or (
+                waiter.proposal in standing.open and not waiter.until_decided
+            ):
+                del self._waiters[request_id]
+                self._context.timers.cancel(("decision", request_id))
+                out.reply(request_id, waiter.answer())
 
-    def tick(self, now: Instant, out: Outbox) -> None:
-        """Who waits for an outcome that does not come is told so."""
-        for proposal, asker in list(self._askers.items()):
-            if now >= asker.deadline:
-                del self._askers[proposal]
-                what = "decided" if asker.wait else "on the chain yet"
-                message = f"proposal {proposal.hex()} is not {what}: too few members could be reached in time"
-                failure = Failure(kind=FailureKind.NO_QUORUM, message=message)
-                out.add(Reply(request_id=asker.request_id, outcome=failure))
+    def promise(self, request_id: int, opened: ProposalId, command: Propose, now: Instant) -> None:
+        """Answer `command` once its proposal is ordered, or with `wait` once it is decided."""
+        context = self._context
+        answer = partial(decisions.outcome_of, context, opened) if command.wait else partial(self._ordered, opened)
+        patience_s = context.config.decision_patience_s + (command.deadline_s if command.wait else 0)
+        self._wait(request_id, _Waiter(opened, command.wait, answer), now + seconds(patience_s))
 
-    def next_deadline(self) -> Instant | None:
-        """When the first who waits is told so. Asked for after every event."""
-        return min(asker.deadline for asker in self._askers.values()) if self._askers else None
+    def _ordered(self, proposal: ProposalId) -> Success:
+        standing = self._context.chain.standing
+        found = standing.outcomes.get(proposal) or standing.open[proposal]
+        return Success(result={"proposal": proposal.hex(), "height": found.height})
+
+    def _proposals(self, command: GetProposals, now: Instant, out: Outbox) -> Outcome:
+        return Success(result={"proposals": decisions.open_proposals(self._context, now)})
+
+    def _decisions(self, request_id: int, command: GetDecisions, now: Instant, out: Outbox) -> None:
+        context = self._context
+        if command.proposal is None:
+            out.reply(
+                request_id, Success(result={"decisions": decisions.decided(context, command.since, command.limit)})
+            )
+            return
+        answer = partial(decisions.find, context, command.proposal)
+        opened = [one for one in context.chain.standing.open if one.hex().startswith(command.proposal)]
+        if not command.wait_s or len(opened) != 1:
+            out.reply(request_id, answer())
+        elif len(self._waiters) >= MAX_WAITERS:
+            out.reply(request_id, not_now("cannot wait", "too many commands wait for decisions", FailureKind.BUSY))
+        else:
+            self._wait(request_id, _Waiter(opened[0], True, answer), now + seconds(command.wait_s))
+
+    def _wait(self, request_id: int, waiter: _Waiter, deadline: Instant) -> None:
+        self._waiters[request_id] = waiter
+        self._context.timers.set(("decision", request_id), deadline, partial(self._give_up, request_id))
+
+    def _give_up(self, request_id: int, now: Instant, out: Outbox) -> None:
+        waiter = self._waiters.pop(request_id)
+        entry = self._context.chain.standing.open.get(waiter.proposal)
+        early = entry is not None and entry.proposal.body.deadline_ms > self._context.chain_ms(now)
+        what = "decided" if waiter.until_decided else "on the chain yet"
+        why = "too few members have voted so far" if early else "too few members could be reached in time"
+        message = f"proposal {waiter.proposal.hex()} is not {what}: {why}"
+        out.reply(request_id, Failure(kind=FailureKind.NO_QUORUM, message=message))

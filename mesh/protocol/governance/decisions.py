@@ -22,9 +22,10 @@ def open_proposals(context: Context, now: Instant) -> list[dict[str, object]]:
     ]
 
 
-def decided(context: Context, since: int = 0) -> list[dict[str, object]]:
-    """Every outcome that is remembered, from height `since` on."""
-    return [_outcome_row(context, o) for o in context.chain.standing.outcomes.values() if o.height >= since]
+def decided(context: Context, since: int = 0, limit: int | None = None) -> list[dict[str, object]]:
+    """The outcomes that are remembered from height `since` on, or the newest `limit` of them; the oldest first."""
+    found = [outcome for outcome in context.chain.standing.outcomes.values() if outcome.height >= since]
+    return [_outcome_row(context, outcome) for outcome in (found[-limit:] if limit else found)]
 
 
 def outcome_of(context: Context, proposal: ProposalId) -> Success:

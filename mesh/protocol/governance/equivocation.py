@@ -22,7 +22,7 @@ MAX_BALLOTS = 4096
 Place = tuple[bytes, bytes, SwarmId, int]  # proposal, its hash, voter, term
 
 
-class Witness:
+class EquivocationDetector:
     """The first ballot in each place, as far as this node has seen it since its start, and since what is open."""
 
     def __init__(self, context: Context) -> None:

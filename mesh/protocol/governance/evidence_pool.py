@@ -21,7 +21,7 @@ def culprit(tx: bytes) -> bytes | None:
     return cose.parse(body.first).kid if isinstance(body, QuarantineTx) else None
 
 
-class Docket:
+class EvidencePool:
     """One transaction for each key, as far as this node has seen it since its start."""
 
     def __init__(self, context: Context) -> None:

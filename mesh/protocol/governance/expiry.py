@@ -11,59 +11,66 @@ asks again now and then, until the certificate was renewed or enough others have
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from contextlib import suppress
+
 from consensus.blocks import ExpireTx, encode_tx
 from consensus.membership import VOTING, Member
 from consensus.succession import CLOCKS_APART_MS
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    ClockSet,
+    VotingChanged,
+)
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.outbox import Outbox
+from wire.errors import Overloaded, RemoteError
+from wire.ids import SwarmId
 from wire.time import Instant
 
 DAY_MS = 24 * 3600 * 1000
 WARNING_MS = 30 * DAY_MS
 
 
-class Expiry:
-    """Finds the votes whose certificates have ended."""
+class Expiry(Service):
+    """Submits EXPIRE for the voters whose certificates have ended."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, driver: ReplicaDriver) -> None:
         self._context = context
-        self._read_at = -1  # the chain's height at which `_ends` was read; it is asked for after every event
-        self._ends: list[tuple[int, bytes]] = []  # when each has surely ended, and what says so; ascending
-        self._asked: dict[bytes, Instant] = {}  # when it was handed in last
+        self._driver = driver
+        self._again_at: dict[SwarmId, Instant] = {}  # for those whose EXPIRE was submitted
 
-    def due(self, now: Instant) -> list[bytes]:
-        """The transactions that say so, for each vote whose time is up; again after a while, not at every call."""
-        found = [tx for at, tx in self._due(now) if at <= now]
-        self._asked.update(dict.fromkeys(found, now))
-        return found
+    def notices(self) -> Mapping[type, OnNotice]:
+        return dict.fromkeys((ClockSet, VotingChanged), lambda notice, now, out: self._set_timer(now))
 
-    def next_deadline(self, now: Instant) -> Instant | None:
-        """When the next certificate has surely ended; right after `now` where one has, and it was not said yet; None
-        where no queen votes."""
-        soonest = min((at for at, _ in self._due(now)), default=None)
-        return None if soonest is None else max(soonest, now + 1)
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self._set_timer(now)
 
-    def _due(self, now: Instant) -> list[tuple[Instant, bytes]]:
-        """When each transaction is to be handed in: those that could be by now, and the next one."""
-        chain = self._context.chain
-        if chain.height != self._read_at:
-            self._read_at = chain.height
-            votes = [member for member in chain.members() if member.state in VOTING] if chain.governed else []
-            self._ends = sorted(map(_end_of, votes))
-            known = {tx for _, tx in self._ends}
-            self._asked = {tx: at for tx, at in self._asked.items() if tx in known}
-        found: list[tuple[Instant, bytes]] = []
-        for end_ms, tx in self._ends:
-            left_ms = end_ms - self._context.chain_ms(now)
-            asked = self._asked.get(tx)
-            again = now if asked is None else asked + self._context.config.accuse_again
-            found.append((max(now + left_ms * 1_000, again), tx))
-            if left_ms > 0:
-                break
-        return found
+    def warnings(self, now: Instant) -> list[str]:
+        return warnings(self._context, now)
 
+    def _set_timer(self, now: Instant) -> None:
+        self._context.timers.set("expiry", min((at for at, _ in self._due(now)), default=None), self._expire)
 
-def _end_of(member: Member) -> tuple[int, bytes]:
-    return member.not_after_ms + CLOCKS_APART_MS, encode_tx(ExpireTx(member.swarm, member.not_after_ms))
+    def _due(self, now: Instant) -> list[tuple[Instant, Member]]:
+        """When this node is to submit EXPIRE for each voter."""
+        if not self._driver.voting:
+            return []
+        surely_ms = self._context.chain_ms(now) - CLOCKS_APART_MS
+        return [
+            (max(now + (member.not_after_ms - surely_ms) * 1_000, self._again_at.get(member.swarm, now)), member)
+            for member in self._context.chain.members()
+            if member.state in VOTING
+        ]
+
+    def _expire(self, now: Instant, out: Outbox) -> None:
+        for at, member in self._due(now):
+            if at <= now:
+                self._again_at[member.swarm] = now + self._context.config.accuse_again
+                with suppress(RemoteError, Overloaded):  # the chain refuses it, or too much waits: tried again later
+                    self._driver.submit(encode_tx(ExpireTx(member.swarm, member.not_after_ms)), now, out)
+        self._set_timer(now)
 
 
 def warnings(context: Context, now: Instant) -> list[str]:

@@ -14,30 +14,35 @@ then a file on the disk says so to the next start.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 
 from consensus.bft.effects import Blame, Convict, Decided, Effect, Fetch, Note, Say, Serve, Store, Submit
-from consensus.bft.replica import Replica
+from consensus.bft.replica import BODIES, Replica
 from consensus.bft.votes import Contradiction
 from consensus.blocks import MAX_BLOCK, Block, QuarantineTx, TermBumpTx, decode_tx, encode_tx, restore_tx
 from mesh.protocol.core.claims import ahead, height_of_many
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    ClockSet,
+    VotingChanged,
+)
+from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
-from mesh.protocol.discovery.handshake import Greeting
+from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.effects import Halt, RecordKind, SaveFile
-from mesh.protocol.governance.equivocation import Witness
-from mesh.protocol.governance.evidence_pool import Docket, culprit
-from mesh.protocol.governance.expiry import Expiry
+from mesh.protocol.governance.equivocation import EquivocationDetector
+from mesh.protocol.governance.evidence_pool import EvidencePool, culprit
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Startup, save_doubt
+from mesh.protocol.replication.own_log_check import FORGOTTEN, FORGOTTEN_FILE, OwnLogCheck, save_doubt
 from mesh.protocol.trace import TraceKind
 from wire import cbor
-from wire.errors import Overloaded, Overtaken, ProtocolViolation, RemoteError
+from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
 from wire.types import Channel, MessageType
@@ -55,37 +60,69 @@ class _Submitted:
     """A transaction that this node wants ordered."""
 
     tx: bytes
-    next_try: Instant
     reach: Reach
 
 
-class Deciding:
+class ReplicaDriver(Service):
     """Consensus, as one node takes part in it."""
 
-    def __init__(self, context: Context, replica: Replica, greeting: Greeting, startup: Startup) -> None:
+    name = "votes"
+    only_kind = RecordKind.VOTE
+
+    def __init__(self, context: Context, replica: Replica, handshake: Handshake, own_log: OwnLogCheck) -> None:
         self._context = context
-        self._greeting = greeting
+        self._handshake = handshake
         self.replica = replica
         self._submitted: dict[Digest, _Submitted] = {}
         self._served: dict[SwarmId, tuple[int, Instant]] = {}
-        self._startup = startup
-        self.witness = Witness(context)
-        self.docket = Docket(context)
-        self._expiry = Expiry(context)
+        self._own_log = own_log
+        self.equivocations = EquivocationDetector(context)
+        self.evidence = EvidencePool(context)
         self._abstains_until: int | None = None  # a height
         self._abstained: int | None = None  # the epoch of its block
         self._asked_at: Instant | None = None  # since when others could show how far they are
         self._signing = False
-        self._remembered = startup.doubt
+        self._remembered = own_log.doubt
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {kind: Inbound(bytes, partial(self.on_message, kind)) for kind in BODIES}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {ClockSet: lambda notice, now, out: self._tick(now, out)}
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        self.allow(self._context.signing, now, out)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        context, replica = self._context, self.replica
+        return {
+            "consensus": {
+                "view": replica.view,
+                "leader": context.name_of(replica.leader().swarm),
+                "voting": self.voting,
+                "pending": replica.pending,
+                "submitted": self.submitted,
+                "open_proposals": len(context.chain.standing.open),
+                "protocol_version": context.chain.standing.protocol_version,
+            }
+        }
+
+    def warnings(self, now: Instant) -> list[str]:
+        return [FORGOTTEN] if self._own_log.forgetful and self.abstaining else []
 
     # state
+
+    @property
+    def voting(self) -> bool:
+        """This queen has a vote, and may use it."""
+        return self.replica.voting and not self.abstaining
 
     @property
     def abstaining(self) -> bool:
         """This node does not vote: it may not sign, or its disk may have forgotten what it voted."""
         if not self._signing:
             return True
-        if not self._startup.forgetful:
+        if not self._own_log.forgetful:
             return False
         epoch = self._forgotten_epoch()
         return epoch is None or self._context.chain.epoch <= epoch
@@ -99,9 +136,12 @@ class Deciding:
             self._abstained = cbor.decode_as(held, Block, MAX_BLOCK).epoch
         return self._abstained
 
-    def records(self) -> list[bytes]:
-        """Votes that a journal which is written anew has to hold."""
-        return self.replica.records()
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        """The safety rules read the votes before the replica was made (`mesh.protocol.node.assembly`)."""
+        return kind is RecordKind.VOTE
+
+    def records(self) -> list[tuple[RecordKind, bytes]]:
+        return [(RecordKind.VOTE, vote) for vote in self.replica.records()]
 
     @property
     def submitted(self) -> int:
@@ -112,14 +152,16 @@ class Deciding:
         """This node may sign, or not. Once it may, the others have said how far they are: who may have forgotten
         votes knows from where on it may vote again."""
         self._signing = signing
-        if signing and self._startup.forgetful and self._abstains_until is None and self._caught_up(now):
+        if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):
             self._abstains_until = height_of_many(self._context) + 1
         before, abstaining = self.replica.abstains, self.abstaining
         self.replica.abstain(abstaining)
         self._context.abstains = abstaining
         self._remember(abstaining, out)
+        if before != abstaining:
+            out.notify(VotingChanged())
         if before and not abstaining:
-            self._carry_out(self.replica.chain_grew(now, self._context.wall_ms(now)), now, out)
+            self._stepped(self.replica.chain_grew(now, self._context.wall_ms(now)), now, out)
 
     def _caught_up(self, now: Instant) -> bool:
         """Nobody shows a longer chain, or those who say that theirs is had the time to show it."""
@@ -130,8 +172,8 @@ class Deciding:
 
     def _remember(self, abstaining: bool, out: Outbox) -> None:
         """The next start has to know of votes that may be missing, while one can count: nothing else tells then."""
-        votes = self._context.queens_decide and self._context.understudy() is None  # a backup has cast none
-        lost = self._startup.doubt_after(self._remembered) if votes and abstaining else False
+        votes = self._context.queens_decide and self._context.backup() is None  # a backup has cast none
+        lost = self._own_log.doubt_after(self._remembered) if votes and abstaining else False
         if lost != self._remembered:
             self._remembered = lost
             out.add(SaveFile(name=FORGOTTEN_FILE, data=save_doubt(lost)))
@@ -144,7 +186,7 @@ class Deciding:
         if sha256(tx) in self._submitted:
             return
         self._take_in(tx, now, out)
-        self._submitted[sha256(tx)] = _Submitted(tx, now, reach)
+        self._submitted[sha256(tx)] = _Submitted(tx, reach)
         self._urge(self._submitted[sha256(tx)], now, out)
 
     def waits(self, tx: bytes) -> bool:
@@ -154,27 +196,17 @@ class Deciding:
     def withdraw(self, tx: bytes) -> None:
         """`tx` is not wanted any more: say it no more, though who heard of it may still order it."""
         self._submitted.pop(sha256(tx), None)
-
-    def hand_in(self, tx: bytes, now: Instant, out: Outbox) -> None:
-        """A step of our own swarm, which is tried again: to the queens, or to the creator while it governs."""
-        chain = self._context.chain
-        if chain.governed:
-            with suppress(RemoteError, Overloaded):  # the chain says no, or too much waits
-                self.submit(tx, now, out)
-            return
-        link = self._context.links.of_swarm(chain.creator.swarm)
-        if link is not None:
-            out.send(link.peer, Channel.MESH, MessageType.TX_SUBMIT, tx)
+        self._context.timers.cancel(("submit", tx))
 
     def on_transaction(self, tx: bytes, now: Instant, out: Outbox) -> bool:
         """Another member wants `tx` ordered; False when our state forbids it. That is no offence: the sender may know
         of other blocks, and of other proposals. Raises RemoteError for what no honest one submits."""
-        self._accuse([self.witness.heard(tx)], now, out)
+        self._accuse([self.equivocations.heard(tx)], now, out)
         if self._restored(tx, now, out):
             return True
         try:
             self._take_in(tx, now, out)
-        except Overtaken:
+        except Stale:
             self._context.counters["transactions_overtaken"] += 1
         except Overloaded:
             self._context.counters["transactions_refused"] += 1
@@ -200,18 +232,27 @@ class Deciding:
         return True
 
     def _take_in(self, tx: bytes, now: Instant, out: Outbox) -> None:
-        if self.replica.voting and not self.abstaining:
-            self._carry_out(self.replica.submit(tx, now, self._context.wall_ms(now)), now, out)
+        if self.voting:
+            self._stepped(self.replica.submit(tx, now, self._context.wall_ms(now)), now, out)
 
     def _urge(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
         """Send it to who can order it, and to all the next time."""
-        submitted.next_try = now + self._context.config.submit_retry
+        self._retry_at(submitted, now + self._context.config.submit_retry)
         if submitted.reach is Reach.ALL:
             swarms = self._voters()
         else:
             swarms = [self.replica.leader().swarm, self.replica.leader(1).swarm]
             submitted.reach = Reach.ALL
         self._send(dict.fromkeys(swarms), Channel.MESH, MessageType.TX_SUBMIT, submitted.tx, out)
+
+    def _retry_at(self, submitted: _Submitted, at: Instant) -> None:
+        self._context.timers.set(("submit", submitted.tx), at, partial(self._retry, submitted))
+
+    def _retry(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
+        if self._over(submitted.tx, now):
+            self._drop(submitted.tx)
+        else:
+            self._urge(submitted, now, out)
 
     def tell(self, channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
         """Send something to every other validator that is linked."""
@@ -229,14 +270,14 @@ class Deciding:
 
     # events
 
-    def on_message(self, link: Link, kind: MessageType, payload: bytes, now: Instant, out: Outbox) -> None:
+    def on_message(self, kind: MessageType, link: Link, payload: bytes, now: Instant, out: Outbox) -> None:
         """A consensus message of a member."""
         if link.swarm is None or not link.queen or self.abstaining:
             return
         effects = self.replica.receive(link.swarm, kind, payload, now, self._context.wall_ms(now))
-        self._carry_out(effects, now, out)
+        self._stepped(effects, now, out)
 
-    def established(self, link: Link, now: Instant, out: Outbox) -> None:
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """A link stands anew: say what matters there, and what is ours to be ordered."""
         if link.swarm is None:
             return
@@ -252,9 +293,9 @@ class Deciding:
             out.add(Halt(reason=reason))
             return
         self.replica.abstain(self.abstaining)
-        self._carry_out(self.replica.chain_grew(now, self._context.wall_ms(now)), now, out)
-        self._accuse(self.witness.grew(), now, out)
-        for tx in self.docket.due():
+        self._stepped(self.replica.chain_grew(now, self._context.wall_ms(now)), now, out)
+        self._accuse(self.equivocations.grew(), now, out)
+        for tx in self.evidence.due():
             with suppress(RemoteError, Overloaded):  # she is no queen that votes, or too much waits
                 self.submit(tx, now, out)
         for submitted in list(self._submitted.values()):
@@ -263,8 +304,8 @@ class Deciding:
 
     def _drop(self, tx: bytes) -> None:
         """`tx` is ordered, or cannot be as things stand."""
-        del self._submitted[sha256(tx)]
-        self.docket.keep(tx)
+        self.withdraw(tx)
+        self.evidence.keep(tx)
 
     def _over(self, tx: bytes, now: Instant) -> bool:
         """`tx` is ordered, or can be in no block that follows: not by itself, nor behind others that wait."""
@@ -275,38 +316,16 @@ class Deciding:
             return not self.replica.waits_for(tx, time_ms)
         return False
 
-    def tick(self, now: Instant, out: Outbox) -> None:
-        """Timers of the replica, and what has to be said again."""
-        if self._context.chain.governed and not self.abstaining:
-            self._carry_out(self.replica.tick(now, self._context.wall_ms(now)), now, out)
-            self._expire(now, out)
-        for submitted in list(self._submitted.values()):
-            if now >= submitted.next_try:
-                if self._over(submitted.tx, now):
-                    self._drop(submitted.tx)
-                else:
-                    self._urge(submitted, now, out)
-
-    def _expire(self, now: Instant, out: Outbox) -> None:
-        """As one who votes: have it ordered that a certificate has ended."""
-        for tx in self._expiry.due(now) if self.replica.voting else ():
-            with suppress(RemoteError, Overloaded):  # the chain knows better, or too much waits: tried again later
-                self.submit(tx, now, out)
-
-    def next_deadline(self, now: Instant) -> Instant | None:
-        """When `tick` has something to do: nothing as long as the creator governs. Asked for after every event."""
-        if not self._context.chain.governed:
-            return None
-        due = [submitted.next_try for submitted in self._submitted.values()]
-        timer = None if self.abstaining else self.replica.next_deadline(now, self._context.wall_ms(now))
-        if timer is not None:
-            due.append(timer)
-        expiry = self._expiry.next_deadline(now) if self.replica.voting and not self.abstaining else None
-        if expiry is not None:
-            due.append(expiry)
-        return min(due, default=None)
+    def _tick(self, now: Instant, out: Outbox) -> None:
+        if self.voting:
+            self._stepped(self.replica.tick(now, self._context.wall_ms(now)), now, out)
 
     # carrying out
+
+    def _stepped(self, effects: list[Effect], now: Instant, out: Outbox) -> None:
+        """The replica took a step: carry out its effects, and set its timer."""
+        self._carry_out(effects, now, out)
+        self._context.timers.set("replica", self.replica.next_deadline(now, self._context.wall_ms(now)), self._tick)
 
     def _carry_out(self, effects: list[Effect], now: Instant, out: Outbox) -> None:
         for effect in effects:
@@ -322,7 +341,7 @@ class Deciding:
                 case Fetch(swarm=swarm):
                     link = self._context.links.of_swarm(swarm)
                     if link is not None:
-                        self._greeting.request_chain(link, out)
+                        self._handshake.request_chain(link, out)
                 case Serve(swarm=swarm, from_height=height):
                     self._serve(swarm, height, now, out)
                 case Convict(swarm=swarm, first=first, second=second):
@@ -359,7 +378,7 @@ class Deciding:
         if link is None or recently or far or from_height > height:
             return
         self._served[swarm] = (height, now)
-        self._greeting.send_blocks(link, from_height, out)
+        self._handshake.send_blocks(link, from_height, out)
 
     def _accuse(self, found: Iterable[Contradiction | None], now: Instant, out: Outbox) -> None:
         """Of two ballots of one queen on one proposal."""
@@ -377,7 +396,8 @@ class Deciding:
         except (RemoteError, Overloaded):
             self._context.counters["evidence_unused"] += 1
             if self._over(evidence, now):
-                self.docket.keep(evidence)
+                self.evidence.keep(evidence)
             elif culprit(evidence) not in [culprit(one.tx) for one in self._submitted.values()]:
                 # The pool holds the like of it, of somebody who may be down by now: this node insists on its own.
-                self._submitted[sha256(evidence)] = _Submitted(evidence, now, Reach.ALL)
+                own = self._submitted[sha256(evidence)] = _Submitted(evidence, Reach.ALL)
+                self._retry_at(own, now)

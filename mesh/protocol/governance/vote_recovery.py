@@ -9,41 +9,53 @@ It comes before HELLO on the same lane, since by a majority's HELLO she begins t
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from consensus.bft.messages import MAX_HEARD, Heard
 from mesh.protocol.core.context import Context
-from mesh.protocol.governance.replica_driver import Deciding
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.events import PeerUp
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.own_log_check import Startup
+from mesh.protocol.peers.links import Link
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.trace import TraceKind
 from wire import cose
 from wire.ids import PeerId
+from wire.time import Instant
 from wire.types import Channel, ContentType, MessageType
 
 
-class Reminding:
+class VoteRecovery(Service):
     """The memory of others for this queen, and hers for them."""
 
-    def __init__(self, context: Context, startup: Startup, deciding: Deciding, voting: Voting) -> None:
+    def __init__(self, context: Context, own_log: OwnLogCheck, driver: ReplicaDriver, voting: Voting) -> None:
         self._context = context
-        self._startup = startup
-        self._deciding = deciding
+        self._own_log = own_log
+        self._driver = driver
         self._voting = voting
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.HEARD: Inbound(Heard, self.on_heard)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {PeerUp: lambda event, now, out: self.show(event.peer, out)}
 
     def show(self, peer: PeerId, out: Outbox) -> None:
         """Tell `peer`, if it is a queen, what she said here."""
         member = self._context.chain.member_by_peer(peer)
         if member is None or not self._context.chain.governed:
             return
-        said = self._deciding.replica.heard_of(member.swarm) + self._deciding.witness.of(member.swarm)
+        said = self._driver.replica.heard_of(member.swarm) + self._driver.equivocations.of(member.swarm)
         if said:
             out.send(peer, Channel.PRIORITY, MessageType.HEARD, Heard(tuple(said[:MAX_HEARD])))
 
-    def on_heard(self, heard: Heard, out: Outbox) -> None:
+    def on_heard(self, link: Link, heard: Heard, now: Instant, out: Outbox) -> None:
         """Somebody shows what this queen said. Raises RemoteError for what nobody said."""
         for statement in heard.statements if self._context.chain.governed else ():
             if cose.parse(statement).content_type == ContentType.BALLOT:
                 self._voting.recall(statement, out)
-            elif not self._deciding.replica.remembers(statement) and not self._startup.forgetful:
-                self._startup.forgot()
+            elif not self._driver.replica.remembers(statement) and not self._own_log.forgetful:
+                self._own_log.forgot()
                 out.trace(TraceKind.FORGOT)

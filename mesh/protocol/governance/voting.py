@@ -30,14 +30,26 @@ from consensus.governance.proposals import (
 )
 from consensus.governance.tally import Status
 from consensus.membership import Member
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote
+from mesh.protocol.commands import (
+    Failure,
+    FailureKind,
+    Outcome,
+    Propose,
+    Success,
+    Vote,
+    not_now,
+)
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import growing_pain
-from mesh.protocol.core.versions import beyond_us
-from mesh.protocol.effects import Conclude, Deliberate, Persist, RecordKind, Reply
+from mesh.protocol.core.notices import (
+    VotingChanged,
+)
+from mesh.protocol.core.reachability import quorum_loss, reach
+from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
+from mesh.protocol.core.versions import beyond_us, old_rules
+from mesh.protocol.effects import Conclude, Deliberate, RecordKind, Reply
 from mesh.protocol.governance import decisions
-from mesh.protocol.governance.decision_waiters import Askers
-from mesh.protocol.governance.replica_driver import Deciding, Reach
+from mesh.protocol.governance.decision_waiters import DecisionWaiters
+from mesh.protocol.governance.replica_driver import Reach, ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import FORGOTTEN
 from mesh.protocol.trace import TraceKind
@@ -50,30 +62,55 @@ Secrets = Callable[[int], bytes]  # so many bytes that nobody can guess
 MAX_HEARD = 1024  # proposals that are not on the chain yet
 
 
-class Voting:
-    """This queen's voice in decisions."""
+class Voting(Service):
+    """This queen's voice in decisions. `obstacle` says why it can ask the others nothing now, if that is so."""
 
-    def __init__(self, context: Context, deciding: Deciding, secrets: Secrets) -> None:
+    name = "ballots"
+    only_kind = RecordKind.BALLOT
+
+    def __init__(
+        self,
+        context: Context,
+        driver: ReplicaDriver,
+        waiters: DecisionWaiters,
+        obstacle: Callable[[Instant], str],
+        secrets: Secrets,
+    ) -> None:
         self._context = context
-        self._deciding = deciding
+        self._driver = driver
+        self._waiters = waiters
+        self._obstacle = obstacle
         self._secrets = secrets
         self._heard: dict[ProposalId, Proposal] = {}  # not on the chain yet
         self._ballots: dict[ProposalId, bytes] = {}  # ours, as transactions
-        self.askers = Askers(context)
         self._left: dict[ProposalId, None] = {}  # to the operator
         self._seen: tuple[int, bool] = (-1, False)  # the chain's height, and whether we could vote there
 
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {Propose: self.propose, Vote: at_once(self.vote)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {VotingChanged: lambda changed, now, out: self.chain_grew(now, out)}
+
+    def warnings(self, now: Instant) -> list[str]:
+        chain = self._context.chain
+        return [old_rules(self._context)] if chain.governed and not chain.standing.bounds_invitations else []
+
     # the journal
 
-    def restore(self, record: bytes) -> None:
-        """A ballot of ours from the journal; raises RemoteError for what is none."""
-        body = decode_tx(record)
-        if isinstance(body, BallotTx) and peek_ballot(body.ballot).term == self._context.me.term:
-            self._ballots[peek_ballot(body.ballot).proposal] = record
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.BALLOT:
+            return False
+        transaction = decode_tx(body)
+        if (
+            isinstance(transaction, BallotTx)
+            and (ballot := peek_ballot(transaction.ballot)).term == self._context.me.term
+        ):
+            self._ballots[ballot.proposal] = body
+        return True
 
-    def records(self) -> list[bytes]:
-        """Ballots that a journal which is written anew has to hold."""
-        return list(self._ballots.values())
+    def records(self) -> list[tuple[RecordKind, bytes]]:
+        return [(RecordKind.BALLOT, ballot) for ballot in self._ballots.values()]
 
     def recall(self, ballot: bytes, out: Outbox) -> None:
         """A ballot that others heard from this queen is hers, though her disk does not have it: she casts no other.
@@ -90,11 +127,22 @@ class Voting:
 
     # commands
 
+    def refusal(self, what: str, now: Instant) -> Failure | None:
+        """Why the queens can decide nothing for this node now."""
+        if reason := self._obstacle(now):
+            return not_now(what, reason)
+        if reason := reach(self._context, now).refusal:
+            return not_now(what, reason, FailureKind.NO_QUORUM)
+        return None
+
     def propose(self, request_id: int, command: Propose, now: Instant, out: Outbox) -> None:
         """Ask the federation; answered once the chain has it, or with `wait` once it is decided."""
+        if refusal := self.refusal("nothing was proposed", now):
+            out.reply(request_id, refusal)
+            return
         reason = self._no_vote()
         if not reason and command.action == "admit":
-            reason = growing_pain(self._context, now)
+            reason = quorum_loss(self._context, now)
         if reason:
             self._fail(request_id, FailureKind.REJECTED, f"nothing was proposed: {reason}", out)
             return
@@ -106,7 +154,7 @@ class Voting:
         except (RemoteError, Overloaded) as error:
             self._fail(request_id, FailureKind.REJECTED, f"nothing was proposed: {error}", out)
         else:
-            self.askers.promise(request_id, opened, command, now, out)
+            self._waiters.promise(request_id, opened, command, now)
 
     def open(
         self,
@@ -140,13 +188,15 @@ class Voting:
         raw = seal_proposal(body, context.me.queen_key)
         transaction = encode_tx(ProposalTx(raw))
         context.chain.check_transaction(transaction, created_ms)
-        self._deciding.submit(transaction, now, out, Reach.ALL)
+        self._driver.submit(transaction, now, out, Reach.ALL)
         out.trace(TraceKind.PROPOSAL, proposal=body.proposal.hex(), action=action, step="proposed")
         self._consider(Proposal(body, raw), now, out)
         return body.proposal
 
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """The operator's answer to an open proposal. Saying the same again is no fault: it is sent again."""
+        if refusal := self.refusal("no vote was cast", now):
+            return refusal
         try:
             choice = choice_named(command.choice)
             if (decided := self._decided_so(command.proposal, choice)) is not None:
@@ -157,7 +207,7 @@ class Voting:
             return Failure(kind=FailureKind.USAGE, message=f"no vote was cast: {error}")
         said = self._said(proposal.id)
         reason = self._no_vote()
-        if not reason and self._deciding.abstaining:
+        if not reason and self._driver.abstaining:
             reason = FORGOTTEN
         if said not in (None, choice):
             reason = f"this queen has voted {said.name} on it already: a vote is final"
@@ -180,7 +230,7 @@ class Voting:
     def give_vote(self, member: Member, now: Instant, out: Outbox) -> Outcome:
         """Ask the others to give a member its vote, and say yes for this queen."""
         context = self._context
-        reason = self._no_vote() or growing_pain(context, now)
+        reason = self._no_vote() or quorum_loss(context, now)
         if reason:
             return Failure(kind=FailureKind.REJECTED, message=f"no vote was given: {reason}")
         details, deadline_s = {"swarm": member.swarm.hex(), "weight": 1}, context.config.admission_deadline_s
@@ -207,7 +257,7 @@ class Voting:
         chain = self._context.chain
         if not chain.governed:
             return
-        seen = chain.height, self._able()
+        seen = chain.height, self._driver.voting
         if seen == self._seen:
             return
         before, self._seen = self._seen[0], seen
@@ -220,7 +270,6 @@ class Voting:
                 self._consider(proposal, now, out)
             else:
                 self._forget(proposal.id, out)  # it expired on its way: what is open is within its deadline
-        self.askers.answer(out)
         for proposal_id in [one for one in (*self._ballots, *self._left) if one in standing.outcomes]:
             self._forget(proposal_id, out)
 
@@ -279,13 +328,9 @@ class Voting:
         body = None if mine is None else decode_tx(mine)
         return peek_ballot(body.ballot).choice if isinstance(body, BallotTx) else None
 
-    def _able(self) -> bool:
-        """This queen has a vote, and may sign."""
-        return self._deciding.replica.voting and not self._deciding.abstaining
-
     def _no_vote(self) -> str:
         """Why this swarm has no vote; empty when it has one."""
-        if self._deciding.replica.validators.validator(self._context.me.swarm) is not None:
+        if self._driver.replica.validators.validator(self._context.me.swarm) is not None:
             return ""
         member = self._context.chain.member(self._context.me.swarm)
         if reason := self._context.chain.against_vote(self._context.me.swarm):
@@ -303,7 +348,7 @@ class Voting:
             if len(self._heard) >= MAX_HEARD:
                 del self._heard[next(iter(self._heard))]
             self._heard[proposal.id] = proposal
-        if not self._able():
+        if not self._driver.voting:
             return
         choice, reason = self._policy_on(proposal.body), "by policy"
         if choice is None:
@@ -366,7 +411,7 @@ class Voting:
     def _cast(self, proposal: Proposal, choice: Choice, reason: str, now: Instant, out: Outbox) -> None:
         """Sign a ballot, make it durable, and have it ordered. Where it cannot be, nothing was signed for good."""
         context = self._context
-        voter = self._deciding.replica.validators.validator(context.me.swarm)
+        voter = self._driver.replica.validators.validator(context.me.swarm)
         body = BallotBody(
             federation=context.federation,
             proposal=proposal.id,
@@ -378,9 +423,10 @@ class Voting:
             reasoning=reason.encode()[:MAX_REASONING].decode(errors="ignore"),
         )
         transaction = encode_tx(BallotTx(seal_ballot(body, context.me.queen_key)))
-        before = len(out.effects)
-        self._deciding.submit(transaction, now, out)
-        out.effects.insert(before, Persist(kind=RecordKind.BALLOT, body=transaction))
+        sending = Outbox()
+        self._driver.submit(transaction, now, sending)
+        out.persist(RecordKind.BALLOT, transaction)
+        out.extend(sending)
         self._ballots[proposal.id] = transaction
         out.trace(TraceKind.PROPOSAL, proposal=proposal.id.hex(), action=proposal.body.action, step=choice.name)
 
@@ -389,7 +435,7 @@ class Voting:
         entry = self._context.chain.standing.open.get(proposal)
         mine = self._ballots.get(proposal)
         if mine is not None and (entry is None or self._context.me.swarm not in entry.ballots):
-            self._deciding.submit(mine, now, out)
+            self._driver.submit(mine, now, out)
 
     def _fail(self, request_id: int, kind: FailureKind, message: str, out: Outbox) -> None:
         out.add(Reply(request_id=request_id, outcome=Failure(kind=kind, message=message)))

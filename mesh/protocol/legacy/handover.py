@@ -12,12 +12,18 @@ learns again, and has its weight back as soon as it proves to be alive. A node w
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from consensus.blocks import GovernTx, SupportStatement, encode_tx, support
 from consensus.membership import MemberState
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    SigningChanged,
+)
 from mesh.protocol.core.reachability import await_creator
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.legacy.creator_rule import order
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor, cose
@@ -54,39 +60,54 @@ _BEHIND = Wait("as far as the blocks here show", "the members have newer ones")
 _READY = "start their nodes, updated and without `govern = false`"
 
 
-class Handover:
+class Handover(Service):
     """Support given, support collected."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._supports: dict[SwarmId, _Support] = {}
         self._patience: Instant | None = None
-        self._signing = False
 
-    def allow(self, signing: bool, out: Outbox) -> None:
-        """This node may sign, or not. Links may have been established before it could."""
-        before, self._signing = self._signing, signing
-        if signing and not before:
-            self.chain_grew(out)
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.SUPPORT: Inbound(bytes, self.on_support)}
 
-    def established(self, link: Link, out: Outbox) -> None:
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {SigningChanged: self._signing_changed}
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        wait = self.wait()
+        handover = wait and {"reason": wait.reason, "remedy": wait.remedy}
+        return {"consensus": {"governed_by": "creator" if wait else "queens", "handover": handover}}
+
+    def obstacle(self) -> str:
+        """Why the queens decide nothing yet; empty once they govern."""
+        wait = self.wait()
+        return f"the creator still governs; {wait.reason}: {wait.remedy}" if wait else ""
+
+    def _signing_changed(self, changed: SigningChanged, now: Instant, out: Outbox) -> None:
+        self.chain_grew(now, out)  # links may be older than the right to sign
+        self._hand_over(now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Tell a member that we are ready."""
-        if self._signing and self._ready() and link.queen:
+        if self._context.signing and self._ready() and link.queen:
             out.send(link.peer, Channel.MESH, MessageType.SUPPORT, self._own())
 
-    def chain_grew(self, out: Outbox) -> None:
-        """We may have got our weight just now."""
-        for link in self._context.links.members():
-            self.established(link, out)
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """This swarm may have got its weight, or the last one that was not ready may have left."""
+        if not self._context.chain.governed:
+            for link in self._context.links.members():
+                self.linked(link, now, out)
+            self._context.timers.set("handover", now, self._hand_over)
 
     def supports(self) -> dict[SwarmId, bytes]:
         """Our own, and those of others in reach, by which they could take over from the creator now."""
         links = self._context.links
-        mine = {self._context.me.swarm: self._own()} if self._signing and self._ready() else {}
+        mine = {self._context.me.swarm: self._own()} if self._context.signing and self._ready() else {}
         ready = [swarm for swarm in self._others() if self._supported(swarm) and links.of_swarm(swarm) is not None]
         return mine | {swarm: self._supports[swarm].raw for swarm in ready}
 
-    def on_support(self, link: Link, raw: bytes) -> None:
+    def on_support(self, link: Link, raw: bytes, now: Instant, out: Outbox) -> None:
         """A queen is ready; raises RemoteError when it did not say so itself. In a term of which this chain does not
         know yet it may be: that shows when the support is used."""
         context = self._context
@@ -98,22 +119,28 @@ class Handover:
         if said.term == member.term and envelope.kid != member.queen_key:
             raise BadSignature("a support that the sender's queen did not sign")
         self._supports[member.swarm] = _Support(said.term, envelope.kid, raw)
+        self._hand_over(now, out)
 
-    def due(self, now: Instant) -> bytes | None:
-        """The transaction that hands over, when it is time: for the creator to order."""
+    def _hand_over(self, now: Instant, out: Outbox) -> None:
+        """As the creator: hand over, if it is time."""
         context = self._context
         chain = context.chain
-        if chain.governed or not context.config.govern or chain.creator.swarm != context.me.swarm:
-            return None
+        if (
+            chain.governed
+            or not (context.config.govern and context.signing)
+            or chain.creator.swarm != context.me.swarm
+        ):
+            return
         active = self._others()
         ready = [swarm for swarm in active if self._supported(swarm)]
         if len(ready) < len(active):
             if self._patience is None:
                 self._patience = now + context.config.govern_patience
+                context.timers.set("handover patience", self._patience, self._hand_over)
             voters = chain.state.membership.validators(chain.epoch)
             if now < self._patience or not voters.is_quorum([context.me.swarm, *ready]):
-                return None
-        return encode_tx(GovernTx(tuple(self._supports[swarm].raw for swarm in ready)))
+                return
+        order(context, encode_tx(GovernTx(tuple(self._supports[swarm].raw for swarm in ready))), now, out)
 
     def wait(self) -> Wait | None:
         """What the handover waits for, as far as this node knows; None once the queens govern."""
@@ -131,11 +158,6 @@ class Handover:
         if context.links.of_swarm(creator.swarm) is None:
             return Wait(f"waiting for {creator.name} to hand over, which is out of reach", await_creator(context))
         return Wait(f"waiting for {creator.name} to hand over", "`zenmesh status` there says what it waits for")
-
-    def next_deadline(self, now: Instant) -> Instant | None:
-        """When the patience with the last ones ends; after that, whoever gets ready is noticed as it says so."""
-        waits = self._patience is not None and self._patience > now and not self._context.chain.governed
-        return self._patience if waits else None
 
     def _others(self) -> list[SwarmId]:
         """Everyone else who has a vote."""

@@ -11,17 +11,26 @@ one that is cut off; but one that is linked with the creator does neither.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from consensus.blocks import Core, block_hash
 from consensus.membership import MemberState
 from consensus.takeover import draft, is_signed, roots
 from consensus.validators import ValidatorSet
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, TakeOver
+from mesh.protocol.commands import (
+    DraftTakeover,
+    Failure,
+    FailureKind,
+    Outcome,
+    Success,
+    TakeOver,
+    not_now,
+)
 from mesh.protocol.core.claims import ahead
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.legacy.creator_rule import append
 from mesh.protocol.legacy.handover import Handover
-from mesh.protocol.members.admission import append
 from mesh.protocol.outbox import Outbox
 from wire.errors import RemoteError
 from wire.ids import SwarmId
@@ -31,16 +40,22 @@ _SIGNED = 16 + 64  # bytes: whose signature, and the signature
 _ANEW = "make a request anew (`zenmesh takeover request`), and have nobody sign the old one"
 
 
-class Takeover:
+class Takeover(Service):
     """Drafts on demand, and orders what enough root keys have signed."""
 
-    def __init__(self, context: Context, handover: Handover) -> None:
+    def __init__(self, context: Context, handover: Handover, read_only_reason: Callable[[Instant], str]) -> None:
         self._context = context
         self._handover = handover
+        self._read_only_reason = read_only_reason
 
-    def draft(self, now: Instant) -> Outcome:
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {DraftTakeover: at_once(self.draft), TakeOver: at_once(self.submit)}
+
+    def draft(self, operation: DraftTakeover, now: Instant, out: Outbox) -> Outcome:
         """A block for root keys to sign, with what signing it means."""
         what = "no request was made"
+        if reason := self._read_only_reason(now):
+            return not_now(what, reason)
         if refusal := self._refusal(what):
             return refusal
         context, chain = self._context, self._context.chain
@@ -75,7 +90,7 @@ class Takeover:
             }
         )
 
-    def submit(self, operation: TakeOver, out: Outbox) -> Outcome:
+    def submit(self, operation: TakeOver, now: Instant, out: Outbox) -> Outcome:
         """Append the block, if enough have signed it."""
         what = "nobody took over"
         if refusal := self._refusal(what):
@@ -103,7 +118,6 @@ class Takeover:
             append(context, block, voters.certify(core, signed), out)
         except RemoteError as error:
             return _no(f"{what}: {error}; {_ANEW}")
-        out.grew = True
         governing = [validator.swarm for validator in chain.validators().validators]
         return Success(
             result={"height": chain.height, "signed_by": self._names(signed), "voters": self._names(governing)}

@@ -10,7 +10,7 @@ from consensus.chain import Chain
 from consensus.membership import Member
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import P2P
-from mesh.protocol.peers.addresses import Places
+from mesh.protocol.peers.addresses import KnownAddresses
 from wire.ids import FederationId, PeerId, SwarmId
 from wire.time import SECOND, Instant
 
@@ -40,7 +40,7 @@ class Applicant:
 class Target:
     """Someone who may let us in."""
 
-    places: Places
+    places: KnownAddresses
     named: bool = False  # by the ticket or the user
     dialled: tuple[str, ...] = ()  # in the present attempt
     linked: bool = False

@@ -40,7 +40,7 @@ from mesh.protocol.members.applicant import Applicant, Progress, Target, peers, 
 from mesh.protocol.members.intent import EXPIRED, P2P, JoinIntent, parse_intent
 from mesh.protocol.messages import ChainBlocks, Leaps
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.peers.addresses import Places, Trust
+from mesh.protocol.peers.addresses import KnownAddresses, Trust
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import DecodeError, RemoteError, UsageError
@@ -181,7 +181,7 @@ class Joiner:
         if target is None:
             if len(self._targets) >= _MAX_TARGETS and not self._make_room():
                 return
-            target = self._targets[peer] = Target(Places(self._config.max_addresses))
+            target = self._targets[peer] = Target(KnownAddresses(self._config.max_addresses))
         target.named = target.named or named
         target.linked = target.linked or peer in self._links
         if target.places.learn(addresses, Trust.NAMED if named else Trust.HEARD) or not target.error:

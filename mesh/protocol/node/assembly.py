@@ -8,8 +8,8 @@ it names the keys that signed the batches.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 
 from consensus import checkpoint
 from consensus.bft import replica as consensus_replica
@@ -25,12 +25,19 @@ from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import load_snapshot
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Context, Identity, WallReading
+from mesh.protocol.core.notices import (
+    DialsDue,
+    PingsDue,
+)
+from mesh.protocol.core.timers import Timers
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.messages import BlockRecord, HeldRow
-from mesh.protocol.node.compaction import BALLOTS_FILE, CHAIN_FILE, CHECKPOINT_FILE, INCARNATION_FILE, VOTES_FILE
+from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.node.node import Node
+from mesh.protocol.node.services import make_services
 from mesh.protocol.peers.dialer import BOOK_FILE, Dialer
 from mesh.protocol.peers.links import Links
 from mesh.protocol.peers.scores import Scores
@@ -85,14 +92,16 @@ def assemble(
     skipped_blocks = _load_known(chain, config, recovered if verified is None else Recovered())
     me = me.on(chain)
     replica = Replica(chain.federation_id, chain, limits, memo)
+    timers = Timers()
     context = Context(
         config=config,
         me=me,
         federation=chain.federation_id,
         chain=chain,
         replica=replica,
-        links=Links(config),
-        dialer=Dialer(config, me.peer, rng.split("dialer")),
+        timers=timers,
+        links=Links(config, timers.alarm(PingsDue())),
+        dialer=Dialer(config, me.peer, rng.split("dialer"), timers.alarm(DialsDue())),
         scores=Scores(),
         verify=memo,
         wall=WallReading(wall_ms, now),
@@ -105,61 +114,57 @@ def assemble(
     if BOOK_FILE in recovered.snapshots:
         context.dialer.load(recovered.snapshots[BOOK_FILE])
     rules = SafetyRules(me.queen_key, context.federation, me.swarm)
-    votes, lost = _signed(recovered, VOTES_FILE, RecordKind.VOTE)
+    votes, lost = _saved(recovered, ReplicaDriver.name)
+    votes += [body for kind, body in recovered.records if kind == RecordKind.VOTE]
     skipped += lost + rules.restore(votes, chain.epoch, chain.height)
     replicated = consensus_replica.Replica(chain, me.swarm, rules, config.replica, memo)
-    node = Node(context, _disk_report(recovered, skipped, own_batches(beyond, me.author)), replicated, secrets)
-    for ballot in _signed(recovered, BALLOTS_FILE, RecordKind.BALLOT)[0]:
-        with suppress(RemoteError):
-            node.voting.restore(ballot)
-    for incarnation in _signed(recovered, INCARNATION_FILE, RecordKind.INCARNATION)[0]:
-        with suppress(RemoteError):
-            node.detector.restore(incarnation)
+    disk = _disk_report(recovered, skipped, own_batches(beyond, me.author))
+    node = Node(context, make_services(context, disk, replicated, secrets))
     context.counters["disk_records_skipped"] += _restore_services(node, recovered)
     return node
 
 
 def _restore_services(node: Node, recovered: Recovered) -> int:
     """Give the services what the last compaction saved, then their records since; how many could not be read."""
-    skipped = node.services.load(recovered.snapshots)
-    for kind, body in recovered.records:
-        if kind > RecordKind.INCARNATION:
-            try:
-                node.services.restore(RecordKind(kind), body)
-            except (RemoteError, ValueError):
-                skipped += 1
+    records: list[Any] = []
+    skipped = 0
+    for service in node.services:
+        rows, lost = _saved(recovered, service.name)
+        records += [(service.only_kind, body) for body in rows] if service.only_kind else rows
+        skipped += lost
+    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]  # the others are read
+    for record in records:
+        try:
+            kind, body = record
+            node.services.restore(RecordKind(kind), body)
+        except (RemoteError, ValueError, TypeError):
+            skipped += 1
     return skipped
 
 
 def _load_known(chain: Chain, config: NodeConfig, recovered: Recovered) -> int:
     """`load_chain`, if its rules are known here; nothing is written before, for what lies beyond cannot be read."""
-    chain.landmarks.spacing = config.checkpoint_every
+    chain.checkpoints.spacing = config.checkpoint_every
     skipped, decided = load_chain(chain, recovered), chain.standing.protocol_version
     if rule := unknown_rules(decided, config.rules):
         raise ConfigError("protocol_version", decided, rule)
     return skipped
 
 
-def _signed(recovered: Recovered, name: str, kind: RecordKind) -> tuple[list[bytes], int]:
-    """(what a snapshot and then the journal hold of one kind, how much of it cannot be read)."""
-    journal = [body for found, body in recovered.records if found == kind]
+def _saved(recovered: Recovered, name: str) -> tuple[list[Any], int]:
+    """The rows of a snapshot, and 1 if it cannot be read."""
     try:
         saved = cbor.decode(recovered.snapshots.get(name, b"\x80"), MAX_SAVED, MAX_SAVED)
     except RemoteError:
-        return journal, 1
-    return [*(saved if isinstance(saved, list) else []), *journal], 0
+        return [], 1
+    return saved if isinstance(saved, list) else [], 0
 
 
 def load_chain(chain: Chain, recovered: Recovered) -> int:
     """Append every block on disk; the number that did not fit. A leap counts once the chain is whole behind it: the
     records of one that was cut are as if they had never come."""
-    records = [body for kind, body in recovered.records if kind == RecordKind.BLOCK]
-    skipped = 0
-    try:
-        saved = cbor.decode(recovered.snapshots.get(CHAIN_FILE, b"\x80"), MAX_SAVED, MAX_SAVED)
-        records = [*(saved if isinstance(saved, list) else []), *records]
-    except RemoteError:
-        skipped += 1
+    records, skipped = _saved(recovered, CHAIN_FILE)
+    records += [body for kind, body in recovered.records if kind == RecordKind.BLOCK]
     ahead = chain
     for body in records[_resumed(chain, recovered.snapshots.get(CHECKPOINT_FILE), records) :]:
         try:

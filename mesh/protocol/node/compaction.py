@@ -7,45 +7,41 @@ saved whole and the journal that they cover is dropped. In memory, the oldest ba
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 
 from consensus import checkpoint
 from crdt.ops import Author
 from crdt.snapshot import encode_snapshot
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Compact, Persist, SaveFile
-from mesh.protocol.failover.detector import Detector
-from mesh.protocol.governance.replica_driver import Deciding
-from mesh.protocol.governance.voting import Voting
+from mesh.protocol.events import DamageFound
 from mesh.protocol.messages import BlockRecord
-from mesh.protocol.node.services import Services
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import owner_file
 from mesh.protocol.trace import TraceKind
 from wire import cbor
+from wire.time import Instant
 
 CHAIN_FILE = "chain"
-VOTES_FILE = "votes"
-BALLOTS_FILE = "ballots"
-INCARNATION_FILE = "incarnation"
 CHECKPOINT_FILE = "checkpoint"  # how things stood behind most of the blocks: a start goes on from there
 
 
-class Compaction:
+class Compaction(Service):
     """Counts what the journal took and folds it into snapshots."""
 
-    def __init__(
-        self, context: Context, deciding: Deciding, voting: Voting, detector: Detector, services: Services
-    ) -> None:
+    def __init__(self, context: Context, services: Sequence[Service]) -> None:
         self._context = context
-        self._deciding = deciding
-        self._voting = voting
-        self._detector = detector
         self._services = services
         self._written = 0
 
-    def after(self, out: Outbox) -> None:
-        """Account for the records of one call, if it had any effects; compact when it is time."""
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {DamageFound: lambda found, now, out: self.repair(found.path, found.detail, out)}
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        """Account for the records of this step; compact when it is time."""
+        if not out.effects:
+            return
         self._save_checkpoint(out)
         for effect in out.effects:
             if isinstance(effect, Persist):
@@ -56,9 +52,9 @@ class Compaction:
     def _save_checkpoint(self, out: Outbox) -> None:
         """The newest one, once there is another."""
         chain = self._context.chain
-        newest = chain.landmarks.newest(chain.height)
-        if newest is not None and newest != chain.landmarks.saved:
-            chain.landmarks.saved = newest
+        newest = chain.checkpoints.newest(chain.height)
+        if newest is not None and newest != chain.checkpoints.saved:
+            chain.checkpoints.saved = newest
             out.add(SaveFile(name=CHECKPOINT_FILE, data=checkpoint.encode(chain.saved(newest)), durable=False))
 
     def repair(self, path: str, detail: str, out: Outbox) -> None:
@@ -71,14 +67,15 @@ class Compaction:
         replica = self._context.replica
         snapshots = {owner_file(author): encode_snapshot(replica, author) for author in sorted(authors)}
         snapshots[CHAIN_FILE] = encode_chain(self._context)
-        snapshots[VOTES_FILE] = cbor.encode(self._deciding.records())
-        snapshots[BALLOTS_FILE] = cbor.encode(self._voting.records())
-        snapshots[INCARNATION_FILE] = cbor.encode(self._detector.records())
-        snapshots |= self._services.snapshots()
+        snapshots |= {service.name: _snapshot(service) for service in self._services if service.name}
         out.add(Compact(snapshots=snapshots))
         replica.dirty.clear()
         self._written = 0
         self._context.counters["compactions"] += 1
+
+
+def _snapshot(service: Service) -> bytes:
+    return cbor.encode([body if service.only_kind else [int(kind), body] for kind, body in service.records()])
 
 
 def encode_chain(context: Context) -> bytes:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from consensus.membership import Member
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import in_reach
+from mesh.protocol.core.reachability import common_reach, in_reach
 from mesh.protocol.failover.health import HealthOf
 from mesh.protocol.governance import expiry
 from mesh.protocol.governance.proofs import name_of
 from mesh.protocol.members.terms import backups_of
-from mesh.protocol.node.status import quorum
 from wire.time import Instant
 
 
@@ -48,4 +47,22 @@ def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> di
         "expires_ms": member.not_after_ms,
         "backups": backups_of(member),
         "in_reach": belongs and in_reach(context, member.swarm, now),
+    }
+
+
+def quorum(context: Context, now: Instant) -> dict[str, object]:
+    """The epoch's rule, what it survives, and how much is in reach."""
+    voters = context.chain.validators()
+    seen = common_reach(context, now)
+    return {
+        "state": seen.state.value,
+        "reason": seen.reason,
+        "can": list(seen.state.powers),
+        "remedy": seen.remedy or None,
+        "weight": seen.weight,
+        "needed": seen.needed,
+        "total": seen.total,
+        "rule": voters.rule.name.value,
+        "crash_faults_tolerated": voters.crashes_tolerated,
+        "byzantine_faults_tolerated": voters.liars_tolerated,
     }

@@ -5,23 +5,35 @@ A member's new term ends its ban. The root key of its swarm vouches for it, and 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    Banned,
+)
+from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Penalize
+from mesh.protocol.events import StreamOffence
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.own_log_check import Startup
 from mesh.protocol.trace import TraceKind
 from wire.errors import Offence
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 
 
-class Penalties:
+class Penalties(Service):
     """Books what others do wrong."""
 
-    def __init__(self, context: Context, startup: Startup) -> None:
+    def __init__(self, context: Context) -> None:
         self._context = context
-        self._startup = startup
         self._banned: dict[SwarmId, int] = {}  # members, and the terms in which they were
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {StreamOffence: lambda event, now, out: out.blame(event.peer, event.offence, event.detail)}
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        for peer, offence, detail in out.blamed:
+            self.book(peer, offence, detail, now, out)
 
     def book(self, peer: PeerId | None, offence: Offence, detail: str, now: Instant, out: Outbox) -> None:
         """`peer` (None: nobody who could be named) did something that no honest node does."""
@@ -38,9 +50,9 @@ class Penalties:
                 out.disconnect(peer, f"banned: {detail}")
             else:
                 self._banned[swarm] = self._context.author_of(swarm).term
-                self._startup.void(swarm)
+                out.notify(Banned(swarm))
 
-    def chain_grew(self) -> None:
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Members may have begun new terms."""
         for swarm, term in list(self._banned.items()):
             member = self._context.chain.member(swarm)

@@ -31,7 +31,7 @@ class _Place:
 
 
 @dataclass(slots=True)
-class Places:
+class KnownAddresses:
     """The addresses of one peer, at most `most`."""
 
     most: int

@@ -14,14 +14,14 @@ Of all that are wanted, few are idle (not linked, not being dialled, an address 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from consensus.membership import Member
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.peers.addresses import Places, Trust
+from mesh.protocol.peers.addresses import KnownAddresses, Trust
 from mesh.protocol.peers.relaying import MOST_ASKED, carrier_of, through
 from wire import cbor
 from wire.errors import DecodeError
@@ -38,7 +38,7 @@ _TOGETHER = 8  # who is due within such a part of its pause is dialled with othe
 class Contact:
     """What is known about reaching one peer."""
 
-    places: Places
+    places: KnownAddresses
     dialled: tuple[str, ...] = ()  # in the present attempt
     failures: int = 0
     next_dial: Instant = 0
@@ -56,9 +56,12 @@ class Contact:
 
 
 class Dialer:
-    """The address book and every pending attempt."""
+    """The address book and every pending attempt. `wake` sets the timer for `tick`."""
 
-    def __init__(self, config: NodeConfig, me: PeerId, rng: Rng) -> None:
+    def __init__(
+        self, config: NodeConfig, me: PeerId, rng: Rng, wake: Callable[[Instant | None], None] = lambda at: None
+    ) -> None:
+        self._wake = wake
         self._config = config
         self._me = me
         self._rng = rng
@@ -99,6 +102,7 @@ class Dialer:
         contact.next_dial = contact.may_dial = min(contact.next_dial, now)
         self._dirty = True
         self._sort(peer)
+        self._set_timer()
         return True
 
     def contacts(self) -> dict[PeerId, Contact]:
@@ -140,6 +144,7 @@ class Dialer:
         resting = [peer for peer, contact in known if contact and contact.addresses and not contact.dialing]
         if resting:
             self._dial(self._rng.choice(resting), out)
+        self._set_timer()
 
     def want(self, peers: Iterable[PeerId], now: Instant) -> None:
         """From now on exactly `peers` are to be linked; those linked already are not dialled."""
@@ -151,6 +156,7 @@ class Dialer:
         self._wanted = wanted
         for peer in (*wanted, *self._missing):
             self._sort(peer)
+        self._set_timer()
 
     def linked(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> None:
         """A link stands: remember the address that worked."""
@@ -162,6 +168,7 @@ class Dialer:
         elif not inbound and address:
             self._dirty = contact.places.prove(address) or self._dirty
         self._sort(peer)
+        self._set_timer()
 
     def established(self, peer: PeerId) -> None:
         """Both sides of a link have said HELLO: the backoff ends."""
@@ -182,12 +189,14 @@ class Dialer:
             self._sort(peer)
         elif contact is not None:
             self._missed(peer, contact, cause, now)
+        self._set_timer()
 
     def failed(self, peer: PeerId, cause: str, now: Instant) -> None:
         """The last address of an attempt failed, as the others did."""
         contact = self._contact(peer)
         contact.places.fail(contact.dialled)
         self._missed(peer, contact, cause, now)
+        self._set_timer()
 
     def _missed(self, peer: PeerId, contact: Contact, cause: str, now: Instant) -> None:
         contact.dialing, contact.last_error = False, contact.refusal or cause
@@ -204,6 +213,7 @@ class Dialer:
         if self._dirty and now >= self._next_save:
             self._dirty, self._next_save = False, now + self._config.book_interval
             out.add(SaveFile(name=BOOK_FILE, data=self._encoded(), durable=False))
+        self._set_timer()
 
     def next_deadline(self) -> Instant | None:
         """When the next attempt is due."""
@@ -211,6 +221,9 @@ class Dialer:
         if soonest is None:
             return self._next_save if self._dirty else None
         return min(soonest, self._next_save) if self._dirty else soonest
+
+    def _set_timer(self) -> None:
+        self._wake(self.next_deadline())
 
     def _next_dial(self) -> Instant | None:
         """When the first of the idle ones is to be dialled."""
@@ -240,7 +253,7 @@ class Dialer:
         if contact is None:
             if len(self._book) >= self._config.max_book:
                 self._forget_one()
-            contact = self._book[peer] = Contact(Places(self._config.max_addresses))
+            contact = self._book[peer] = Contact(KnownAddresses(self._config.max_addresses))
         return contact
 
     def _sort(self, peer: PeerId) -> None:

@@ -24,12 +24,13 @@ are in question: those established, those that are not, and a heap of pings by t
 from __future__ import annotations
 
 import heapq
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import takewhile
 
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.messages import Hello, Ping
-from mesh.protocol.peers.rate_limit import Allowance
+from mesh.protocol.peers.rate_limit import RateLimit
 from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
@@ -63,7 +64,7 @@ class Link:
     asked_chain: bool = False
     sent_off: bool = False  # we have refused it, and close it
     refused: bool = False  # the other side has refused us
-    blocks: Allowance = field(default_factory=lambda: Allowance(burst=8 * MIB, rate=4 * MIB))  # that it asks for
+    blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # that it asks for
     sought: Instant | None = None  # when it last asked after others
     told: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of its own that it sent here
     early: bool = False  # it sent a batch that our clock says is from the future
@@ -71,8 +72,8 @@ class Link:
     height: int = 0
     quorate: bool | None = None  # whether a quorum answers it, as it says
     ahead_since: Instant = 0  # when it last said that its chain is longer than ours, or showed a part of what we lack
-    served: Allowance = field(default_factory=lambda: Allowance(burst=128 * MIB, rate=8 * MIB))  # in sessions
-    writes: Allowance = field(default_factory=lambda: Allowance(burst=64 * MIB, rate=MIB))  # beyond what it sends
+    served: RateLimit = field(default_factory=lambda: RateLimit(burst=128 * MIB, rate=8 * MIB))  # in sessions
+    writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # beyond what it sends
     next_ping: Instant = 0
     last_ping: Instant = 0
     planned: int = 0  # its one valid entry in the heap of pings; 0: none, since it is not established
@@ -103,9 +104,10 @@ class Link:
 
 
 class Links:
-    """All live links, by peer."""
+    """All live links, by peer. `wake` sets the timer for `due_pings` and `overdue`."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, wake: Callable[[Instant | None], None] = lambda at: None) -> None:
+        self._wake = wake
         self._config = config
         self._links: dict[PeerId, Link] = {}
         self._established: dict[PeerId, Link] = {}
@@ -124,6 +126,7 @@ class Links:
         period = self.ping_period()  # HELLO shows what a pong would, so the first turn is the one after
         link.next_ping = now + period + (period // _GRACE if inbound else 0)  # who dialled begins
         self._links[peer] = self._waiting[peer] = link
+        self._set_timer()
         return link
 
     def down(self, peer: PeerId) -> Link | None:
@@ -134,6 +137,7 @@ class Links:
             self._established.pop(peer, None)
             link.planned = 0
             self._unname(link)
+            self._set_timer()
         return link
 
     def belongs(self, link: Link, swarm: SwarmId | None, queen: bool = True) -> None:
@@ -152,6 +156,7 @@ class Links:
         """Its time is up, and begins anew."""
         link.since = now
         self._waiting[link.peer] = self._waiting.pop(link.peer)
+        self._set_timer()
 
     def _unname(self, link: Link) -> None:
         if link.swarm is not None and self._queens.get(link.swarm) is link:
@@ -173,6 +178,7 @@ class Links:
             link.planned = 0
             waiting = {**self._waiting, peer: self._established.pop(peer)}
             self._waiting = dict(sorted(waiting.items(), key=lambda item: item[1].since))
+        self._set_timer()
 
     def get(self, peer: PeerId) -> Link | None:
         return self._links.get(peer)
@@ -223,6 +229,7 @@ class Links:
         lost: list[Link] = []
         first = self._next_ping()
         if first is None or first > now:
+            self._set_timer()
             return due, lost
         while (at := self._next_ping()) is not None and at <= until:
             link = heapq.heappop(self._pings)[2]
@@ -238,6 +245,7 @@ class Links:
             link.ping_nonce += 1
             link.ping_sent = link.last_ping = now
             due.append(link)
+        self._set_timer()
         return due, lost
 
     def _was_away(self, link: Link, now: Instant) -> bool:
@@ -261,6 +269,7 @@ class Links:
             period = self.ping_period()
             turn = min(now + period, link.last_ping + _LONGEST_TURN * period)
             link.next_ping = max(link.next_ping, turn)
+            self._set_timer()
 
     def ask(self, peer: PeerId, now: Instant) -> None:
         """Ping `peer` next, unless its answer to us is still out."""
@@ -268,6 +277,7 @@ class Links:
         if link is not None and link.ping_sent is None and link.next_ping > now:
             link.next_ping = now
             self._plan(link)
+            self._set_timer()
 
     def forget_clocks(self) -> None:
         """Our own clock was set: how far others are off has to be found out anew."""
@@ -286,6 +296,7 @@ class Links:
         link.ping_sent, link.missed = None, 0
         period = self.ping_period()
         link.next_ping = max(link.next_ping, link.last_ping + period + period // _GRACE)
+        self._set_timer()
         return True
 
     def next_deadline(self) -> Instant | None:
@@ -295,6 +306,9 @@ class Links:
             return ping
         patience = next(iter(self._waiting.values())).since + self._config.stranger_deadline
         return patience if ping is None else min(ping, patience)
+
+    def _set_timer(self) -> None:
+        self._wake(self.next_deadline())
 
     def _plan(self, link: Link) -> None:
         self._numbers += 1

@@ -12,7 +12,7 @@ from wire.time import SECOND, Instant
 
 
 @dataclass(slots=True)
-class Allowance:
+class RateLimit:
     """Counts what was spent, and forgets `rate` of it each second."""
 
     burst: int

@@ -9,24 +9,35 @@ are the fast path; a session is what makes loss harmless.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 
+from crdt.batch import parse as parse_batch
+from crdt.fork import parse as parse_fork
 from crdt.ops import Author
 from crdt.replica import Receipt, ReceiptStatus
 from crdt.sync.session import BatchAccepted, ForkFound, SnapshotInstalled, SyncEvent, SyncSession
 from crdt.sync.shares import Shares
 from crdt.sync.staging import Staging
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    HeartbeatReceived,
+    LinkClosed,
+    Probed,
+)
+from mesh.protocol.core.service import Gossip, Inbound, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind, SaveFile, Send
 from mesh.protocol.messages import Held, HeldRow
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
-from mesh.protocol.replication.slow_peers import Paces
-from mesh.protocol.replication.sync_scheduler import Doubts
+from mesh.protocol.replication.own_log_check import OwnLogCheck
+from mesh.protocol.replication.slow_peers import SlowPeers
+from mesh.protocol.replication.sync_scheduler import SyncScheduler
 from mesh.protocol.topics import state_topic
 from mesh.protocol.trace import TraceKind
 from wire.errors import Offence, ProtocolViolation
-from wire.ids import PeerId
+from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, Channel, MessageType
 
@@ -36,7 +47,9 @@ def owner_file(author: Author) -> str:
     return f"owner-{author.swarm.hex()}-{author.term}"
 
 
+TIMER = "anti-entropy"
 LEAST_MESSAGE = 4 * KIB  # bytes that any message of a session counts, however short it is
+_SESSION = [kind for kind in MessageType if MessageType.SYNC_HELLO <= kind <= MessageType.SYNC_HEADER]
 _DATA = (
     MessageType.SYNC_BATCHES,
     MessageType.SYNC_SNAPSHOT,
@@ -57,22 +70,68 @@ class _Active:
     received: int = 0  # bytes, since a whole log was written because of them
 
 
-class Syncing:
+class AntiEntropy(Service):
     """The sessions of one node, and the fast path beside them."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, own_log: OwnLogCheck) -> None:
         self._context = context
+        self._own_log = own_log
         self._active: dict[PeerId, _Active] = {}
         self._staging = Staging()
         self._shares = Shares()
         self._offers: dict[Author, tuple[int, PeerId]] = {}  # who else has what a session brings, and how far
-        self._paces = Paces()
+        self._slow_peers = SlowPeers()
         self._slow: dict[PeerId, None] = {}  # what they bring, others may bring as well
         self._nonce = context.started
         self._pause_until: dict[PeerId, Instant] = {}
-        self.doubts = Doubts(context.config)
+        self.scheduler = SyncScheduler(context.config)
         self._finished: dict[PeerId, None] = {}
         self._next_round: Instant = context.started + context.config.profile.sync_round
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        session = {kind: Inbound(bytes, partial(self.on_message, kind)) for kind in _SESSION}
+        return {MessageType.BATCH: Inbound(bytes, self.on_batch), **session}
+
+    def gossip(self) -> Mapping[MessageType, Gossip]:
+        replica = self._context.replica
+        return {
+            MessageType.BATCH: Gossip(
+                lambda raw: replica.verify_header(parse_batch(raw).signed), partial(self.on_batch, None)
+            ),
+            MessageType.FORK: Gossip(lambda raw: replica.verify_fork(parse_fork(raw)), self.on_fork),
+        }
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {
+            Probed: lambda probed, now, out: self.compare_root(probed.link.peer, probed.state_root, now),
+            LinkClosed: lambda closed, now, out: self.peer_down(closed.link.peer),
+            HeartbeatReceived: self._on_heartbeat,
+        }
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._set_timer()
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """Cut the logs of terms that have ended."""
+        for author in list(self._context.replica.logs):
+            self._context.replica.enforce_cut(author)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        context, (received, expected) = self._context, self.progress()
+        vector = {  # rows ascend by term, so each swarm's newest stays
+            context.name_of(row.swarm): {
+                "term": row.term,
+                "seq": row.seq,
+                "head": row.hash.hex(),
+                "state": row.flag.name,
+            }
+            for row in context.replica.rows()
+        }
+        return {
+            "state_root": context.replica.root().hex(),
+            "version_vector": vector,
+            "sync": {"received": received, "expected": expected},
+        }
 
     # the fast path
 
@@ -115,7 +174,7 @@ class Syncing:
         if own:
             source.told = max(source.told, place)
 
-    def on_fork(self, proof: bytes, out: Outbox) -> None:
+    def on_fork(self, proof: bytes, now: Instant, out: Outbox) -> None:
         """A fork proof came on a link or on gossip."""
         receipt = self._context.replica.receive_fork(proof)
         if receipt.status is ReceiptStatus.FORKED:
@@ -148,15 +207,24 @@ class Syncing:
 
     # sessions
 
-    def met(self, link: Link, claimed: bool, now: Instant) -> None:
-        """A link stands anew; `claimed`: the other side says that it holds more of our log than we do."""
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        """Compare with a new link if its state differs, or if it claims something about our log."""
         assert link.hello is not None, "an established link has said HELLO"
-        if claimed:
+        assert link.swarm is not None, "an established link is a member's"
+        informed = link.queen or link.swarm == self._context.me.swarm
+        if informed and self._own_log.answer(link.swarm, link.hello.yours):
             self.want(link.peer)
         elif link.hello.state_root == self._context.replica.root():
             self.agrees(link.peer)
         else:
             self.differs(link, link.hello.state_root, now)
+
+    def _on_heartbeat(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
+        """Compare with a swarm whose heartbeat names more of its log than we hold."""
+        context, swarm = self._context, SwarmId(received.beat.swarm)
+        link, head = context.links.of_swarm(swarm), context.replica.head(context.author_of(swarm))
+        if link is not None and received.beat.seq > (head.seq if head else 0):
+            self.want(link.peer)
 
     def agrees(self, peer: PeerId) -> None:
         """`peer` says that it holds what we hold: there is nothing to compare."""
@@ -166,26 +234,37 @@ class Syncing:
 
     def want(self, peer: PeerId) -> None:
         """Open a session with `peer` as soon as bounds allow, whatever its state root is."""
-        self.doubts.certain(peer)
+        self.scheduler.certain(peer)
+        self._set_timer()
 
     def differs(self, link: Link, root: bytes, now: Instant) -> None:
         """HELLO showed that the other end holds another state: open a session unless that is over by then."""
-        self.doubts.differs(link.peer, root, now, patient=link.inbound)
+        self.scheduler.differs(link.peer, root, now, patient=link.inbound)
+        self._set_timer()
 
     def compare_root(self, peer: PeerId, root: bytes, now: Instant) -> None:
         """A probe showed `peer`'s state root."""
         own = self._context.replica.root()
-        self.doubts.probe(peer, root, own, now)
+        self.scheduler.probe(peer, root, own, now)
         if root == own:
             self.agrees(peer)
+        self._set_timer()
 
-    def on_message(self, link: Link, code: int, payload: bytes, now: Instant, out: Outbox) -> bool:
-        """One message of the sync channel; True when a session with that member is over by it."""
+    def on_message(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> None:
+        """One message of a session. What its peer claimed of our log, and did not show by the end, is void."""
+        try:
+            if self._receive(code, link, payload, now, out) and link.swarm is not None:
+                self._own_log.void(link.swarm)
+        finally:
+            self._set_timer()
+
+    def _receive(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> bool:
+        """Return True if the session ends with this message."""
         active = self._active.get(link.peer) or self._prepared(link.peer, now)
         active.received += len(payload)
         if code in _DATA:
             active.progress_at = active.gained_at = now
-            self._paces.brought(link.peer, len(payload))
+            self._slow_peers.brought(link.peer, len(payload))
         try:
             events = active.session.receive_message(code, payload)
         except Exception:
@@ -215,7 +294,7 @@ class Syncing:
         if self._pump(link, active, now, out):
             active.progress_at = now
         if active.session.finished:
-            self.doubts.ended(link.peer, active.session.futile, now)
+            self.scheduler.ended(link.peer, active.session.futile, now)
             self._finish(link, now, out)
         return active.session.finished
 
@@ -247,9 +326,11 @@ class Syncing:
         self._context.counters["sync_sessions"] += 1
         out.trace(TraceKind.SYNC_FINISHED, peer=link.peer)
 
-    def compared(self) -> bool:
-        """A session with some member has finished since its link was established."""
-        return any(map(self._context.links.stands, self._finished))  # as a rule the first one stands
+    def in_step(self) -> bool:
+        """This node is admitted, its own log is confirmed, and it compared its state with a linked member, if any."""
+        context = self._context
+        compared = any(map(context.links.stands, self._finished)) or context.population() == 1
+        return compared and self._own_log.confirmed and context.admitted()
 
     def progress(self) -> tuple[int, int]:
         """(batches received, batches expected) since we last held what another does."""
@@ -260,8 +341,9 @@ class Syncing:
         """The link is gone, and with it the session."""
         self._end(peer)
         self._pause_until.pop(peer, None)
-        self.doubts.forget(peer)
+        self.scheduler.forget(peer)
         self._finished.pop(peer, None)
+        self._set_timer()
 
     def tick(self, now: Instant, out: Outbox) -> None:
         """Drop stalled sessions, start wanted ones, and the periodic round. May make pings due at once."""
@@ -275,24 +357,28 @@ class Syncing:
             peers = [link.peer for link in self._context.links.members()]
             for peer in self._context.rng.sample(peers, config.sync_fanout):
                 self._ask(peer, now)
-        if self.doubts and now >= self._place_free():
-            for peer in self.doubts.settled(self._context.replica.root(), now):
+        if self.scheduler and now >= self._place_free():
+            for peer in self.scheduler.settled(self._context.replica.root(), now):
                 self.agrees(peer)
-            for peer in self.doubts.wanted() if now >= self.doubts.earliest() else ():
+            for peer in self.scheduler.wanted() if now >= self.scheduler.earliest() else ():
                 if now < self._place_free():
                     break
                 self._start_wanted(peer, now, out)
-        if self._active and now >= self._paces.ends:
-            slow = self._paces.judge({peer: active.begun for peer, active in self._active.items()}, now)
+        if self._active and now >= self._slow_peers.ends:
+            slow = self._slow_peers.judge({peer: active.begun for peer, active in self._active.items()}, now)
             for peer in slow if self._offers else ():
                 self._slow[peer] = None
                 self._close(peer, now)
+        self._set_timer()
 
-    def next_deadline(self) -> Instant:
+    def _set_timer(self) -> None:
+        self._context.timers.set(TIMER, self._next_due(), self.tick)
+
+    def _next_due(self) -> Instant:
         config = self._context.config
-        if not self._active and not self.doubts:
+        if not self._active and not self.scheduler:
             return self._next_round
-        soonest = min(self._next_round, self._paces.ends) if self._active else self._next_round
+        soonest = min(self._next_round, self._slow_peers.ends) if self._active else self._next_round
         for active in self._active.values():
             soonest = min(soonest, active.progress_at + config.sync_deadline)
         return min(soonest, max(self._next_opening(soonest), self._place_free()))
@@ -306,13 +392,13 @@ class Syncing:
     def _next_opening(self, soonest: Instant) -> Instant:
         """When the first of the wanted sessions may begin, if that is before `soonest`; as a rule the first peers
         that one looks at can tell."""
-        doubts = self.doubts
-        earliest, ripe = doubts.earliest(), doubts.ripen()
+        scheduler = self.scheduler
+        earliest, ripe = scheduler.earliest(), scheduler.ripen()
         if ripe is not None:
             soonest = min(soonest, ripe)
-        for peer in doubts.wanted() if earliest < soonest else ():
+        for peer in scheduler.wanted() if earliest < soonest else ():
             if peer not in self._active:
-                opening = max(self._pause_until.get(peer, 0), doubts.opens(peer))
+                opening = max(self._pause_until.get(peer, 0), scheduler.opens(peer))
                 soonest = min(soonest, opening)
                 if opening <= earliest:
                     break
@@ -321,14 +407,14 @@ class Syncing:
     def _start_wanted(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         link = self._context.links.get(peer)
         if link is None or not link.established:
-            self.doubts.forget(peer)
+            self.scheduler.forget(peer)
             return
-        if peer in self._active or now < max(self._pause_until.get(peer, 0), self.doubts.opens(peer)):
+        if peer in self._active or now < max(self._pause_until.get(peer, 0), self.scheduler.opens(peer)):
             return
-        if self.doubts.old(peer, now):
+        if self.scheduler.old(peer, now):
             self._ask(peer, now)
             return
-        self.doubts.begun(peer, now)
+        self.scheduler.begun(peer, now)
         self._active[peer] = active = self._prepared(peer, now)
         active.gained_at = now
         out.trace(TraceKind.SYNC_STARTED, peer=peer)
@@ -336,7 +422,7 @@ class Syncing:
 
     def _ask(self, peer: PeerId, now: Instant) -> None:
         """Let `peer` show its root before anything else."""
-        self.doubts.ask(peer, now)
+        self.scheduler.ask(peer, now)
         self._context.links.ask(peer, now)
 
     def _prepared(self, peer: PeerId, now: Instant) -> _Active:
@@ -364,6 +450,7 @@ class Syncing:
 
             def later(now: Instant, out: Outbox) -> None:
                 self._go_on(link, active, now, out)
+                self._set_timer()
 
             self._context.timers.set(("session", link.peer), now + wait, later)
         return said

@@ -7,6 +7,7 @@ replication and parsed only where a person or program asked for them.
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import NoReturn
 
 from crdt.ops import Op, OpKind
@@ -19,11 +20,43 @@ from mesh.protocol.commands import (
     MemoryRemove,
     Outcome,
     Success,
+    not_now,
 )
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.signing import Signing
+from mesh.protocol.replication.writer import Write, Writer
 from wire.ids import SwarmId
+from wire.time import Instant
 
 COLLECTION = "memory"
+
+
+class Memory(Service):
+    """Answers the commands for the swarms' own entries."""
+
+    def __init__(self, context: Context, signing: Signing, writer: Writer) -> None:
+        self._context = context
+        self._signing = signing
+        self._writer = writer
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {
+            MemoryPut: self._write,
+            MemoryRemove: self._write,
+            MemoryGet: at_once(lambda operation, now, out: get(operation, self._context)),
+            MemoryList: at_once(lambda operation, now, out: list_keys(operation, self._context)),
+        }
+
+    def _write(self, request_id: int, operation: MemoryPut | MemoryRemove, now: Instant, out: Outbox) -> None:
+        op = put_op(operation) if isinstance(operation, MemoryPut) else remove_op(operation, self._context)
+        if isinstance(op, Failure):
+            out.reply(request_id, op)
+        elif reason := self._signing.read_only_reason(now):
+            out.reply(request_id, not_now("nothing was written", reason))
+        else:
+            self._writer.submit(Write(op=op, request_id=request_id, replicated=operation.replicated), out)
 
 
 def parse_json(text: bytes) -> object:

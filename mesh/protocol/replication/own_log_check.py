@@ -42,12 +42,17 @@ from crdt.owner_log import Flag
 from crdt.replica import ReceiptStatus
 from mesh.protocol.core.claims import are_many
 from mesh.protocol.core.context import Context
-from mesh.protocol.effects import RecordKind
+from mesh.protocol.core.notices import (
+    Banned,
+    LinkClosed,
+)
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.effects import RecordKind, Settle
 from mesh.protocol.messages import HeldRow
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import RemoteError
-from wire.ids import SwarmId
+from wire.ids import ZERO_DIGEST, SwarmId
 from wire.time import Instant
 
 FORGOTTEN_FILE = "forgotten"  # a `Doubt`
@@ -85,6 +90,14 @@ def load_doubt(saved: bytes | None) -> Doubt:
         return True
 
 
+def clean_mark(context: Context) -> bytes:
+    """What the clean-shutdown marker says: how far this node's own log goes."""
+    me = context.me
+    head = context.replica.head(me.author)
+    seq, digest = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
+    return cbor.encode_struct(HeldRow(swarm=me.swarm, term=me.term, seq=seq, head=digest))
+
+
 class Verdict(StrEnum):
     """Whether this node may sign."""
 
@@ -108,7 +121,7 @@ class DiskReport:
     beyond: Mapping[int, bytes] = field(default_factory=dict)
 
 
-class Startup:
+class OwnLogCheck(Service):
     """Decides, once per start, when this node may sign in its term."""
 
     def __init__(self, context: Context, disk: DiskReport) -> None:
@@ -126,7 +139,37 @@ class Startup:
         self._found = {author.term: self._held(author.term) for author in logs if author.swarm == context.me.swarm}
         self._forgot = False
         self._unheard = False
+        self._settled = False
         self._disk = replace(disk, damaged=disk.damaged or self._proven(disk.doubt))
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {LinkClosed: self._link_closed, Banned: lambda banned, now, out: self.void(banned.swarm)}
+
+    def _link_closed(self, closed: LinkClosed, now: Instant, out: Outbox) -> None:
+        if closed.link.swarm is not None:
+            self.void(closed.link.swarm)
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        """Any step may have brought an answer, a part of our log, or the proof of a fork."""
+        self._refit(out)
+        log = self._context.replica.logs.get(self._context.me.author)
+        if log is not None and log.flag is Flag.FORKED:
+            self._conflict = "two different records of this swarm's log are signed for one place"
+            self._confirmed = False
+        if not self._confirmed:
+            self._check(now, out)
+        if self._confirmed and not self._settled and self._doubtful():
+            self._settled = True
+            out.add(Settle())
+
+    def _check(self, now: Instant, out: Outbox) -> None:
+        """Confirm the log, if the answers so far allow it."""
+        self._forget_claims(now)
+        if self.verdict is Verdict.ASKING:
+            self._confirmed = self._may_sign(now)
+            term = self._context.me.term  # in which nothing was signed here since the start
+            self._forgot |= self._held(term) > self._found.get(term, 0)
+        self._context.timers.set("own log", self._patience_ends(), self._check)
 
     @property
     def confirmed(self) -> bool:
@@ -178,11 +221,6 @@ class Startup:
         return self._held(mark.term) < self._counts(mark.term, mark.seq)
 
     @property
-    def settled(self) -> bool:
-        """Confirmed by the others, where the disk left a doubt."""
-        return self._confirmed and self._doubtful()
-
-    @property
     def beyond(self) -> int:
         """The last own batch that was found on the disk behind a gap, 0 without one."""
         return max(self._beyond, default=0)
@@ -208,7 +246,7 @@ class Startup:
         """`swarm` had its chance: what it says and did not show is not so."""
         self._claims.pop(swarm, None)
 
-    def refit(self, out: Outbox) -> None:
+    def _refit(self, out: Outbox) -> None:
         """Append own batches from beyond a gap, as far as the gap is filled. They were on the disk once; a compaction
         since then has dropped what was no part of the log."""
         while self._beyond:
@@ -226,24 +264,14 @@ class Startup:
             else:  # a fork or a new term ended the log before them
                 self._beyond.clear()
 
-    def verdict(self, now: Instant) -> Verdict:
+    @property
+    def verdict(self) -> Verdict:
         """The state of the check; CONFIRMED stays unless a conflict shows up."""
-        log = self._context.replica.logs.get(self._context.me.author)
-        if log is not None and log.flag is Flag.FORKED:
-            self._conflict = "two different records of this swarm's log are signed for one place"
-        if not self._confirmed:
-            self._forget_claims(now)
         if self._contested():
-            self._confirmed = False
             return Verdict.READ_ONLY
         if self._confirmed:
             return Verdict.CONFIRMED
-        if self._behind():
-            return Verdict.CATCHING_UP
-        self._confirmed = self._may_sign(now)
-        term = self._context.me.term  # in which nothing was signed here since the start
-        self._forgot |= self._held(term) > self._found.get(term, 0)
-        return Verdict.CONFIRMED if self._confirmed else Verdict.ASKING
+        return Verdict.CATCHING_UP if self._behind() else Verdict.ASKING
 
     def _forget_claims(self, now: Instant) -> None:
         """What a few members say of our own log, and do not show in time, is not so."""
@@ -269,9 +297,9 @@ class Startup:
     def _mine(self, swarm: bytes) -> bool:
         return swarm == self._context.me.swarm
 
-    def reason(self, now: Instant) -> str:
+    def reason(self) -> str:
         """A sentence for `status`; empty once confirmed."""
-        match self.verdict(now):
+        match self.verdict:
             case Verdict.CONFIRMED:
                 return ""
             case Verdict.READ_ONLY:
@@ -304,7 +332,7 @@ class Startup:
         answered = sum(1 for swarm in neighbours if swarm in self._answers)
         return 2 * (answered + 1) > population
 
-    def next_deadline(self) -> Instant | None:
+    def _patience_ends(self) -> Instant | None:
         """When patience ends, while the check still runs; no patience helps who has to fetch its own log, unless only
         a few members say so."""
         if self._lapses is not None and not self._confirmed:
@@ -328,7 +356,7 @@ class Startup:
 
     def _later(self, term: int) -> bool:
         """Another node speaks for this swarm, if there is such a term: no contradiction for who is its backup."""
-        return term > self._context.me.term and self._context.understudy() is None
+        return term > self._context.me.term and self._context.backup() is None
 
     def _behind(self) -> bool:
         """Somebody holds, or the marker names, more of our log than we do: of what counts, once a term has ended."""

@@ -14,14 +14,20 @@ which something is promised and the one in which it leaves; so an answer carries
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from consensus.validators import Validator
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    LinkClosed,
+)
+from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.peers.links import Link
 from wire.ids import SwarmId
 from wire.time import Instant
 
 
-class Fence:
+class QuorumContact(Service):
     """When this queen heard enough of the others, and until when that is enough."""
 
     def __init__(self, context: Context) -> None:
@@ -29,6 +35,9 @@ class Fence:
         self._answered: dict[SwarmId, Instant] = {}  # of those whose link is gone
         self._until: Instant = 0
         self._epoch: int | None = None  # for which `_until` was worked out
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {LinkClosed: lambda closed, now, out: self.lost(closed.link)}
 
     def lost(self, link: Link) -> None:
         """A link is gone; what was answered on it counts as before."""

@@ -19,7 +19,7 @@ PART = 16  # of what the best one brings: less is too little
 LEAST = 512 * KIB  # in a window: the best one must have brought as much
 
 
-class Paces:
+class SlowPeers:
     """What each session brought in this window."""
 
     def __init__(self) -> None:

@@ -39,7 +39,7 @@ class _Doubt:
     old_at: Instant  # from then on it may have settled itself
 
 
-class Doubts:
+class SyncScheduler:
     """Peers to compare with, in the order in which that was noticed."""
 
     def __init__(self, config: NodeConfig) -> None:
@@ -130,9 +130,11 @@ class Doubts:
         """Those whose doubt settled itself: we have held meanwhile what they showed. They are wanted no more. Of the
         others, those that waited for the peer to begin are wanted from now on if they are old."""
         self._hold(own, now)
-        doubts = self._doubted | self._patient
+        scheduler = self._doubted | self._patient
         settled = [
-            peer for peer, doubt in doubts.items() if doubt.root == own or self._left.get(doubt.root, 0) > doubt.since
+            peer
+            for peer, doubt in scheduler.items()
+            if doubt.root == own or self._left.get(doubt.root, 0) > doubt.since
         ]
         for peer in settled:
             self._drop(peer)

@@ -11,19 +11,27 @@ nobody repairs: anti-entropy reads version vectors, so either way may drop anyth
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from consensus.quorum import reaches_weak_quorum
 from crdt.mends import mended, stamp_for
 from crdt.ops import Author, Op
-from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.commands import (
+    Failure,
+    FailureKind,
+    Success,
+)
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import Publish, RecordKind, Reply
 from mesh.protocol.messages import Held
 from mesh.protocol.outbox import Outbox, pack
-from mesh.protocol.replication.quorum_contact import Fence
+from mesh.protocol.peers.links import Link
+from mesh.protocol.replication.quorum_contact import QuorumContact
+from mesh.protocol.replication.signing import Signing
 from mesh.protocol.topics import state_topic
 from mesh.protocol.trace import TraceKind
 from wire.errors import UsageError
@@ -62,7 +70,6 @@ class _Waiting:
     result: dict[str, object]
     author: Author
     seq: int
-    deadline: Instant
 
 
 class _Turns:
@@ -86,12 +93,13 @@ class _Turns:
         return min(self._writing * config.flush_interval, config.flush_longest)
 
 
-class Writer:
+class Writer(Service):
     """Turns local writes into batches of this swarm's owner log."""
 
-    def __init__(self, context: Context, fence: Fence) -> None:
+    def __init__(self, context: Context, contact: QuorumContact, signing: Signing) -> None:
         self._context = context
-        self._fence = fence
+        self._signing = signing
+        self._contact = contact
         self._pending: deque[Write] = deque()
         self._pending_bytes = 0
         self._waiting: list[_Waiting] = []
@@ -102,6 +110,20 @@ class Writer:
         self._next_gossip: Instant = 0
         self._next_tidy: Instant = 0
         self._next_mend: Instant = 0
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.HELD: Inbound(Held, self.on_held)}
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        """Write what was submitted, or refuse it if this node may not sign."""
+        if self._context.signing and not (self._pending and self._contact.closed(now)):
+            self.flush(now, out)
+        elif self._pending:
+            self.refuse(self._signing.read_only_reason(now), out)
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        if self._context.signing:
+            self.flush_all(now, out)
 
     # writing
 
@@ -128,6 +150,7 @@ class Writer:
         config = self._context.config
         full = len(self._pending) >= config.flush_ops or self._pending_bytes >= config.flush_bytes
         if now < self._next_flush and not full:
+            self._context.timers.set("flush", self._next_flush, self.end_step)
             return
         self._next_flush = now + self._turns.interval(now)
         self.flush_all(now, out)
@@ -142,6 +165,7 @@ class Writer:
 
     def flush_all(self, now: Instant, out: Outbox) -> None:
         """Write everything that waits, due or not."""
+        self._context.timers.cancel("flush")
         while self._pending:
             self._write_batch(self._take_batch(), now, out)
 
@@ -232,12 +256,12 @@ class Writer:
         result |= {"replicated": write.replicated, **write.told()}
         if not write.replicated:
             success = Success(result=result)
-            out.add(Reply(request_id=write.request_id, outcome=success, until=self._fence.until(now)))
+            out.add(Reply(request_id=write.request_id, outcome=success, until=self._contact.until(now)))
             return
         deadline = now + self._context.config.replicated_deadline
-        self._waiting.append(
-            _Waiting(request_id=write.request_id, key=key, result=result, author=author, seq=seq, deadline=deadline)
-        )
+        waiting = _Waiting(request_id=write.request_id, key=key, result=result, author=author, seq=seq)
+        self._waiting.append(waiting)
+        self._context.timers.set(("replicated", write.request_id), deadline, partial(self._give_up, waiting))
 
     def _disseminate(self, batch: bytes, now: Instant, out: Outbox) -> None:
         """To all links, or by gossip; both where a small federation is not linked in full: gossip comes to each node
@@ -256,15 +280,18 @@ class Writer:
 
     # acknowledgements
 
-    def on_held(self, swarm: SwarmId, held: Held, out: Outbox) -> None:
-        """`swarm` holds these logs durably so far."""
-        acked = self._acks.setdefault(swarm, {})
+    def on_held(self, link: Link, held: Held, now: Instant, out: Outbox) -> None:
+        """A member holds these logs durably so far. Only its queen's word counts."""
+        if link.swarm is None or not link.queen:
+            return
+        acked = self._acks.setdefault(link.swarm, {})
         for row in held.rows:
             author = Author(SwarmId(row.swarm), row.term)
             if author.swarm == self._context.me.swarm and author in self._context.replica.logs:
                 acked[author] = max(acked.get(author, 0), row.seq)
         done = [w for w in self._waiting if self._replicated(w)]
         for waiting in done:
+            self._context.timers.cancel(("replicated", waiting.request_id))
             self._waiting.remove(waiting)
             out.add(Reply(request_id=waiting.request_id, outcome=Success(result=waiting.result)))
 
@@ -280,23 +307,13 @@ class Writer:
         total = sum(member.weight for member in chain.members())
         return bool(held) and reaches_weak_quorum(sum(member.weight for member in held), total)
 
-    # time
-
-    def tick(self, now: Instant, out: Outbox) -> None:
-        """Give up on replication that takes too long."""
-        for waiting in [w for w in self._waiting if now >= w.deadline]:
-            self._waiting.remove(waiting)
-            message = (
-                f"{waiting.key!r} is durable on this node (record {waiting.seq}), but too few other members "
-                "confirmed it in time. It spreads as soon as they are reachable: see `zenmesh peers`."
-            )
-            out.add(Reply(request_id=waiting.request_id, outcome=_failure(FailureKind.NO_QUORUM, message, 5.0)))
-
-    def next_deadline(self) -> Instant | None:
-        if not self._waiting:
-            return self._next_flush if self._pending else None
-        deadline = min(waiting.deadline for waiting in self._waiting)
-        return min(deadline, self._next_flush) if self._pending else deadline
+    def _give_up(self, waiting: _Waiting, now: Instant, out: Outbox) -> None:
+        self._waiting.remove(waiting)
+        message = (
+            f"{waiting.key!r} is durable on this node (record {waiting.seq}), but too few other members "
+            "confirmed it in time. It spreads as soon as they are reachable: see `zenmesh peers`."
+        )
+        out.reply(waiting.request_id, _failure(FailureKind.NO_QUORUM, message, 5.0))
 
 
 def _ops(writes: Sequence[Write], stamp: int) -> list[Op]:

@@ -89,7 +89,7 @@ def test_a_run_for_people_tells_how_far_it_is_and_what_came_of_it() -> None:
 
 
 def test_a_run_that_breaks_an_invariant_is_exit_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.protocol.replication.writer.Writer.tick", lambda writer, now, out: 1 / 0)
+    monkeypatch.setattr("mesh.protocol.discovery.announcing.Announcing._announce", lambda service, now, out: 1 / 0)
     result = result_of("run", "happy-path", *QUICK, code=1)
     assert [violation["checker"] for violation in result["violations"]] == ["ZeroDivisionError"]
     ran = chaos("run", "happy-path", *QUICK)

@@ -9,7 +9,7 @@ import pytest
 
 from consensus.blocks import promote_tx
 from consensus.governance import standing
-from consensus.governance.actions import ACTIONS, Scene, check_details, encode_details, read_details
+from consensus.governance.actions import ACTIONS, ActionContext, check_details, encode_details, read_details
 from consensus.governance.proposals import Subject
 from consensus.governance.standing import Outcome, Policy
 from consensus.governance.tally import Status
@@ -20,7 +20,7 @@ from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import CREATED_MS, peer, queen, swarm
 from wire import cbor, keys
-from wire.errors import DecodeError, Overtaken, ProtocolViolation, UsageError
+from wire.errors import DecodeError, ProtocolViolation, Stale, UsageError
 from wire.ids import sha256
 
 POLICY = "FEDERATION_POLICY"
@@ -130,7 +130,7 @@ COMES = {
 @pytest.mark.parametrize("way", COMES)
 def test_who_was_expelled_comes_back_by_reinstatement_alone(town: Town, way: str) -> None:
     town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
-    with pytest.raises(Overtaken, match="was expelled: the members alone bring it back"):
+    with pytest.raises(Stale, match="was expelled: the members alone bring it back"):
         town.chamber.chain.check_transaction(COMES[way](town), town.chamber.wall_ms)
 
 
@@ -150,9 +150,9 @@ def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(town: Town)
     state = town.chamber.chain.state
     quarantined = state.membership.put(swarm("delta"), MemberState.QUARANTINED).weighed()
     town.chamber.chain.state = type(state)(quarantined, state.standing, state.epoch)
-    with pytest.raises(Overtaken, match="in quarantine cannot leave: the members reinstate or expel it"):
+    with pytest.raises(Stale, match="in quarantine cannot leave: the members reinstate or expel it"):
         town.chamber.chain.check_transaction(town.chamber.realm.leave("delta"), town.chamber.wall_ms)
-    with pytest.raises(Overtaken, match="is a member already"):
+    with pytest.raises(Stale, match="is a member already"):
         town.chamber.chain.check_transaction(
             town.chamber.writer().join("delta", "beta", term=2), town.chamber.wall_ms
         )
@@ -167,7 +167,7 @@ def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(town: Town)
 )
 def test_who_is_reinstated(town: Town, state: MemberState, may: bool) -> None:
     chamber = town.chamber
-    scene = Scene(
+    scene = ActionContext(
         membership=chamber.chain.state.membership.put(swarm("delta"), state),
         standing=chamber.chain.standing,
         proposal=bytes(16),

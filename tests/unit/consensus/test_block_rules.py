@@ -19,7 +19,7 @@ from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import Realm, queen, swarm
 from wire import cbor, cose
-from wire.errors import BadSignature, Equivocation, Overtaken, ProtocolViolation
+from wire.errors import BadSignature, Equivocation, ProtocolViolation, Stale
 from wire.ids import sha256
 from wire.types import ContentType
 
@@ -41,7 +41,7 @@ def test_a_ballot_in_the_block_of_the_deadline_is_too_late(chamber: Chamber) -> 
     chamber.grow(chamber.block(1, tx))
     deadline = chamber.wall_ms + 60_000
     late = chamber.block(1, *ballots, time_ms=deadline)
-    with pytest.raises(Overtaken, match="not open"):
+    with pytest.raises(Stale, match="not open"):
         chamber.chain.check_block(late)
     chamber.grow(chamber.block(1, *ballots[:3], time_ms=deadline - 1))
     outcome = outcome_of(chamber, 1)
@@ -203,7 +203,7 @@ def test_a_draft_takes_what_may_be_and_says_why_not_the_rest(chamber: Chamber) -
     draft = chamber.chain.draft([ballots[0], tx, ballots[0], bad], chamber.wall_ms)
     assert draft.included == (tx, ballots[0])
     assert [refused for refused, _ in draft.refused] == [ballots[0], bad]
-    assert [type(error) for _, error in draft.refused] == [Overtaken, BadSignature]
+    assert [type(error) for _, error in draft.refused] == [Stale, BadSignature]
     assert (draft.decides, draft.urgent) == (False, False)
     assert cbor.decode_as(draft.block, Block).txs == draft.included
     chamber.chain.check_block(draft.block)

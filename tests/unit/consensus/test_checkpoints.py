@@ -26,7 +26,7 @@ def standing_at(height: int) -> Chain:
 
 
 def saved_by(chain: Chain) -> Saved:
-    newest = chain.landmarks.newest(chain.height)
+    newest = chain.checkpoints.newest(chain.height)
     assert newest is not None
     return checkpoint.decode(checkpoint.encode(chain.saved(newest)))
 
@@ -34,7 +34,7 @@ def saved_by(chain: Chain) -> Saved:
 def resumed(chain: Chain) -> Chain:
     """Another process on the disk of `chain`."""
     later = Chain.from_genesis(chain.genesis.raw)
-    later.landmarks.spacing = chain.landmarks.spacing
+    later.checkpoints.spacing = chain.checkpoints.spacing
     for record in chain.records()[later.resume(saved_by(chain), chain.records()) :]:
         assert later.append(*record)
     return later
@@ -116,7 +116,7 @@ def test_the_ends_of_many_epochs_take_little_room_and_are_read_in_any_order() ->
 
 def test_a_fork_of_an_epoch_long_ago_is_judged_by_those_who_voted_then() -> None:
     story = Story(epochs=2, calm=12)
-    state = resumed(story.chain).landmarks.during(12, story.chain.genesis)
+    state = resumed(story.chain).checkpoints.during(12, story.chain.genesis)
     assert state is not None
     assert state.validators == story.states[12].validators
 

@@ -13,7 +13,7 @@ from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from tests.support.realm import Realm, swarm
-from wire.errors import Overtaken, ProtocolViolation
+from wire.errors import ProtocolViolation, Stale
 from wire.ids import SwarmId
 
 NAMES = ("a", "b", "c", "d", "e", "f")
@@ -103,7 +103,7 @@ def test_a_proof_of_life_gives_the_weight_back(state: MemberState) -> None:
 
 def test_from_quarantine_nobody_returns_by_himself() -> None:
     membership = became(federation(1, 1, 1, 1), MemberState.QUARANTINED, "b")
-    with pytest.raises(Overtaken, match="b is no learner"):
+    with pytest.raises(Stale, match="b is no learner"):
         membership.promote(swarm("b"))
     assert membership.readmit(swarm("b")).everyone[swarm("b")].state is LEARNER
 

@@ -14,7 +14,7 @@ from consensus.quorum import QuorumName
 from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import CREATED_MS, Realm, queen, swarm
-from wire.errors import Overtaken, ProtocolViolation, RemoteError
+from wire.errors import ProtocolViolation, RemoteError, Stale
 
 END_MS = CREATED_MS + YEAR_MS
 
@@ -62,7 +62,7 @@ def test_who_has_expired_has_no_vote_and_a_decision_takes_as_much_as_before() ->
     assert (after.total, after.rule.needed(after.total)) == (before.total, before.rule.needed(before.total)) == (7, 5)
     proposal, raw = proposal_tx(town.chamber.federation, town.names[0], 1, town.chamber.wall_ms)
     town.grow(proposal)
-    with pytest.raises(Overtaken, match="has no vote in this epoch"):
+    with pytest.raises(Stale, match="has no vote in this epoch"):
         town.check(ballot_tx(town.chamber.federation, town.names[-1], 1, raw))
 
 
@@ -72,7 +72,7 @@ def test_so_many_may_expire_that_the_others_still_decide_and_no_more(size: int) 
     can = size - town.chain.validators().rule.needed(size)
     for name in town.names[:can]:
         town.grow(town.expire(name))
-    with pytest.raises(Overtaken, match="could decide nothing any more"):
+    with pytest.raises(Stale, match="could decide nothing any more"):
         town.check(town.expire(town.names[can]))
     town.grow(town.renew(town.names[0]))
     town.grow(town.expire(town.names[can]))
@@ -104,9 +104,9 @@ def test_the_root_key_brings_it_back_at_once() -> None:
     town.grow(town.renew(gone))
     assert (town.member(gone).state, town.member(gone).weight) == (MemberState.ACTIVE, 1)
     assert town.chain.validators().validator(swarm(gone)) is not None
-    with pytest.raises(Overtaken, match="not in force"):
+    with pytest.raises(Stale, match="not in force"):
         town.check(town.expire(gone))
-    with pytest.raises(Overtaken, match="has not ended yet"):
+    with pytest.raises(Stale, match="has not ended yet"):
         town.check(town.expire(gone, END_MS + YEAR_MS))
 
 
@@ -114,7 +114,7 @@ def test_so_does_a_new_term() -> None:
     town = Town()
     gone = town.names[-1]
     town.grow(town.expire(gone))
-    with pytest.raises(Overtaken, match="this new term has expired"):
+    with pytest.raises(Stale, match="this new term has expired"):
         town.check(town.chamber.realm.bump(gone, 2))
     town.grow(town.chamber.realm.bump(gone, 2, not_after_ms=END_MS + YEAR_MS))
     assert (town.member(gone).state, town.member(gone).term) == (MemberState.ACTIVE, 2)
@@ -123,14 +123,14 @@ def test_so_does_a_new_term() -> None:
 def test_a_renewal_in_time_keeps_the_vote() -> None:
     town = Town()
     town.grow(town.renew(town.names[0]))
-    with pytest.raises(Overtaken, match="not in force"):
+    with pytest.raises(Stale, match="not in force"):
         town.check(town.expire(town.names[0]))
 
 
 def test_a_certificate_holds_to_its_last_millisecond() -> None:
     town = Town()
     town.chamber.wall_ms = END_MS - 1
-    with pytest.raises(Overtaken, match="has not ended yet"):
+    with pytest.raises(Stale, match="has not ended yet"):
         town.check(town.expire(town.names[0]))
     town.chamber.wall_ms = END_MS
     town.check(town.expire(town.names[0]))
@@ -140,7 +140,7 @@ def test_what_is_no_vote_does_not_end() -> None:
     town = Town()
     town.grow(town.expire(town.names[0]))
     for name in (town.names[0], "nobody"):
-        with pytest.raises(Overtaken, match="not in force"):
+        with pytest.raises(Stale, match="not in force"):
             town.check(town.expire(name))
     with pytest.raises(ProtocolViolation, match="governs alone"):
         Realm().check(town.expire("alpha"))
@@ -152,7 +152,7 @@ def test_nobody_comes_back_with_a_certificate_that_has_ended() -> None:
     state = town.chain.state
     suspended = state.membership.put(swarm(gone), MemberState.SUSPENDED).weighed()
     town.chain.state = type(state)(suspended, state.standing, state.epoch)
-    with pytest.raises(Overtaken, match="has expired: a vote takes another one"):
+    with pytest.raises(Stale, match="has expired: a vote takes another one"):
         town.check(town.chamber.writer().promote(gone))
     town.grow(town.renew(gone))
     assert town.member(gone).state is MemberState.SUSPENDED
@@ -166,7 +166,7 @@ def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote() 
     with pytest.raises(RemoteError):
         town.check(encode_tx(SuspendTx((b"\x80",))))
     membership = town.chain.state.membership
-    with pytest.raises(Overtaken, match="is no learner"):
+    with pytest.raises(Stale, match="is no learner"):
         membership.promote(swarm(gone))
     assert membership.leave(swarm(gone)).everyone[swarm(gone)].state is MemberState.LEFT
 
@@ -174,7 +174,7 @@ def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote() 
 def test_what_would_leave_too_few_is_refused_whatever_it_is() -> None:
     town = Town()
     town.grow(town.expire(town.names[0]))
-    with pytest.raises(Overtaken, match="could decide nothing any more"):
+    with pytest.raises(Stale, match="could decide nothing any more"):
         town.check(town.chamber.realm.leave(town.names[1]))
 
 

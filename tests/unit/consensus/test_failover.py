@@ -16,7 +16,7 @@ from consensus.quorum import QuorumSetting
 from tests.support.chamber import Chamber
 from tests.support.council import proposal_tx
 from tests.support.realm import CREATED_MS, Realm, certificate, key, peer, queen, root, swarm
-from wire.errors import Overtaken, ProtocolViolation, RemoteError
+from wire.errors import ProtocolViolation, RemoteError, Stale
 from wire.ids import peer_id_of
 
 CLOSE = 7, bytes([7]) * 32
@@ -104,11 +104,11 @@ def test_what_the_old_queen_says_afterwards_is_no_offence_and_counts_nothing() -
     proposal, _ = proposal_tx(town.chamber.federation, town.gone, 1, town.chamber.wall_ms)
     town.check(proposal)
     town.grow(town.failover(town.accused()))
-    with pytest.raises(Overtaken, match="has no vote in this epoch"):
+    with pytest.raises(Stale, match="has no vote in this epoch"):
         town.check(proposal)
-    with pytest.raises(Overtaken, match="of the term before"):
+    with pytest.raises(Stale, match="of the term before"):
         town.check(town.chamber.realm.leave(town.gone))
-    with pytest.raises(Overtaken, match="of the term before"):
+    with pytest.raises(Stale, match="of the term before"):
         town.check(town.chamber.realm.promote(town.gone))
     assert town.chamber.chain.queen_key(swarm(town.gone), 1) == queen(town.gone).public, "old batches still verify"
 
@@ -168,7 +168,7 @@ def test_a_failover_is_refused(make: Any, why: str) -> None:
 def test_a_backup_is_one_for_as_long_as_its_certificate_says() -> None:
     town = Town()
     town.grow(town.renewal(spare(town.gone, not_after_ms=town.chamber.wall_ms), later=2))
-    with pytest.raises(Overtaken, match="whose time has passed"):
+    with pytest.raises(Stale, match="whose time has passed"):
         town.check(town.failover(town.accused()))
 
 
@@ -178,7 +178,7 @@ def test_who_was_put_in_quarantine_is_not_replaced() -> None:
     chain.state = replace_membership(
         chain.state, chain.state.membership.put(swarm(town.gone), MemberState.QUARANTINED)
     )
-    with pytest.raises(Overtaken, match="no vote that somebody could take over"):
+    with pytest.raises(Stale, match="no vote that somebody could take over"):
         town.check(town.failover(()))
 
 
@@ -190,10 +190,10 @@ def test_one_of_two_backups_wins() -> None:
     town = Town()
     accused = town.accused()
     first, second = town.failover(accused), town.failover(accused, rank=1)
-    with pytest.raises(Overtaken, match="another queen took over"):
+    with pytest.raises(Stale, match="another queen took over"):
         town.grow(first, second)
     town.grow(second)
-    with pytest.raises(Overtaken, match="another queen took over"):
+    with pytest.raises(Stale, match="another queen took over"):
         town.check(first)
 
 

@@ -27,7 +27,7 @@ from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, governed_realm, proposal_tx
 from tests.support.realm import Realm, queen, swarm
 from wire import cbor, cose
-from wire.errors import Overtaken, RemoteError
+from wire.errors import RemoteError, Stale
 from wire.ids import sha256
 from wire.types import ContentType
 
@@ -125,7 +125,7 @@ def test_a_proposal_is_open_from_its_block_on(chamber: Chamber, ahead: int) -> N
 def test_a_proposal_that_was_decided_does_not_return(chamber: Chamber) -> None:
     tx, *ballots = chamber.ballots()
     chamber.grow(chamber.block(1, tx, *ballots[:3]))
-    with pytest.raises(Overtaken, match="on the chain already"):
+    with pytest.raises(Stale, match="on the chain already"):
         check(chamber, tx)
 
 
@@ -146,7 +146,7 @@ def test_one_swarm_has_at_most_sixteen_open(chamber: Chamber, open_: int, of_one
     if not refused:
         check(chamber, tx)
         return
-    with pytest.raises(Overtaken, match="too many proposals are open"):
+    with pytest.raises(Stale, match="too many proposals are open"):
         check(chamber, tx)
 
 
@@ -155,7 +155,7 @@ def test_there_is_a_most_that_are_open_in_all(chamber: Chamber, monkeypatch: pyt
     for number, name in enumerate(chamber.order[:3]):
         check(chamber, lasting()(chamber))
         chamber.grow(chamber.block(1, proposal_tx(chamber.federation, name, number, chamber.wall_ms)[0]))
-    with pytest.raises(Overtaken, match="too many proposals are open"):
+    with pytest.raises(Stale, match="too many proposals are open"):
         check(chamber, lasting()(chamber))
 
 
@@ -269,7 +269,7 @@ def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None
 )
 def test_evidence_that_comes_too_late_is_refused(chamber: Chamber, make: Make, why: str) -> None:
     tx = make(chamber)
-    with pytest.raises(Overtaken, match=why):
+    with pytest.raises(Stale, match=why):
         check(chamber, tx)
 
 
@@ -325,7 +325,7 @@ def test_a_support_is_refused(realm: Realm, make: Callable[[Realm], bytes], why:
 
 
 def test_the_queens_take_over_once(chamber: Chamber) -> None:
-    with pytest.raises(Overtaken, match="govern already"):
+    with pytest.raises(Stale, match="govern already"):
         check(chamber, encode_tx(GovernTx(())))
 
 

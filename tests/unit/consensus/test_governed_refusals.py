@@ -8,7 +8,7 @@ from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from tests.support.council import ballot_tx, governed_realm, proposal_tx
 from tests.support.realm import Realm, swarm
-from wire.errors import BadSignature, Overtaken
+from wire.errors import BadSignature, Stale
 
 NAMES = ["alpha", "beta", "gamma", "delta"]
 
@@ -34,11 +34,11 @@ def test_voters_ask_and_vote(realm: Realm) -> None:
 
 def test_who_voted_in_another_epoch_is_late_and_commits_no_offence(realm: Realm) -> None:
     tx, raw = proposal_tx(realm.federation, "beta", 1, realm.now_ms)
-    with pytest.raises(Overtaken, match="a proposal of delta, which has no vote in this epoch"):
+    with pytest.raises(Stale, match="a proposal of delta, which has no vote in this epoch"):
         realm.chain.next_step(realm.now_ms).transact(proposal_tx(realm.federation, "delta", 2, realm.now_ms)[0])
     step = realm.chain.next_step(realm.now_ms)
     step.transact(tx)
-    with pytest.raises(Overtaken, match="a ballot of delta, which has no vote in this epoch"):
+    with pytest.raises(Stale, match="a ballot of delta, which has no vote in this epoch"):
         step.transact(ballot_tx(realm.federation, "delta", 1, raw))
 
 

@@ -12,7 +12,7 @@ from consensus.membership import MemberState
 from tests.support.chamber import Chamber
 from tests.support.realm import CREATED_MS, CREATOR, DAY_MS, Realm, queen, swarm
 from tests.support.takeovers import certificate, of_before, supported
-from wire.errors import Overtaken
+from wire.errors import Stale
 
 HANDOVER_MS = CREATED_MS + 400 * DAY_MS  # the creator's own certificate ended more than a month ago
 GRACE_ENDS_MS = HANDOVER_MS + GRACE_MS
@@ -57,9 +57,9 @@ def test_who_was_past_its_end_keeps_its_vote_for_the_whole_month_and_no_longer()
     realm = handed_over()
     chamber = Chamber(realm=realm)
     for name in ("alpha", *READY):
-        with pytest.raises(Overtaken, match="not in force"):
+        with pytest.raises(Stale, match="not in force"):
             chamber.chain.check_transaction(expire(name, CREATED_MS + YEAR_MS), HANDOVER_MS + 1)
-        with pytest.raises(Overtaken, match="has not ended yet"):
+        with pytest.raises(Stale, match="has not ended yet"):
             chamber.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS - 1)
         chamber.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS)
 
@@ -69,7 +69,7 @@ def test_who_was_not_ready_and_past_its_end_still_gets_its_vote() -> None:
     eve = realm.chain.state.membership.everyone[swarm("eve")]
     assert (eve.state, eve.not_after_ms) == (MemberState.LEARNER, GRACE_ENDS_MS)
     realm.chain.check_transaction(realm.promote("eve"), GRACE_ENDS_MS - 1)
-    with pytest.raises(Overtaken, match="has expired: a vote takes another one"):
+    with pytest.raises(Stale, match="has expired: a vote takes another one"):
         realm.chain.check_transaction(realm.promote("eve"), GRACE_ENDS_MS)
 
 
@@ -77,9 +77,9 @@ def test_a_renewal_takes_the_place_of_the_grace() -> None:
     chamber = Chamber(realm=handed_over())
     renewed = chamber.realm.certificate("beta", not_after_ms=HANDOVER_MS + YEAR_MS)
     chamber.grow(chamber.block(1, encode_tx(RenewTx(renewed))))
-    with pytest.raises(Overtaken, match="not in force"):
+    with pytest.raises(Stale, match="not in force"):
         chamber.chain.check_transaction(expire("beta", GRACE_ENDS_MS), GRACE_ENDS_MS)
-    with pytest.raises(Overtaken, match="has not ended yet"):
+    with pytest.raises(Stale, match="has not ended yet"):
         chamber.chain.check_transaction(expire("beta", HANDOVER_MS + YEAR_MS), GRACE_ENDS_MS)
 
 
@@ -107,7 +107,7 @@ def test_a_federation_that_is_born_governed_has_the_ends_that_its_certificates_s
     realm.order(encode_tx(GovernTx(())))
     assert realm.chain.state.membership.state_hash == before.state_hash
     soon = realm.now_ms + 5_000
-    with pytest.raises(Overtaken, match="has expired"):
+    with pytest.raises(Stale, match="has expired"):
         realm.check(realm.join("beta", not_after_ms=realm.now_ms))
     realm.chain.check_transaction(realm.join("beta", not_after_ms=soon), realm.now_ms)
     chamber = Chamber(1, at=0, realm=realm)

@@ -62,7 +62,7 @@ def test_images_are_kept_for_the_next_who_asks_within_bounds(monkeypatch: pytest
     monkeypatch.setattr(history, "_CACHED", 1)
     story = Story(epochs=2, calm=12)
     assert story.course() == story.course()
-    landmarks = story.chain.landmarks
-    for height in sorted(landmarks._checkpoints):
-        assert landmarks.whole_image(height) is landmarks.whole_image(height)
-    assert list(landmarks._images) == [max(landmarks._checkpoints)]
+    checkpoints = story.chain.checkpoints
+    for height in sorted(checkpoints._checkpoints):
+        assert checkpoints.whole_image(height) is checkpoints.whole_image(height)
+    assert list(checkpoints._images) == [max(checkpoints._checkpoints)]

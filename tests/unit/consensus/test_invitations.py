@@ -11,7 +11,7 @@ from consensus.membership import Member, MemberState
 from consensus.transactions import NeedsVote
 from tests.support.council import NAMES, ballot_tx, governed_realm, proposal_tx
 from tests.support.realm import CREATOR, queen, swarm
-from wire.errors import Overtaken, ProtocolViolation
+from wire.errors import ProtocolViolation, Stale
 from wire.ids import sha256
 
 
@@ -44,7 +44,7 @@ class Meadow:
         self.join(name, inviter, **claims)
         why = self.chain.against_vote(swarm(name))
         if why:
-            with pytest.raises(Overtaken, match="has no vote until the members give it one"):
+            with pytest.raises(Stale, match="has no vote until the members give it one"):
                 self.order(self.realm.promote(name))
         else:
             self.order(self.realm.promote(name))

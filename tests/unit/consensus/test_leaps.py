@@ -18,7 +18,7 @@ from consensus.tickets import Anchor
 from tests.support.leaps import SPACING, Story, caught_up, creators, told
 from tests.support.realm import queen, swarm
 from wire import cbor
-from wire.errors import Equivocation, Overtaken, ProtocolViolation, RemoteError
+from wire.errors import Equivocation, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest
 
 
@@ -245,7 +245,7 @@ def story_hash(story: Story, height: int) -> bytes:
 
 def test_a_course_does_not_pass_the_anchor() -> None:
     story = told()
-    last = max(story.chain.landmarks._checkpoints)
+    last = max(story.chain.checkpoints._checkpoints)
     (*_, landing) = story.chain.course(0, last - 1, 1 << 30)
     assert cbor.decode_as(landing.block, Block).height == last - SPACING + 1
     assert story.chain.course(0, SPACING, 1 << 30) == [], "so far back no checkpoint is kept"
@@ -349,7 +349,7 @@ def test_a_promotion_by_a_block_before_the_leap_is_taken_from_a_quorum() -> None
     finally:
         realm.chain = realm_chain
     chamber.order = [name for name in chamber.order if name != gone]
-    with pytest.raises(Overtaken):
+    with pytest.raises(Stale):
         for _ in range(12):
             chamber.chain.check_transaction(promotion, chamber.wall_ms)
             story.decide()

@@ -9,7 +9,7 @@ import pytest
 from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from tests.support.realm import CREATOR, Realm, peer, swarm
-from wire.errors import Overtaken, ProtocolViolation
+from wire.errors import ProtocolViolation, Stale
 
 REALM = Realm()
 Change = Callable[[Membership], Membership]
@@ -95,7 +95,7 @@ def test_guests_are_counted_while_they_belong() -> None:
     ],
 )
 def test_a_change_is_refused(change: Change, why: str) -> None:
-    with pytest.raises((ProtocolViolation, Overtaken), match=why):
+    with pytest.raises((ProtocolViolation, Stale), match=why):
         change(THREE)
 
 

@@ -10,7 +10,7 @@ from consensus.governance.proposals import Choice
 from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import swarm
-from wire.errors import DecodeError, Overloaded, Overtaken, RemoteError
+from wire.errors import DecodeError, Overloaded, RemoteError, Stale
 
 NOW = 100
 
@@ -73,14 +73,14 @@ def test_what_can_be_in_no_block_is_refused_with_its_sentence(chamber: Chamber) 
         (b"\xff", DecodeError),
         (chamber.realm.leave("beta", 2), RemoteError),
         (proposal_tx(chamber.federation, "eve", 1, chamber.wall_ms)[0], RemoteError),
-        (proposal_tx(chamber.federation, chamber.order[0], 1, chamber.wall_ms - 60_000)[0], Overtaken),
+        (proposal_tx(chamber.federation, chamber.order[0], 1, chamber.wall_ms - 60_000)[0], Stale),
         (encode_tx(QuarantineTx(b"x", b"y")), RemoteError),
     ):
         with pytest.raises(kind):
             fill(pool, chamber, bad)
     fill(pool, chamber, tx, ballot)
     other = ballot_tx(chamber.federation, chamber.order[1], 1, raw, Choice.REJECT)
-    with pytest.raises(Overtaken):
+    with pytest.raises(Stale):
         fill(pool, chamber, other)
     assert pool.all() == [tx, ballot]
 
@@ -115,7 +115,7 @@ def test_a_ballot_on_what_is_decided_waits_for_nothing(chamber: Chamber) -> None
     tx, *ballots = chamber.ballots()
     chamber.grow(chamber.block(1, tx, *ballots[:3]))
     pool.renew(chamber.wall_ms)
-    with pytest.raises(Overtaken):
+    with pytest.raises(Stale):
         fill(pool, chamber, ballots[3])
 
 

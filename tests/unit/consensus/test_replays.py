@@ -11,7 +11,7 @@ from consensus.bft.messages import Phase
 from consensus.governance import standing
 from consensus.replays import Replays
 from tests.support.chamber import Chamber
-from wire.errors import Overtaken
+from wire.errors import Stale
 from wire.types import MessageType
 
 PRE_PREPARE, PREPARE = MessageType.PRE_PREPARE, MessageType.PREPARE
@@ -47,9 +47,9 @@ def test_what_is_new_is_voted_on(chamber: Chamber) -> None:
 
 
 def test_nobody_waits_for_it(chamber: Chamber) -> None:
-    with pytest.raises(Overtaken, match="a while ago"):
+    with pytest.raises(Stale, match="a while ago"):
         chamber.submit(chamber.proposal_tx(1))
-    with pytest.raises(Overtaken, match="on the chain already"):
+    with pytest.raises(Stale, match="on the chain already"):
         chamber.submit(chamber.proposal_tx(2))
     chamber.submit(chamber.proposal_tx(4))
     assert chamber.replica.pending == 1

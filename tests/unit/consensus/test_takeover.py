@@ -167,7 +167,7 @@ def test_a_creator_that_ordered_a_block_meanwhile_is_an_alarm_on_both_sides(real
 def test_a_laggard_leaps_over_it() -> None:
     """The last block of its epoch, certified by the root keys of that epoch's members: the laggard knows them."""
     realm = Realm()
-    realm.chain.landmarks.spacing = SPACING
+    realm.chain.checkpoints.spacing = SPACING
     for name in OTHERS:
         realm.order(realm.approve(name))
         realm.order(realm.promote(name))
@@ -175,7 +175,7 @@ def test_a_laggard_leaps_over_it() -> None:
     block = supported(realm, *OTHERS)
     realm.chain.append(block, certificate(realm, block, *OTHERS))
     chamber = Chamber(realm=realm)
-    chamber.chain.landmarks.spacing = SPACING
+    chamber.chain.checkpoints.spacing = SPACING
     for number in range(3 * SPACING):
         chamber.grow(chamber.block(1, *chamber.ballots(number)))
     for newcomer in (laggard, Chain(realm.chain.genesis)):

@@ -11,7 +11,7 @@ from consensus.takeover import draft, roots
 from tests.support.realm import CREATOR, Realm, key, queen, root, swarm
 from tests.support.takeovers import OTHERS, certificate, core, of_before, signatures, supported, supports, unweighed
 from wire import cbor, cose
-from wire.errors import BadSignature, DecodeError, Overtaken, ProtocolViolation, RemoteError
+from wire.errors import BadSignature, DecodeError, ProtocolViolation, RemoteError, Stale
 from wire.ids import SwarmId
 from wire.keys import SigningKey
 from wire.types import ContentType
@@ -175,5 +175,5 @@ def test_nothing_is_drafted_that_may_not_be(realm: Realm) -> None:
 def test_there_is_one_takeover(realm: Realm) -> None:
     block = supported(realm, *OTHERS)
     realm.chain.append(block, certificate(realm, block, *OTHERS))
-    with pytest.raises(Overtaken, match="govern already"):
+    with pytest.raises(Stale, match="govern already"):
         draft(realm.chain, supports(realm, *OTHERS))

@@ -27,7 +27,7 @@ from consensus.transactions import PROMOTE_HEIGHTS
 from tests.support.council import governed_realm
 from tests.support.realm import CREATED_MS, DAY_MS, Realm, certificate, peer, queen, root, swarm
 from wire import cbor, cose
-from wire.errors import DecodeError, Overtaken, RemoteError
+from wire.errors import DecodeError, RemoteError, Stale
 from wire.ids import sha256
 from wire.types import ContentType
 
@@ -275,7 +275,7 @@ def test_what_was_right_when_it_was_sent_is_told_from_what_never_was(
 ) -> None:
     with pytest.raises(RemoteError) as caught:
         realm.check(make(realm))
-    assert isinstance(caught.value, Overtaken) is overtaken
+    assert isinstance(caught.value, Stale) is overtaken
 
 
 @pytest.mark.parametrize(

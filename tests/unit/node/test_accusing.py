@@ -8,6 +8,8 @@ from consensus.accusations import Accusation, open_accusation, seal_accusation
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Publish, RecordKind, Send
 from mesh.protocol.failover.detector import Detector, Health
+from mesh.protocol.failover.probes import Probes
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from tests.support.governed import propose, result, town_of
 from wire import cbor, keys
@@ -31,12 +33,12 @@ class Judge:
         self.town.world.run(5 * SECOND)
         node = self.town.node("alpha")
         self.context = node.context
-        self.detector = Detector(self.context, node.deciding)
+        self.detector = Detector(self.context, node.services.find(ReplicaDriver), Probes(self.context))
         self.began: Instant = self.town.world.now
         self.now = self.began
         for name in ("gamma", "delta"):
             self._silent_since(name, None)
-        self.detector.tick(self.now, Outbox())
+        self.detector.look(self.now, Outbox())
         self._silent_since("beta", self.began)
         self.tells(0)
 
@@ -65,7 +67,7 @@ class Judge:
         said: list[tuple[int, Accusation]] = []
         while self.now <= self.began + after:
             out = Outbox()
-            self.detector.tick(self.now, out)
+            self.detector.look(self.now, out)
             said += [(self.now - self.began, body) for body in self._accusations(out)]
             self.now += LOOK
         return said
@@ -164,9 +166,9 @@ def test_who_answered_meanwhile_is_accused_anew_when_it_is_suspected_again(judge
 
 
 def test_who_may_not_vote_accuses_nobody(judge: Judge) -> None:
-    judge.town.node("alpha").deciding.allow(False, judge.now, Outbox())
+    judge.town.node("alpha").services.find(ReplicaDriver).allow(False, judge.now, Outbox())
     assert judge.pass_to(SUSPECTED + PERIOD) == []
-    judge.town.node("alpha").deciding.allow(True, judge.now, Outbox())
+    judge.town.node("alpha").services.find(ReplicaDriver).allow(True, judge.now, Outbox())
     assert len(judge.pass_to(SUSPECTED + 2 * PERIOD)) == 1
 
 
@@ -261,7 +263,7 @@ def test_what_is_said_is_said_to_who_comes_later_too_but_for_the_accused(
     ((_, body),) = judge.pass_to(SUSPECTED)
     link, out = judge.context.links.of_swarm(judge.swarm(name)), Outbox()
     assert link is not None
-    judge.detector.met(link, out)
+    judge.detector.linked(link, judge.now, out)
     sent = [(effect.peer, *unpack_message(effect.message)) for effect in out.effects if isinstance(effect, Send)]
     own = seal_accusation(body, judge.context.me.queen_key)
     assert sent == ([(link.peer, MessageType.ACCUSE, own)] if hears else [])

@@ -12,8 +12,8 @@ from consensus.genesis import Params
 from consensus.governance.standing import MAX_OPEN_OF_ONE
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Admit, GetStatus, Invite, MemoryPut, Propose, Vote
-from mesh.protocol.members.admission import MOST_OPEN
 from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.members.queens_rule import MOST_OPEN
 from tests.support.governed import URGENT, decisions, proposals, propose, refused, result, town_of
 from tests.support.small_swarms import Town
 from tests.support.small_world import WALL_START_MS

@@ -10,7 +10,10 @@ from consensus.tickets import parse_ticket
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import RecordKind, Send
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.replication.signing import Signing
 from tests.support.governed import URGENT, decisions, proposals, propose, put_to_vote, refused, result, town_of
 from tests.support.small_swarms import Swarm, Town
 from tests.support.small_world import Host
@@ -40,7 +43,7 @@ def counted(town: Town, proposal: str) -> dict[str, str]:
 
 def test_a_ballot_that_a_crash_kept_at_home_is_sent_after_the_restart() -> None:
     town, proposal = undecided()
-    leader = town.node("alpha").deciding.replica.leader().swarm
+    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     voter = next(node.context.me.name for node in town.nodes() if node.context.me.swarm != leader)
     result(town.world.ask(town[voter], Vote(proposal=proposal, choice="reject")))
     town.world.crash(town[voter])
@@ -102,12 +105,14 @@ def test_a_ballot_for_which_there_is_no_room_leaves_the_choice_open(monkeypatch:
         raise Overloaded("too many transactions wait")
 
     with monkeypatch.context() as patched:
-        patched.setattr(node.deciding, "submit", full)
+        patched.setattr(node.services.find(ReplicaDriver), "submit", full)
         failure = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
     assert RecordKind.BALLOT not in [kind for kind, _ in town["alpha"].disk.records]
     result(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
-    assert node.voting.records() == [body for kind, body in town["alpha"].disk.records if kind == RecordKind.BALLOT]
+    assert node.services.find(Voting).records() == [
+        (kind, body) for kind, body in town["alpha"].disk.records if kind == RecordKind.BALLOT
+    ]
 
 
 def test_no_policy_votes_before_its_node_may_sign() -> None:
@@ -115,8 +120,8 @@ def test_no_policy_votes_before_its_node_may_sign() -> None:
     town.world.crash(town["alpha"])
     town.config = NodeConfig(voting=VotingPolicy(default=Choice.APPROVE))
     town.world.start(town["alpha"])
-    assert town.node("alpha").read_only_reason(town.world.now)
-    assert town.node("alpha").voting.records() == []
+    assert town.node("alpha").services.find(Signing).read_only_reason(town.world.now)
+    assert town.node("alpha").services.find(Voting).records() == []
     town.world.run_until(lambda: counted(town, proposal) == {"alpha": "APPROVE"})
 
 

@@ -10,6 +10,8 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.quorum_contact import QuorumContact
+from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
 from tests.support.small_swarms import Town
 
@@ -30,7 +32,14 @@ KEY = "k%05d"  # 6 bytes
 def test_writes_that_wait_are_written_in_batches(sizes: list[int], config: NodeConfig, batches: int) -> None:
     town = Town("alpha", config=config)
     town.form()
-    writer, out = Writer(town.node("alpha").context, town.node("alpha").fence), Outbox()
+    writer, out = (
+        Writer(
+            town.node("alpha").context,
+            town.node("alpha").services.find(QuorumContact),
+            town.node("alpha").services.find(Signing),
+        ),
+        Outbox(),
+    )
     for number, size in enumerate(sizes):
         op = Op(collection=COLLECTION, key=KEY % number, kind=OpKind.PUT, value=b"v" * size, observed=())
         writer.submit(Write(request_id=number, op=op, replicated=False), out)

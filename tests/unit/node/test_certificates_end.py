@@ -10,6 +10,7 @@ from mesh.protocol.commands import GetMembers, GetStatus, Renew
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.governance import expiry
 from mesh.protocol.governance.expiry import DAY_MS
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, result, town_of, voting
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import WALL_START_MS
@@ -82,11 +83,11 @@ def test_after_its_end_the_others_say_so_once_and_the_root_key_brings_the_vote_b
     health = {row["swarm"]: row["health"] for row in result(town.world.ask(town["alpha"], GetMembers()))["members"]}
     assert health["delta"] == {"state": "expired", "since_ms": WALL_START_MS + 60_000, "accused_by": []}
     assert "has ended" in warnings(town, "delta")[0]
-    assert not town.node("delta").deciding.replica.voting
+    assert not town.node("delta").services.find(ReplicaDriver).replica.voting
     assert result(propose(town, "alpha"))["status"] == "APPROVED"
     renewed = renew(town, "delta", WALL_START_MS + YEAR_MS)
     assert renewed["state"] == "ACTIVE"
-    town.world.run_until(lambda: town.node("delta").deciding.replica.voting)
+    town.world.run_until(lambda: town.node("delta").services.find(ReplicaDriver).replica.voting)
     assert result(propose(town, "delta", kind="task", target="t2", priority="low"))["status"] == "APPROVED"
     assert all(not node.context.counters["offences"] for node in town.nodes())
 
@@ -132,6 +133,7 @@ def test_who_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
 def test_what_has_ended_is_never_due_before_now_since_a_node_would_spin_on_it() -> None:
     town = aged(3, gamma=20_000)
     ended = town.world.now + 60 * SECOND
-    fresh = expiry.Expiry(town.node("alpha").context)
-    assert fresh.next_deadline(ended) == ended + 1
-    assert len(fresh.due(ended)) == 1
+    node = town.node("alpha")
+    node.tick(ended)
+    assert node.next_deadline() > ended
+    assert node.services.find(ReplicaDriver).submitted == 1

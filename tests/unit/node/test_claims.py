@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from mesh.protocol.commands import GetStatus, MemoryPut, Success
 from mesh.protocol.effects import Send
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
@@ -128,7 +129,7 @@ def test_one_of_four_silences_nobody_for_long_though_it_shows_nothing(lie: Lie) 
     town.world.start(town["gamma"])
     town.world.run_until(lambda: lie.shown in read_only(town, "gamma"))
     town.world.run_until(lambda: read_only(town, "gamma") == "", limit=12 * SECOND)
-    assert not town.node("gamma").deciding.abstaining
+    assert not town.node("gamma").services.find(ReplicaDriver).abstaining
 
 
 def test_a_height_that_one_member_claims_costs_a_queen_with_a_damaged_disk_no_vote() -> None:
@@ -146,9 +147,9 @@ def test_a_height_that_one_member_claims_costs_a_queen_with_a_damaged_disk_no_vo
     town["gamma"].disk.files[FORGOTTEN_FILE] = save_doubt(True)
     town.world.start(town["gamma"])
     town.world.run(15 * SECOND)
-    assert town.node("gamma").deciding.abstaining
+    assert town.node("gamma").services.find(ReplicaDriver).abstaining
     swarm = town.node("beta").context.me.swarm.hex()
     for weight in (2, 1):
         result(propose(town, "delta"))
         propose(town, "delta", "set_weight", swarm=swarm, weight=weight)
-    town.world.run_until(lambda: not town.node("gamma").deciding.abstaining)
+    town.world.run_until(lambda: not town.node("gamma").services.find(ReplicaDriver).abstaining)

@@ -23,8 +23,10 @@ from mesh.protocol.commands import (
     Vote,
 )
 from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.effects import Send
 from mesh.protocol.governance import proofs
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
 from mesh.protocol.outbox import Outbox, pack
 from tests.support.governed import (
@@ -149,12 +151,12 @@ def propose_when_quorate(town: Town, name: str) -> Outcome:
 
 def test_four_go_on_without_their_leader() -> None:
     town = town_of(4)
-    leader = town.node("alpha").deciding.replica.leader().swarm
+    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     gone = next(name for name in NAMES[:4] if swarm_hex(town, name) == leader.hex())
     town.world.crash(town[gone])
     proposer = next(name for name in NAMES[:4] if name != gone)
     assert result(propose(town, proposer))["status"] == "APPROVED"
-    assert town.node(proposer).deciding.replica.view > 0
+    assert town.node(proposer).services.find(ReplicaDriver).replica.view > 0
     town.world.start(town[gone])
     town.world.run_until(lambda: everyone_at(town, town.node(proposer).context.chain.height))
 
@@ -208,7 +210,7 @@ def test_a_member_leaves_and_the_rule_stays() -> None:
 
 def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
     town = town_of(3)
-    context, greeting = town.node("beta").context, town.node("beta").greeting
+    context, greeting = town.node("beta").context, town.node("beta").services.find(Handshake)
     link = next(iter(context.links.members()))
     whole = context.chain
     *_, (block, certificate) = whole.all_blocks()
@@ -216,7 +218,8 @@ def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
     context.chain = Chain.from_genesis(whole.genesis.raw)
     for missing in (True, False):
         out = Outbox()
-        assert greeting.on_chain_blocks(link, news, out) is not missing
+        greeting.on_chain_blocks(link, news, town.world.now, out)
+        assert out.grew is not missing
         asked = [effect.message for effect in out.effects if isinstance(effect, Send)]
         request = pack(MessageType.CHAIN_REQUEST, ChainRequest(from_height=1, leaps=Leaps.FAR))
         assert asked == ([request] if missing else [])

@@ -11,7 +11,7 @@ from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind, Propose, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.failover.detector import Detector, Health
+from mesh.protocol.failover.detector import TIMER, Detector, Health
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import NAMES, propose, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
@@ -29,7 +29,7 @@ def swarm(town: Town, name: str) -> SwarmId:
 
 
 def health(town: Town, name: str, of: SwarmId) -> Health:
-    return town.node(name).detector.health(of, town.world.now)
+    return town.node(name).services.find(Detector).health(of, town.world.now)
 
 
 def state(town: Town, name: str, of: SwarmId) -> MemberState:
@@ -243,7 +243,9 @@ def test_a_liar_among_the_accusers_does_not_spoil_the_word_of_the_others(
     incarnation: int, ahead_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     town = settled(4)
-    monkeypatch.setattr(Detector, "_confirm", confirmed_by_all_but(town.node("alpha").detector, Detector._confirm))
+    monkeypatch.setattr(
+        Detector, "_confirm", confirmed_by_all_but(town.node("alpha").services.find(Detector), Detector._confirm)
+    )
     gone, honest = swarm(town, "delta"), NAMES[1:3]
     town["beta"].clock_skew_ms = -1_000
     town.world.crash(town["delta"])
@@ -259,5 +261,5 @@ def test_nobody_is_watched_while_the_creator_governs() -> None:
     town.world.run(5 * SECOND)
     town.world.crash(town["beta"])
     town.world.run(20 * SECOND)
-    assert town.node("alpha").detector.next_deadline() is None
+    assert town.node("alpha").context.timers.when(TIMER) is None
     assert traced(town, TraceKind.SUSPECTED) == []

@@ -9,8 +9,9 @@ import pytest
 from crdt.ops import Author
 from mesh.protocol.commands import MemoryPut
 from mesh.protocol.events import WallClock
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import HeldRow
-from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Doubt, Told, load_doubt, save_doubt
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Doubt, OwnLogCheck, Told, load_doubt, save_doubt
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import Town
 from wire.time import SECOND
@@ -46,7 +47,7 @@ def told_of_more(town: Town, term: int) -> None:
     """Somebody claims to hold a longer log of the queen's than she does herself."""
     swarm = town.node(QUEEN).context.me.swarm
     row = HeldRow(swarm=swarm, term=term, seq=held(town) + 9, head=bytes(32))
-    town.node(QUEEN).startup.answer(town.node(OTHER).context.me.swarm, row)
+    town.node(QUEEN).services.find(OwnLogCheck).answer(town.node(OTHER).context.me.swarm, row)
     town.world.deliver(town[QUEEN], WallClock(ms=town.node(QUEEN).context.wall_ms(town.world.now)))
 
 
@@ -60,8 +61,8 @@ def test_a_word_and_a_kill_cost_a_queen_no_vote(town: Town, term: int, saved: Do
     assert doubt(town) == saved
     town.world.crash(town[QUEEN])
     town.world.start(town[QUEEN])
-    assert not town.node(QUEEN).startup.forgetful
-    town.world.run_until(lambda: not town.node(QUEEN).deciding.abstaining)
+    assert not town.node(QUEEN).services.find(OwnLogCheck).forgetful
+    town.world.run_until(lambda: not town.node(QUEEN).services.find(ReplicaDriver).abstaining)
     assert doubt(town) is False
     result(propose(town, QUEEN))
 
@@ -77,9 +78,9 @@ def test_who_was_killed_once_she_had_fetched_her_own_log_may_have_forgotten_vote
     town.world.crash(town[QUEEN])
     town[QUEEN].disk.files[FORGOTTEN_FILE] = save_doubt(Told(((1, had),)))  # killed before it could say more
     town.world.start(town[QUEEN])
-    assert town.node(QUEEN).startup.forgetful
+    assert town.node(QUEEN).services.find(OwnLogCheck).forgetful
     town.world.run(10 * SECOND)
-    assert town.node(QUEEN).deciding.abstaining
+    assert town.node(QUEEN).services.find(ReplicaDriver).abstaining
     assert doubt(town) is True
 
 

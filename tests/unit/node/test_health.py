@@ -12,8 +12,9 @@ from consensus.blocks import Core, QuarantineTx, encode_tx
 from consensus.membership import MemberState
 from mesh.protocol.commands import GetMembers, GetStatus
 from mesh.protocol.core.reachability import CARRY, MEND, Power, QuorumState, Reach
-from mesh.protocol.failover.detector import Health
+from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.health import HealthBook
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
@@ -66,7 +67,7 @@ def test_from_active_to_suspended_and_back() -> None:
     assert [health(town, "alpha", name) for name in ("alpha", "beta", "gamma", "delta")] == [ACTIVE] * 4
     swarm, killed_ms = swarm_of(town, "delta"), wall_ms(town)
     town.world.crash(town["delta"])
-    detector = town.node("alpha").detector
+    detector = town.node("alpha").services.find(Detector)
     town.world.run_until(lambda: detector.health(swarm, town.world.now) is Health.FAILED)
     failed = health(town, "alpha", "delta")
     assert failed["state"] == "failed"
@@ -106,7 +107,7 @@ def test_who_contradicted_itself_is_shown_in_quarantine_since_the_block_that_say
     cores = [Core(context.federation, 3, 0, 99, sha256(block)) for block in (b"one", b"other")]
     key = town.node("delta").context.me.queen_key
     sealed = [cose.seal(ContentType.PREPARE, cbor.encode_struct(core), key, context.federation) for core in cores]
-    town.node("alpha").deciding.submit(encode_tx(QuarantineTx(*sealed)), town.world.now, Outbox())
+    town.node("alpha").services.find(ReplicaDriver).submit(encode_tx(QuarantineTx(*sealed)), town.world.now, Outbox())
     town.world.run_until(lambda: state_of(town, "delta") is MemberState.QUARANTINED)
     at_ms = wall_ms(town)
     town.world.run(SECOND)
@@ -118,7 +119,7 @@ def test_who_contradicted_itself_is_shown_in_quarantine_since_the_block_that_say
     later = replace(
         member, term=2, terms={**member.terms, 2: replace(member.terms[1], queen_key=PublicKey(bytes(32)))}
     )
-    book = HealthBook(context, town.node("alpha").detector)
+    book = HealthBook(context, town.node("alpha").services.find(Detector))
     assert book.of(later, town.world.now) == seen, "a new term is no acquittal"
 
 
@@ -141,7 +142,7 @@ def test_gauges_count_members_by_health() -> None:
     town = settled(3)
     town.world.partition([town["alpha"]], [town["beta"], town["gamma"]])
     town.world.run(10 * SECOND)
-    book = HealthBook(town.node("alpha").context, town.node("alpha").detector)
+    book = HealthBook(town.node("alpha").context, town.node("alpha").services.find(Detector))
     assert book.counts(town.world.now) == dict.fromkeys(Health, 0) | {Health.ACTIVE: 1, Health.SUSPECTED: 2}
     gauges = gauges_of(town.node("alpha"))
     assert {f"node_members_{word.name.lower()}" for word in Health} <= gauges.keys()

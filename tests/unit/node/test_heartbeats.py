@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from mesh.protocol.commands import MemoryPut
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.timers import Timers
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.effects import Publish
 from mesh.protocol.events import AddressesChanged
@@ -21,12 +25,19 @@ def formed() -> Town:
     return town
 
 
-def said(announcing: Announcing, kind: MessageType, until: int) -> list[int]:
+def timers_of(context: Context) -> Timers:
+    """The timers of a new `Announcing`, apart from those of its node."""
+    timers = Timers()
+    Announcing(replace(context, timers=timers)).chain_grew(context.started, Outbox())
+    return timers
+
+
+def said(announcing: Timers, kind: MessageType, until: int) -> list[int]:
     """When `announcing` says something of this kind on gossip, if it is asked whenever it wants to be."""
     times = []
     while (now := announcing.next_deadline()) <= until:
         out = Outbox()
-        announcing.tick(now, True, out)
+        announcing.tick(now, out)
         published = [unpack_message(effect.message)[0] for effect in out.effects if isinstance(effect, Publish)]
         times += [now] * published.count(kind)
     return times
@@ -35,7 +46,7 @@ def said(announcing: Announcing, kind: MessageType, until: int) -> list[int]:
 def test_a_heartbeat_that_says_the_same_again_is_as_rare_as_an_announcement() -> None:
     context = formed().node("alpha").context
     profile, began = context.config.profile, context.started
-    beats = said(Announcing(context), MessageType.HEARTBEAT, began + 2 * profile.announce)
+    beats = said(timers_of(context), MessageType.HEARTBEAT, began + 2 * profile.announce)
     assert beats[0] == began
     assert len(beats) == 2
     assert profile.announce <= beats[1] - beats[0] <= profile.announce + 2 * profile.heartbeat
@@ -45,7 +56,7 @@ def test_news_is_told_within_a_period() -> None:
     town = formed()
     context = town.node("alpha").context
     profile = context.config.profile
-    announcing = Announcing(context)
+    announcing = timers_of(context)
     assert len(said(announcing, MessageType.HEARTBEAT, context.started + 3 * profile.heartbeat)) == 1
     town.world.ask(town["alpha"], MemoryPut(key="k", value=b"1"))
     (told,) = said(announcing, MessageType.HEARTBEAT, context.started + 5 * profile.heartbeat)
@@ -56,8 +67,8 @@ def test_swarms_that_began_together_do_not_speak_together() -> None:
     town = formed()
     periods = set()
     for name in ("alpha", "beta"):
-        announcing = Announcing(town.node(name).context)
-        announcing.tick(announcing.next_deadline(), True, Outbox())
+        announcing = timers_of(town.node(name).context)
+        announcing.tick(announcing.next_deadline(), Outbox())
         periods.add(announcing.next_deadline() - town.node(name).context.started)
     profile = town.node("alpha").context.config.profile
     assert len(periods) == 2
@@ -68,10 +79,10 @@ def test_who_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
     town = Town("alpha")
     town.form()
     node = town.node("alpha")
-    announcing = Announcing(node.context)
+    announcing = timers_of(node.context)
     end = node.context.started + 2 * node.context.config.profile.announce
     assert said(announcing, MessageType.DISCOVERY, end) == []
-    assert said(Announcing(node.context), MessageType.HEARTBEAT, end) == []
+    assert said(timers_of(node.context), MessageType.HEARTBEAT, end) == []
 
 
 def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
@@ -79,7 +90,7 @@ def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     town = Town("alpha", "beta", "gamma")
     town.form()
     town.world.run(10 * SECOND)
-    said = dict(town.node("alpha").announcing.heartbeats)
+    said = dict(town.node("alpha").services.find(Announcing).heartbeats)
     for name in ("beta", "gamma"):
         town.world.crash(town[name])
     town["beta"].disk.files[FORGOTTEN_FILE] = save_doubt(True)
@@ -90,6 +101,6 @@ def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     town.world.deliver(home, AddressesChanged(addresses=(home.address,)))
     town.world.run_until(lambda: home.address in alpha.context.dialer.addresses(home.peer), limit=SECOND)
     town.world.run(2 * beta.context.config.profile.announce)
-    assert not beta.may_sign(town.world.now)
+    assert not beta.context.signing
     assert beta.context.me.swarm in said
-    assert alpha.announcing.heartbeats == said
+    assert alpha.services.find(Announcing).heartbeats == said

@@ -17,8 +17,10 @@ from consensus.state import State
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import GetDecisions, GetMembers
 from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.events import DamageFound, MessageReceived
 from mesh.protocol.governance import proofs
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
 from tests.support.governed import propose, refused, result, voting
@@ -73,7 +75,7 @@ def test_one_that_was_away_for_long_leaps_and_votes_again() -> None:
     node = town.node("delta")
     assert node.context.counters["leaps"] == 1
     assert node.context.chain.first > MANY // 2
-    town.world.run_until(lambda: node.deciding.replica.voting)
+    town.world.run_until(lambda: node.services.find(ReplicaDriver).replica.voting)
     town.world.stop(town["gamma"])
     decide(town, 1, MANY)
     assert not any(node.context.counters["offence_chain"] for node in town.nodes())
@@ -153,9 +155,9 @@ def test_a_lie_is_refused_counted_scored_and_the_node_goes_on() -> None:
     assert node.context.counters["offence_decode"] == 1
     assert node.context.scores.score(town["alpha"].peer, town.world.now) < 0
     assert node.context.chain.height == before
-    request = node.greeting.leaping.request(town["alpha"].peer)
+    request = node.services.find(Handshake).state_sync.request(town["alpha"].peer)
     assert request == ChainRequest(from_height=before + 1), "it is asked for blocks alone from then on"
-    assert node.greeting.leaping.request(town["beta"].peer).leaps is Leaps.FAR
+    assert node.services.find(Handshake).state_sync.request(town["beta"].peer).leaps is Leaps.FAR
 
 
 def past(town: Town, height: int) -> Chain:
@@ -174,7 +176,7 @@ def begun(town: Town) -> tuple[Chain, Chain]:
     height = 20
     light = encode(state_at(town, height - 1), whole=False)
     lie(town, Record(*whole.blocks(height, 0)[0], light))
-    assert node.greeting.leaping.request(town["alpha"].peer).leaps is Leaps.WANTED
+    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer).leaps is Leaps.WANTED
     return node.context.chain, whole
 
 
@@ -189,14 +191,14 @@ def test_what_does_not_go_on_from_where_it_stands_is_no_offence(what: str) -> No
     town.world.run_until(town.equal)
     node = town.node("delta")
     chain, whole = begun(town)
-    asked = node.greeting.leaping.request(town["alpha"].peer)
+    asked = node.services.find(Handshake).state_sync.request(town["alpha"].peer)
     tip = whole.blocks(whole.height, 0)[0]
     message = {
         "nothing": (),
         "news of a later block": (BlockRecord(*tip),),
     }[what]
     tell(town, *message)
-    assert node.greeting.leaping.request(town["alpha"].peer) == asked, "it asks for what it lacks"
+    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer) == asked, "it asks for what it lacks"
     assert not any(name.startswith("offence") for name in node.context.counters)
     assert node.context.chain is chain
 
@@ -210,7 +212,7 @@ def test_a_copy_that_its_chain_has_overtaken_is_given_up() -> None:
     chain.append(*whole.blocks(8, 0)[0])
     tell(town, BlockRecord(*whole.blocks(21, 0)[0]))
     assert node.context.counters["leaps_overtaken"] == 1
-    assert node.greeting.leaping.request(town["alpha"].peer).from_height == 9
+    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer).from_height == 9
     assert not any(name.startswith("offence") for name in node.context.counters)
 
 

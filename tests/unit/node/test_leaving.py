@@ -8,6 +8,7 @@ from consensus.blocks import block_hash, leave_tx, sign_core
 from mesh.protocol.commands import FailureKind, GetStatus, Leave, MemoryPut
 from mesh.protocol.effects import Reply
 from mesh.protocol.events import Command, MessageReceived
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from tests.support.governed import propose, refused, result, swarm_hex, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
@@ -114,7 +115,7 @@ def test_whom_the_queens_expel_while_it_is_away_learns_of_it_when_it_is_back() -
     town.world.start(town["delta"])
     town.world.run_until(lambda: shown(town, "delta") == gone(EXPELLED))
     result(propose(town, "alpha", "reinstate", swarm=swarm, reason="it is back"))
-    town.world.run_until(lambda: town.node("delta").deciding.replica.voting, 60 * SECOND)
+    town.world.run_until(lambda: town.node("delta").services.find(ReplicaDriver).replica.voting, 60 * SECOND)
     assert shown(town, "delta")[0] == "OPERATIONAL"
 
 

@@ -22,7 +22,7 @@ def on_disk(chain: Chain, compacted: int, saved: bytes | None) -> Recovered:
 
 
 def saved_by(chain: Chain) -> bytes:
-    newest = chain.landmarks.newest(chain.height)
+    newest = chain.checkpoints.newest(chain.height)
     assert newest is not None
     return checkpoint.encode(chain.saved(newest))
 
@@ -42,4 +42,4 @@ def test_a_start_works_through_the_last_blocks_alone(state: str, compacted: int)
     begun = Chain.from_genesis(chain.genesis.raw, verify)
     assert load_chain(begun, on_disk(chain, compacted, saved)) == 0
     assert (begun.state, begun.records()) == (chain.state, chain.records())
-    assert (verified < 8 * 2 * chain.landmarks.spacing) is (state == "good"), verified
+    assert (verified < 8 * 2 * chain.checkpoints.spacing) is (state == "good"), verified

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh.protocol.effects import Send
-from mesh.protocol.replication.slow_peers import LEAST, WINDOW, Paces
+from mesh.protocol.replication.slow_peers import LEAST, WINDOW, SlowPeers
 from tests.support.newcomers import Arrival
 from tests.support.small_world import Host
 from wire.frame import code_of
@@ -42,7 +42,7 @@ def test_a_member_that_brings_nothing_keeps_nothing_from_the_others() -> None:
 
 
 def test_who_brings_far_less_than_the_best_is_too_slow() -> None:
-    paces, fast, slow, new = Paces(), PeerId("fast"), PeerId("slow"), PeerId("new")
+    paces, fast, slow, new = SlowPeers(), PeerId("fast"), PeerId("slow"), PeerId("new")
     paces.brought(fast, 2 * LEAST)
     paces.brought(slow, LEAST // 8)
     assert paces.judge({fast: 0, slow: 0, new: WINDOW // 2 + 1}, WINDOW) == []
@@ -51,7 +51,7 @@ def test_who_brings_far_less_than_the_best_is_too_slow() -> None:
 
 
 def test_on_a_line_that_carries_little_nobody_is_too_slow() -> None:
-    paces, fast, slow = Paces(), PeerId("fast"), PeerId("slow")
+    paces, fast, slow = SlowPeers(), PeerId("fast"), PeerId("slow")
     paces.brought(fast, LEAST - 1)
     assert paces.judge({fast: 0, slow: 0}, WINDOW) == []
     assert paces.ends == 2 * WINDOW

@@ -7,10 +7,13 @@ import pytest
 from crdt.ops import Op, OpKind
 from mesh.protocol.commands import Failure, FailureKind, MemoryPut
 from mesh.protocol.config import NodeConfig
+from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Publish, Reply
 from mesh.protocol.events import Command
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.quorum_contact import QuorumContact
+from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
 from tests.support.small_swarms import Town
 from wire.time import SECOND
@@ -21,7 +24,11 @@ PAUSE, PATIENCE = CONFIG.gossip_interval, CONFIG.replicated_deadline
 
 def writer_of(town: Town) -> Writer:
     town.form()
-    return Writer(town.node("alpha").context, town.node("alpha").fence)
+    return Writer(
+        town.node("alpha").context,
+        town.node("alpha").services.find(QuorumContact),
+        town.node("alpha").services.find(Signing),
+    )
 
 
 def submit(writer: Writer, out: Outbox, *, size: int = 1, replicated: bool = False) -> None:
@@ -83,15 +90,16 @@ def test_gossip_pauses(after: list[int], published: list[int]) -> None:
 def test_a_replicated_write_waits_to_the_end_of_its_time() -> None:
     town = Town("alpha", "beta")
     writer, now = writer_of(town), town.world.now
+    timers = town.node("alpha").context.timers = Timers()
     assert not any(isinstance(effect, Reply) for effect in write(writer, now, replicated=True).effects)
     out = Outbox()
     for later in (0, PATIENCE // 2, PATIENCE - 1):
-        writer.tick(now + later, out)
+        timers.tick(now + later, out)
         assert out.effects == []
-    writer.tick(now + PATIENCE, out)
+    timers.tick(now + PATIENCE, out)
     (answer,) = out.effects
     assert isinstance(answer, Reply)
     assert isinstance(answer.outcome, Failure)
     assert answer.outcome.kind is FailureKind.NO_QUORUM
-    writer.tick(now + 2 * PATIENCE, out)
+    timers.tick(now + 2 * PATIENCE, out)
     assert len(out.effects) == 1

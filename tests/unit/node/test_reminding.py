@@ -11,7 +11,9 @@ from mesh.protocol.commands import GetStatus, Vote
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
 from mesh.protocol.events import MessageReceived, PeerDown, PeerUp
-from mesh.protocol.replication.own_log_check import FORGOTTEN
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.voting import Voting
+from mesh.protocol.replication.own_log_check import FORGOTTEN, OwnLogCheck
 from tests.support.governed import put_to_vote, result, town_of
 from tests.support.small_swarms import Town
 from wire import cbor, cose
@@ -27,7 +29,7 @@ def town() -> tuple[Town, str, str]:
     town = town_of(3, default=None)
     proposal = put_to_vote(town, "beta")
     town.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in town.nodes()))
-    leader = town.node("alpha").deciding.replica.leader().swarm
+    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     return town, proposal, next(node.context.me.name for node in town.nodes() if node.context.me.swarm != leader)
 
 
@@ -91,10 +93,10 @@ def test_a_ballot_that_a_queen_is_shown_is_hers_and_she_casts_no_other(town: tup
     said = ballot(towns, voter, proposal, Choice.REJECT)
     assert kept(hears(towns, voter, said)) == 1
     assert kept(hears(towns, voter, said)) == 0, "known by now"
-    assert not towns.node(voter).startup.forgetful, "it is no vote on a block"
+    assert not towns.node(voter).services.find(OwnLogCheck).forgetful, "it is no vote on a block"
     outcome = towns.world.ask(towns[voter], Vote(proposal=proposal, choice="approve"))
     assert "has voted REJECT" in str(outcome)
-    assert len(towns.node(voter).voting.records()) == 1
+    assert len(towns.node(voter).services.find(Voting).records()) == 1
 
 
 @pytest.mark.parametrize(
@@ -113,13 +115,13 @@ def test_a_vote_that_a_queen_does_not_know_makes_her_abstain_and_is_said_once(to
     towns, _, voter = town
     node = towns.node(voter)
     context = node.context
-    assert not node.deciding.abstaining
+    assert not node.services.find(ReplicaDriver).abstaining
     twin = SafetyRules(context.me.queen_key, context.federation, context.me.swarm)
     twin.begin_epoch(context.chain.epoch)
     signed = twin.view_change(7, context.chain.height, context.chain.head_hash)
     header = cbor.decode_as(signed.body, ViewChange).header
     said = [str(effect) for _ in range(2) for effect in hears(towns, voter, header) if "FORGOT" in str(effect)]
-    assert (node.deciding.abstaining, len(said)) == (True, 1)
+    assert (node.services.find(ReplicaDriver).abstaining, len(said)) == (True, 1)
     status = result(towns.world.ask(towns[voter], GetStatus()))
     assert status["warnings"] == [FORGOTTEN]
     assert status["consensus"]["voting"] is False

@@ -11,6 +11,7 @@ from mesh.protocol.commands import GetStatus, Join, MemoryGet, MemoryPut
 from mesh.protocol.events import PeerFound
 from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.node.node import Node
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import Disk
@@ -125,7 +126,7 @@ def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
 def test_who_does_not_vote_is_not_counted_on() -> None:
     """A disk that may have forgotten votes keeps a queen silent: the other one of two decides nothing without her."""
     town = town_of(2)
-    town.node("beta").startup.forgot()
+    town.node("beta").services.find(OwnLogCheck).forgot()
     town.world.run(5 * SECOND)
     for name in ("alpha", "beta"):
         seen = result(town.world.ask(town[name], GetStatus()))["quorum"]

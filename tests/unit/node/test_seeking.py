@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from mesh.protocol.discovery.address_query import TIMER, AddressQuery
+from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.effects import Dial, Send
 from mesh.protocol.events import PeerDown
 from mesh.protocol.messages import MAX_SOUGHT, Seek, Sought
@@ -44,7 +46,9 @@ def answers(town: Town, seek: Seek, now: int | None = None) -> list[bytes]:
     """What alpha answers beta."""
     out = Outbox()
     node = town.node("alpha")
-    node.seeking.on_seek(link(town, "alpha", "beta"), seek, town.world.now if now is None else now, out)
+    node.services.find(AddressQuery).on_seek(
+        link(town, "alpha", "beta"), seek, town.world.now if now is None else now, out
+    )
     return sent(out, MessageType.DISCOVERY)
 
 
@@ -53,12 +57,12 @@ def about(town: Town, *names: str, newest: int = 0) -> Seek:
 
 
 def test_the_answer_is_the_announcement_as_received(town: Town) -> None:
-    known = town.node("alpha").announcing.announcements[swarm(town, "gamma")]
+    known = town.node("alpha").services.find(Announcing).announcements[swarm(town, "gamma")]
     assert answers(town, about(town, "gamma")) == [known.raw]
 
 
 def test_what_the_asker_holds_is_no_answer(town: Town) -> None:
-    known = town.node("alpha").announcing.announcements[swarm(town, "gamma")].body.timestamp_ms
+    known = town.node("alpha").services.find(Announcing).announcements[swarm(town, "gamma")].body.timestamp_ms
     assert answers(town, about(town, "gamma", newest=known)) == []
     assert len(answers(town, about(town, "gamma", newest=known - 1), town.world.now + SECOND)) == 1
 
@@ -78,8 +82,8 @@ def test_who_asks_too_often_is_not_answered(town: Town) -> None:
 
 def test_with_everybody_linked_nobody_is_asked(town: Town) -> None:
     node, out = town.node("alpha"), Outbox()
-    assert node.seeking.next_deadline() is None
-    node.seeking.tick(town.world.now + SECOND, out)
+    assert node.context.timers.when(TIMER) is None
+    node.services.find(AddressQuery).search(town.world.now + SECOND, out)
     assert out.effects == []
 
 
@@ -87,12 +91,12 @@ def test_who_lost_a_member_asks_the_others_and_says_what_it_holds(town: Town) ->
     node, gamma = town.node("alpha"), swarm(town, "gamma")
     node.handle(PeerDown(peer=town["gamma"].peer, reason="gone"), town.world.now)
     out, now = Outbox(), town.world.now + SECOND
-    node.seeking.tick(now, out)
+    node.services.find(AddressQuery).search(now, out)
     assert sent(out, MessageType.SEEK) == []  # it is dialled at an address that is good, as far as one knows
     node.context.dialer.failed(town["gamma"].peer, "refused", now)
-    node.seeking.tick(now + SECOND, out)
+    node.services.find(AddressQuery).search(now + SECOND, out)
     (payload,) = sent(out, MessageType.SEEK)
-    held = node.announcing.announcements[gamma].body.timestamp_ms
+    held = node.services.find(Announcing).announcements[gamma].body.timestamp_ms
     assert cbor.decode_as(payload, Seek) == Seek(members=(Sought(swarm=gamma, timestamp_ms=held),))
 
 
@@ -102,7 +106,7 @@ def test_new_links_are_asked_but_not_each_of_many(town: Town) -> None:
     node.context.dialer.failed(town["gamma"].peer, "refused", now)
     out, pause = Outbox(), node.context.config.seek_pause
     for at in (now, now + 1, now + pause - 1, now + pause):
-        node.seeking.met(link(town, "alpha", "beta"), at, out)
+        node.services.find(AddressQuery).linked(link(town, "alpha", "beta"), at, out)
     assert len(sent(out, MessageType.SEEK)) == 2
 
 
@@ -111,7 +115,7 @@ def test_a_node_with_few_links_calls_on_any_member(town: Town) -> None:
     for name in ("beta", "gamma"):
         node.handle(PeerDown(peer=town[name].peer, reason="gone"), now)
     out = Outbox()
-    node.seeking.tick(now, out)
+    node.services.find(AddressQuery).search(now, out)
     dials = [effect.peer for effect in out.effects if isinstance(effect, Dial)]
     assert len(dials) == 1
     assert dials[0] in {town["beta"].peer, town["gamma"].peer}
@@ -121,7 +125,7 @@ def test_a_question_names_so_many_at_most(town: Town) -> None:
     node, out = town.node("alpha"), Outbox()
     lost = [town["beta"].peer] * (MAX_SOUGHT + 5)
     node.context.dialer.lost_track = lambda: lost  # type: ignore[method-assign]
-    node.seeking.met(link(town, "alpha", "gamma"), town.world.now + 10 * SECOND, out)
+    node.services.find(AddressQuery).linked(link(town, "alpha", "gamma"), town.world.now + 10 * SECOND, out)
     (payload,) = sent(out, MessageType.SEEK)
     assert len(cbor.decode_as(payload, Seek).members) == MAX_SOUGHT
 
@@ -131,7 +135,9 @@ def test_a_newcomer_learns_of_all_from_its_first_link() -> None:
     town.form()
     town.world.run(SECOND)
     node = town.node("delta")
-    assert set(node.announcing.announcements) == {swarm(town, name) for name in ("alpha", "beta", "gamma")}
+    assert set(node.services.find(Announcing).announcements) == {
+        swarm(town, name) for name in ("alpha", "beta", "gamma")
+    }
     assert len(node.context.links.members()) == 3
 
 
@@ -140,15 +146,15 @@ def test_who_has_no_link_calls_on_whomever_its_book_names(town: Town) -> None:
     node, now, stranger = town.node("alpha"), town.world.now + 10 * SECOND, PeerId("stranger")
     node.context.dialer.learn(stranger, ["/ip4/10.9.9.9/tcp/1"], "bootstrap", now)
     out = Outbox()
-    node.seeking.tick(now, out)
-    assert (out.effects, node.seeking.next_deadline()) == ([], None)
+    node.services.find(AddressQuery).search(now, out)
+    assert (out.effects, node.context.timers.when(TIMER)) == ([], None)
     for name in ("beta", "gamma"):
         node.handle(PeerDown(peer=town[name].peer, reason="gone"), now)
     node.context.dialer.want([], now)
     dialled: list[PeerId] = []
     for second in (1, 2, 3):
-        assert node.seeking.next_deadline() is not None
+        assert node.context.timers.when(TIMER) is not None
         out = Outbox()
-        node.seeking.tick(now + second * SECOND, out)
+        node.services.find(AddressQuery).search(now + second * SECOND, out)
         dialled += [effect.peer for effect in out.effects if isinstance(effect, Dial)]
     assert sorted(dialled) == sorted([stranger, town["beta"].peer, town["gamma"].peer])

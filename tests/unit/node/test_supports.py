@@ -6,6 +6,7 @@ import pytest
 
 from consensus.blocks import GovernTx, SupportStatement, TakeoverTx, encode_tx, support
 from mesh.protocol.commands import DraftTakeover
+from mesh.protocol.legacy.handover import Handover
 from mesh.protocol.outbox import pack
 from tests.support.governed import result
 from tests.support.lost_creator import of_before, start
@@ -36,7 +37,7 @@ def test_a_support_that_could_be_in_no_block_is_an_offence(says: dict[str, objec
         payload = b"x" if says is None else cbor.encode_struct(SupportStatement(**{**good, **says}))  # type: ignore[arg-type]
         raw = cose.seal(ContentType.SUPPORT, payload, beta.queen(), federation)
         town.world.hear(town[name], town["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
-        assert town.node(name).handover.supports() == {}
+        assert town.node(name).services.find(Handover).supports() == {}
         assert sum(count for what, count in context.counters.items() if what.startswith("offence_")) == 1
 
 
@@ -59,7 +60,7 @@ def test_a_support_of_a_term_that_is_not_the_present_one_counts_for_nothing(term
     beta = town.swarms["beta"]
     raw = support(context.federation, swarm_id_of(beta.root.public), term, beta.queen(2))
     town.world.hear(town["gamma"], town["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
-    assert town.node("gamma").handover.supports() == {}
+    assert town.node("gamma").services.find(Handover).supports() == {}
     assert not any("offence" in name for name in context.counters)
 
 
@@ -75,7 +76,7 @@ def test_a_support_comes_before_the_block_that_makes_it_good() -> None:
     beta.certify(town.node("gamma").context.federation)
     start(town, "beta", config=CREATORS_RULE)
     town.settle()
-    assert list(town.node("gamma").handover.supports()) == [swarm_id_of(beta.root.public)]
+    assert list(town.node("gamma").services.find(Handover).supports()) == [swarm_id_of(beta.root.public)]
 
 
 def test_what_the_queen_of_an_earlier_term_said_is_void() -> None:

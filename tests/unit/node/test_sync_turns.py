@@ -8,7 +8,8 @@ from mesh.protocol.commands import MemoryGet, MemoryPut, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Trace
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.anti_entropy import Syncing
+from mesh.protocol.replication.anti_entropy import TIMER, AntiEntropy
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.trace import TraceKind
 from tests.support.small_swarms import Town
 from wire.time import SECOND
@@ -23,11 +24,11 @@ def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
     town.world.run_until(lambda: len(node.context.links.members()) == 3)
     begun = 0
     for link in node.context.links.members():
-        node.syncing.peer_down(link.peer)  # nothing is under way, and nobody has to be waited for
-        node.syncing.want(link.peer)
+        node.services.find(AntiEntropy).peer_down(link.peer)  # nothing is under way, and nobody has to be waited for
+        node.services.find(AntiEntropy).want(link.peer)
     for _ in range(3):
         out = Outbox()
-        node.syncing.tick(town.world.now, out)
+        node.services.find(AntiEntropy).tick(town.world.now, out)
         begun += sum(
             isinstance(effect, Trace) and effect.record.kind is TraceKind.SYNC_STARTED for effect in out.effects
         )
@@ -39,19 +40,22 @@ def test_a_round_comes_every_period_and_asks_some() -> None:
     town.form()
     context = town.node("alpha").context
     town.world.run_until(lambda: len(context.links.members()) == 2)
-    syncing, period = Syncing(context), context.config.profile.sync_round
+    syncing, period = (
+        AntiEntropy(context, town.node("alpha").services.find(OwnLogCheck)),
+        context.config.profile.sync_round,
+    )
     for number in (1, 2, 3):
         due = context.started + number * period
-        assert syncing.next_deadline() == due
+        assert context.timers.when(TIMER) == due
         for link in context.links.members():
             link.ping_sent, link.next_ping = None, due + 1
         syncing.tick(due - 1, Outbox())
         assert not any(link.next_ping < due for link in context.links.members())
         syncing.tick(due, Outbox())
         (asked,) = (link for link in context.links.members() if link.next_ping == due)
-        assert not syncing.doubts, "its answer tells whether there is something to compare"
+        assert not syncing.scheduler, "its answer tells whether there is something to compare"
         syncing.compare_root(asked.peer, b"another", due + 1)
-        assert syncing.doubts.wanted() == [asked.peer]
+        assert syncing.scheduler.wanted() == [asked.peer]
         syncing.peer_down(asked.peer)
 
 
@@ -61,9 +65,9 @@ def test_a_doubt_that_waited_long_is_asked_before_it_is_compared() -> None:
     context = town.node("alpha").context
     town.world.run_until(lambda: len(context.links.members()) == 1)
     (link,) = context.links.members()
-    syncing, now = Syncing(context), town.world.now
+    syncing, now = AntiEntropy(context, town.node("alpha").services.find(OwnLogCheck)), town.world.now
     link.ping_sent, link.next_ping = None, now + context.config.profile.probe
-    syncing.doubts.differs(link.peer, b"another", now)
+    syncing.scheduler.differs(link.peer, b"another", now)
     out = Outbox()
     syncing.tick(now + context.config.profile.probe // 2, out)
     assert not out.effects

@@ -20,6 +20,7 @@ from mesh.protocol.commands import (
     TakeOver,
 )
 from mesh.protocol.effects import Send
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, refused, result, voting
 from tests.support.lost_creator import READY, of_before, start
 from tests.support.small_swarms import CREATORS_RULE, Town
@@ -63,7 +64,9 @@ def states(town: Town, name: str) -> dict[str, MemberState]:
 
 
 def governed(town: Town) -> bool:
-    return all(node.context.chain.governed and node.deciding.replica.voting for node in town.nodes())
+    return all(
+        node.context.chain.governed and node.services.find(ReplicaDriver).replica.voting for node in town.nodes()
+    )
 
 
 def test_the_others_take_over_and_decide(town: Town) -> None:
@@ -78,7 +81,7 @@ def test_the_others_take_over_and_decide(town: Town) -> None:
     )
     done = result(submit(town, "delta", drafted, OTHERS))
     assert (done["height"], done["signed_by"], done["voters"]) == (drafted["height"], sorted(OTHERS), sorted(OTHERS))
-    assert town.node("delta").deciding.replica.voting, "it goes on at once, whoever speaks next"
+    assert town.node("delta").services.find(ReplicaDriver).replica.voting, "it goes on at once, whoever speaks next"
     town.world.run_until(lambda: governed(town))
     assert {node.context.federation for node in town.nodes()} == {federation}
     assert states(town, "gamma") == {"alpha": MemberState.LEARNER, **dict.fromkeys(OTHERS, MemberState.ACTIVE)}

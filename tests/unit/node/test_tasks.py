@@ -12,6 +12,8 @@ from mesh.protocol.chunk_io import FindMissing
 from mesh.protocol.commands import Failure, FailureKind, Propose, Success
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.events import Notice
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.node.compaction import Compaction
 from mesh.protocol.work.commands import (
     GetAgents,
     GetLeases,
@@ -444,7 +446,7 @@ def governed_town(pools: dict[str, tuple[Pool, ...]]) -> tuple[Town, SimulatedAg
     town = Town("alpha", "beta", "gamma", config=NodeConfig(voting=VotingPolicy(routine=True)))
     agents = SimulatedAgents(town, pools)
     town.form()
-    town.world.run_until(lambda: all(node.deciding.replica.voting for node in town.nodes()))
+    town.world.run_until(lambda: all(node.services.find(ReplicaDriver).replica.voting for node in town.nodes()))
     return town, agents
 
 
@@ -478,7 +480,7 @@ def test_tasks_survive_a_compaction() -> None:
     town, _ = town_of({"beta": (pool(),)})
     task = submit(town, wait_s=30)
     node = town.node("alpha")
-    node.compaction._written = node.context.config.compact_bytes
+    node.services.find(Compaction)._written = node.context.config.compact_bytes
     submit(town, wait_s=30)
     town.world.crash(town["alpha"])
     town.world.start(town["alpha"])

@@ -175,7 +175,7 @@ def test_a_member_takes_no_chain_with_another_block_where_its_ticket_names_one()
     town = start_over_with(Anchor(1, 1, b"\1" * 32))
     assert town.node("gamma").context.chain.height == 0
     assert town.node("gamma").context.counters["offence_chain"] > 0
-    assert not town.node("gamma").may_sign(town.world.now)
+    assert not town.node("gamma").context.signing
 
 
 def test_a_member_signs_nothing_on_a_chain_that_does_not_reach_what_its_ticket_names() -> None:
@@ -184,7 +184,7 @@ def test_a_member_signs_nothing_on_a_chain_that_does_not_reach_what_its_ticket_n
     assert isinstance(outcome, Success)
     assert "does not reach the block that this swarm's ticket names" in str(outcome.result["read_only"])
     assert town.node("gamma").context.chain.height > 0
-    assert not town.node("gamma").may_sign(town.world.now)
+    assert not town.node("gamma").context.signing
 
 
 def test_the_anchor_of_an_honest_ticket_holds_over_restarts() -> None:

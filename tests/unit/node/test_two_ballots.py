@@ -9,7 +9,8 @@ from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Sub
 from consensus.membership import MemberState
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
-from mesh.protocol.governance.equivocation import MAX_BALLOTS, Witness
+from mesh.protocol.governance.equivocation import MAX_BALLOTS, EquivocationDetector
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import URGENT, propose, put_to_vote, result, town_of
 from tests.support.small_swarms import Town
 from wire import cbor
@@ -116,7 +117,7 @@ def two_with_one_id(town: Town) -> tuple[bytes, bytes]:
 
 def test_who_answers_two_proposals_with_one_id_is_honest_and_their_proposer_gains_nothing() -> None:
     town = town_of(4)
-    leader = town.node("alpha").deciding.replica.leader().swarm
+    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     victim = next(n for n in ("alpha", "beta", "gamma") if town.node(n).context.me.swarm != leader)
     first, second = two_with_one_id(town)
     say(town, victim, first)
@@ -143,7 +144,7 @@ def test_nobody_votes_on_what_is_over_for_the_memory_of_its_own_ballot_may_be_go
 
 def test_what_is_remembered_is_bounded() -> None:
     town, proposal = undecided()
-    witness = Witness(town.node("alpha").context)
+    witness = EquivocationDetector(town.node("alpha").context)
     assert witness.heard(ballot(town, proposal, Choice.APPROVE)) is None
     for number in range(MAX_BALLOTS):
         witness.heard(ballot(town, number.to_bytes(16, "big"), Choice.APPROVE))

@@ -10,9 +10,13 @@ from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, GetMembers, MemoryGet, MemoryPut, Success
 from mesh.protocol.core.claims import are_many
 from mesh.protocol.effects import Reply
+from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.lifecycle import Lifecycle
+from mesh.protocol.node.status import Status
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Verdict
+from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, OwnLogCheck, Verdict
+from mesh.protocol.replication.quorum_contact import QuorumContact
+from mesh.protocol.replication.signing import Signing
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import NAMES, contradiction, propose, refused, result, town_of
 from tests.support.small_swarms import Town
@@ -43,7 +47,7 @@ def taken_over(town: Town, name: str, hosts: list[str], term: int = 2) -> bool:
 
 def health_of(town: Town, name: str, host: str = "alpha") -> str:
     """As `host` shows it."""
-    row = town.node(host).operations.health.of(member_of(town, name, host), town.world.now)
+    row = town.node(host).services.find(Status).health.of(member_of(town, name, host), town.world.now)
     assert row is not None
     return str(row["state"])
 
@@ -102,7 +106,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     town.world.run_until(lambda: taken_over(town, gone, ["alpha", "beta", spare]), limit=ACTIVE_WITHIN)
     assert isinstance(put(town, spare, "new"), Success)
     town.world.start(town[gone])
-    town.world.run_until(lambda: town.node(gone).context.understudy() is not None)
+    town.world.run_until(lambda: town.node(gone).context.backup() is not None)
     town.world.run(5 * SECOND)
     assert keys_at(town, gone, "new"), "it follows its successor"
     outcome = put(town, gone, "old")
@@ -125,7 +129,7 @@ def test_who_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_vo
     others = ["alpha", "beta", "gamma"]
     town.world.run_until(lambda: taken_over(town, gone, [*others, spare]), limit=ACTIVE_WITHIN)
     town.world.start(town[gone])
-    town.world.run_until(lambda: town.node(gone).context.understudy() is not None)
+    town.world.run_until(lambda: town.node(gone).context.backup() is not None)
     town.world.run(5 * SECOND)
     before = deepcopy(town[gone].disk)
     town.world.crash(town[spare])
@@ -135,11 +139,11 @@ def test_who_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_vo
     town.world.crash(town[gone])
     town[gone].disk = before
     town.world.start(town[gone])
-    town.world.run_until(lambda: town.node(gone).startup.confirmed)
+    town.world.run_until(lambda: town.node(gone).services.find(OwnLogCheck).confirmed)
     town.world.run(10 * SECOND)
     assert keys_at(town, gone, "again")
     assert town.node(gone).context.me.term == 3
-    assert town.node(gone).deciding.abstaining
+    assert town.node(gone).services.find(ReplicaDriver).abstaining
 
 
 def test_a_backup_that_fetches_its_queens_log_has_no_votes_that_could_be_missing() -> None:
@@ -148,12 +152,12 @@ def test_a_backup_that_fetches_its_queens_log_has_no_votes_that_could_be_missing
     town.world.crash(town[spare])
     assert isinstance(put(town, gone, "missed"), Success)
     town.world.start(town[spare])
-    town.world.run_until(lambda: town.node(spare).startup.verdict(town.world.now) is Verdict.CATCHING_UP)
+    town.world.run_until(lambda: town.node(spare).services.find(OwnLogCheck).verdict is Verdict.CATCHING_UP)
     town.world.crash(town[spare])
     assert FORGOTTEN_FILE not in town[spare].disk.files
     town.world.start(town[spare])
     town.world.run_until(lambda: keys_at(town, spare, "missed"))
-    assert not town.node(spare).startup.forgetful
+    assert not town.node(spare).services.find(OwnLogCheck).forgetful
 
 
 def test_who_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> None:
@@ -163,10 +167,10 @@ def test_who_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> Non
     others = ["alpha", "beta", "gamma"]
     town.world.run_until(lambda: taken_over(town, gone, [*others, spare]), limit=ACTIVE_WITHIN)
     alpha = town.node("alpha")
-    alpha.deciding._convict(swarm, *proof, town.world.now, Outbox())
+    alpha.services.find(ReplicaDriver)._convict(swarm, *proof, town.world.now, Outbox())
     assert alpha.context.counters["evidence_unused"] == 1
     town.world.start(town[gone])
-    town.world.run_until(lambda: town.node(gone).context.understudy() is not None)
+    town.world.run_until(lambda: town.node(gone).context.backup() is not None)
     assert member_of(town, gone).state is MemberState.ACTIVE, "her successor has done nothing"
     town.world.run(5 * SECOND)
     town.world.crash(town[spare])
@@ -179,7 +183,9 @@ def test_a_queen_who_contradicted_herself_is_no_witness_for_her_backup() -> None
     town, gone, (spare,) = town_with_backups(4)
     context, swarm = town.node(spare).context, member_of(town, gone).swarm
     assert are_many(context, [swarm])
-    town.node("alpha").deciding._convict(swarm, *contradiction(town, gone), town.world.now, Outbox())
+    town.node("alpha").services.find(ReplicaDriver)._convict(
+        swarm, *contradiction(town, gone), town.world.now, Outbox()
+    )
     town.world.run_until(lambda: getattr(context.chain.member(swarm), "state", None) is MemberState.QUARANTINED)
     assert not are_many(context, [swarm])
 
@@ -243,7 +249,7 @@ def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced()
     assert isinstance(put(town, spare, "early"), Failure), "its guard ends after the fence of the other one"
     town.world.run_until(lambda: taken_over(town, gone, ["alpha", "beta", spare]), limit=ACTIVE_WITHIN)
     town.world.cut.clear()
-    town.world.run_until(lambda: town.node(gone).context.understudy() is not None)
+    town.world.run_until(lambda: town.node(gone).context.backup() is not None)
     assert "NotLeader" in refused(town.world.ask(town[gone], MemoryPut(key="again", value=b"1"))).message
 
 
@@ -258,7 +264,7 @@ def test_without_a_backup_an_isolated_queen_goes_on_alone() -> None:
 def test_an_answer_that_comes_too_late_is_not_given() -> None:
     town, gone, _ = town_with_backups(3)
     node = town.node(gone)
-    until = node.fence.until(town.world.now)
+    until = node.services.find(QuorumContact).until(town.world.now)
     assert until is not None
     reply = Reply(request_id=1, outcome=Success(), until=until)
     assert isinstance(reply.at(until), Success)
@@ -272,10 +278,10 @@ def test_answers_of_those_who_know_more_blocks_count_once_they_are_known() -> No
     for link in node.context.links.members():
         link.height += 1
     town.world.run(node.context.config.profile.fence + SECOND)
-    assert node.fence.closed(town.world.now)
+    assert node.services.find(QuorumContact).closed(town.world.now)
     for link in node.context.links.members():
         link.height -= 1
-    assert not node.fence.closed(town.world.now)
+    assert not node.services.find(QuorumContact).closed(town.world.now)
 
 
 def test_the_guard_is_longer_than_the_fence_and_nothing_is_signed_before() -> None:
@@ -284,9 +290,9 @@ def test_the_guard_is_longer_than_the_fence_and_nothing_is_signed_before() -> No
     node = town.node(spare)
     town.world.run_until(lambda: node.context.me.term == 2, limit=ACTIVE_WITHIN)
     began, fence = town.world.now, node.context.config.profile.fence
-    assert "taking over as queen of gamma in term 2" in node.read_only_reason(began)
+    assert "taking over as queen of gamma in term 2" in node.services.find(Signing).read_only_reason(began)
     assert isinstance(put(town, spare, "early"), Failure)
-    town.world.run_until(lambda: node.may_sign(town.world.now))
+    town.world.run_until(lambda: node.context.signing)
     assert town.world.now - began > fence
 
 
@@ -298,7 +304,7 @@ def test_who_asked_in_vain_asks_no_more_once_the_queen_answers() -> None:
     town.world.cut |= {frozenset((queen, other)) for other in (*others, own)}
     for other in (*others, own):
         town.world.unlink(queen, other)
-    town.world.run_until(lambda: town.node(spare).deciding.submitted == 1, limit=ACTIVE_WITHIN)
+    town.world.run_until(lambda: town.node(spare).services.find(ReplicaDriver).submitted == 1, limit=ACTIVE_WITHIN)
     town.world.cut.remove(frozenset((queen, own)))
-    town.world.run_until(lambda: town.node(spare).deciding.submitted == 0, limit=10 * SECOND)
+    town.world.run_until(lambda: town.node(spare).services.find(ReplicaDriver).submitted == 0, limit=10 * SECOND)
     assert member_of(town, gone, "beta").term == 1

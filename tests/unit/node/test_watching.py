@@ -10,7 +10,7 @@ import pytest
 from consensus.governance.proposals import Choice
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import Send
-from mesh.protocol.failover.probes import LOOKS, MAX_ASKERS, Watching
+from mesh.protocol.failover.probes import LOOKS, MAX_ASKERS, Probes
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -32,15 +32,15 @@ class Post:
     """Alpha's post: it watches, and the test has its links and its clock in hand."""
 
     town: Town
-    watching: Watching = field(init=False)
+    watching: Probes = field(init=False)
     began: Instant = field(init=False)
     now: Instant = field(init=False)
 
     def __post_init__(self) -> None:
         self.context = self.town.node("alpha").context
         self.began = self.now = self.town.world.now
-        self.watching = Watching(self.context)
-        self.watching.begin(self.now)
+        self.probes = Probes(self.context)
+        self.probes.reset(self.now)
         for name in NAMES[1:]:
             self.answers(name)
 
@@ -74,16 +74,16 @@ class Post:
         asked: list[tuple[str, str]] = []
         while self.now <= self.began + after:
             out = Outbox()
-            self.watching.look([self.swarm(name) for name in names or NAMES[1:]], self.now, out)
+            self.probes.look([self.swarm(name) for name in names or NAMES[1:]], self.now, out)
             asked += self.said(out, MessageType.PROBE_REQUEST)
-            self.now = self.watching.next_look
+            self.now = self.probes.next_look
         self.now = self.began + after
         return asked
 
     # what follows
 
     def silence(self, name: str) -> int:
-        return self.watching.silence(self.swarm(name), self.now)
+        return self.probes.silence(self.swarm(name), self.now)
 
     def said(self, out: Outbox, kind: MessageType) -> list[tuple[str, str]]:
         """(to whom, about whom) of the messages of a kind."""
@@ -99,18 +99,18 @@ class Post:
         ]
 
     def report(self, name: str) -> None:
-        self.watching.on_report(ProbeReport(swarm=self.swarm(name)))
+        self.probes.on_report(ProbeReport(swarm=self.swarm(name)))
 
     def request(self, asker: Link, name: str) -> bool:
         """Somebody asks after a member; whether that one is pinged next."""
-        self.watching.on_request(asker, ProbeRequest(swarm=self.swarm(name)), self.now)
+        self.probes.on_request(asker, ProbeRequest(swarm=self.swarm(name)), self.now)
         link = self.context.links.of_swarm(self.swarm(name))
         return link is not None and link.next_ping == self.now
 
     def pong(self, name: str) -> list[tuple[str, str]]:
         """A member answers a ping; who is told."""
         out = Outbox()
-        self.watching.on_pong(self.link(name), out)
+        self.probes.on_pong(self.link(name), out)
         return self.said(out, MessageType.PROBE_REPORT)
 
 
@@ -149,12 +149,12 @@ def no_neighbour(post: Post) -> None:
 
 def no_neighbour_but_accused(post: Post) -> None:
     no_neighbour(post)
-    post.watching.heed(post.swarm("beta"), post.began + LOOK)
+    post.probes.heed(post.swarm("beta"), post.began + LOOK)
 
 
 def accused_twice(post: Post) -> None:
     no_neighbour_but_accused(post)
-    post.watching.heed(post.swarm("beta"), post.began + PERIOD)
+    post.probes.heed(post.swarm("beta"), post.began + PERIOD)
 
 
 @pytest.mark.parametrize(
@@ -188,8 +188,8 @@ def test_who_is_not_looked_at_any_more_is_forgotten(post: Post) -> None:
 def test_what_was_noticed_before_nobody_was_watched_is_forgotten(post: Post) -> None:
     post.cut("beta")
     post.look(PERIOD)
-    post.watching.begin(post.now)
-    assert (post.silence("beta"), post.watching.lag, post.watching.next_look) == (0, 0, post.now)
+    post.probes.reset(post.now)
+    assert (post.silence("beta"), post.probes.lag, post.probes.next_look) == (0, 0, post.now)
 
 
 # how long
@@ -211,7 +211,7 @@ def test_one_period_makes_watched_and_some_make_suspected(
     post.keeps_silent("beta")
     post.look(silent)
     swarm = post.swarm("beta")
-    assert (post.watching.watched(swarm, post.now), post.watching.suspected(swarm, post.now)) == (watched, suspected)
+    assert (post.probes.watched(swarm, post.now), post.probes.suspected(swarm, post.now)) == (watched, suspected)
 
 
 # this node itself is late
@@ -228,23 +228,23 @@ def test_one_period_makes_watched_and_some_make_suspected(
 def test_own_lag_is_nobodys_silence_and_makes_patient(post: Post, late: int, lag: int) -> None:
     post.keeps_silent("beta")
     post.look(PERIOD)
-    silent, post.now = post.silence("beta"), post.watching.next_look + late
-    post.watching.look([post.swarm("beta")], post.now, Outbox())
-    assert post.watching.lag == lag
+    silent, post.now = post.silence("beta"), post.probes.next_look + late
+    post.probes.look([post.swarm("beta")], post.now, Outbox())
+    assert post.probes.lag == lag
     assert post.silence("beta") == silent + LOOK + late - lag
     swarm = post.swarm("beta")
     suspected_at = post.now - post.silence("beta") + SUSPECTED + lag
-    assert not post.watching.suspected(swarm, suspected_at - 1)
-    assert post.watching.suspected(swarm, suspected_at)
+    assert not post.probes.suspected(swarm, suspected_at - 1)
+    assert post.probes.suspected(swarm, suspected_at)
 
 
 def test_patience_halves_with_each_look_in_time(post: Post) -> None:
     post.now += 8 * PERIOD
     lags = []
     for _ in range(3):
-        post.watching.look([], post.now, Outbox())
-        lags.append(post.watching.lag)
-        post.now = post.watching.next_look
+        post.probes.look([], post.now, Outbox())
+        lags.append(post.probes.lag)
+        post.now = post.probes.next_look
     assert lags == [8 * PERIOD, 4 * PERIOD, 2 * PERIOD]
 
 
@@ -357,8 +357,8 @@ def test_a_second_report_on_one_question_takes_nothing_back(post: Post) -> None:
     post.keeps_silent("beta")
     post.look(PERIOD)
     post.report("beta")
-    post.now = post.watching.next_look + PERIOD // 2  # this node is late: the silence counts from later still
-    post.watching.look([post.swarm("beta")], post.now, Outbox())
+    post.now = post.probes.next_look + PERIOD // 2  # this node is late: the silence counts from later still
+    post.probes.look([post.swarm("beta")], post.now, Outbox())
     before = post.silence("beta")
     post.report("beta")
     assert post.silence("beta") == before == LOOK
@@ -368,6 +368,6 @@ def test_a_second_report_on_one_question_takes_nothing_back(post: Post) -> None:
 
 
 def test_who_is_accused_is_pinged_at_once(post: Post) -> None:
-    post.watching.heed(post.swarm("beta"), post.now)
+    post.probes.heed(post.swarm("beta"), post.now)
     assert post.link("beta").next_ping == post.now + 1, "the next moment: those of this one may be sent already"
     assert post.silence("beta") == 0

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from mesh.protocol.commands import Invite, MemoryGet, MemoryPut
+from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import AddressesChanged
 from mesh.protocol.governance.decisions import open_proposals
 from mesh.protocol.replication.shared import SharedGet, SharedPut
@@ -96,7 +97,7 @@ def test_new_addresses_are_heard_of_after_clocks_were_ahead() -> None:
     town.world.run(3 * SECOND)
     town.world.deliver(town["beta"], AddressesChanged(addresses=("/ip4/10.0.0.8/tcp/1",)))
     town.world.run(10 * SECOND)
-    heard = town.node("alpha").announcing.announcements[town.node("beta").context.me.swarm]
+    heard = town.node("alpha").services.find(Announcing).announcements[town.node("beta").context.me.swarm]
     assert heard.body.addresses[0].startswith("/ip4/10.0.0.8/")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.replication.sync_scheduler import MAX_ROOTS, Doubts
+from mesh.protocol.replication.sync_scheduler import MAX_ROOTS, SyncScheduler
 from wire.ids import PeerId
 from wire.time import SECOND
 
@@ -40,14 +40,14 @@ A = PEERS["a"]
     ],
 )
 def test_probes_call_for_a_session(probes: list[tuple[str, bytes, bytes, int]], wanted: str) -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for peer, root, own, now in probes:
         doubts.probe(PEERS[peer], root, own, now)
     assert doubts.wanted() == [PEERS[letter] for letter in wanted]
 
 
 def test_after_a_doubt_one_other_root_is_no_news_again() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for number, root in enumerate((X, Y)):
         doubts.probe(A, root, OWN, number * PERIOD // 2)
     doubts.begun(A, PERIOD)
@@ -58,7 +58,7 @@ def test_after_a_doubt_one_other_root_is_no_news_again() -> None:
 
 
 def test_a_doubt_is_over_when_we_hold_what_the_peer_showed() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.differs(A, X, 0)
     assert doubts.settled(OWN, 0) == []
     assert doubts.settled(X, 0) == [A]
@@ -77,7 +77,7 @@ def test_a_doubt_is_over_when_we_hold_what_the_peer_showed() -> None:
 def test_a_doubt_is_over_when_we_have_held_meanwhile_what_the_peer_showed(
     held: list[tuple[bytes, int]], over: bool
 ) -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     noticed = 0
     happenings = sorted([(now, own) for own, now in held] + [(noticed, b"")])
     for now, own in happenings:
@@ -89,14 +89,14 @@ def test_a_doubt_is_over_when_we_have_held_meanwhile_what_the_peer_showed(
 
 
 def test_a_doubt_is_over_when_the_peer_shows_what_we_hold() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.differs(A, X, 0)
     doubts.probe(A, OWN, OWN, 0)
     assert not doubts
 
 
 def test_what_is_certain_stays_whatever_the_roots_say() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.certain(A)
     doubts.differs(A, OWN, 0)
     doubts.probe(A, OWN, OWN, 0)
@@ -105,7 +105,7 @@ def test_what_is_certain_stays_whatever_the_roots_say() -> None:
 
 
 def test_one_doubt_after_another_leads_to_a_session_and_a_slow_one_holds_up_nobody() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for letter in "abc":
         doubts.differs(PEERS[letter], letter.encode(), 0)
     assert doubts.opens(PEERS["a"]) == 0
@@ -116,7 +116,7 @@ def test_one_doubt_after_another_leads_to_a_session_and_a_slow_one_holds_up_nobo
 
 
 def test_a_few_doubts_lead_to_sessions_and_the_others_wait() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for number, peer in enumerate(PEERS.values()):
         doubts.differs(peer, b"%d" % number, 0)
     for number, peer in enumerate(list(PEERS.values())[: CONFIG.sync_sessions]):
@@ -129,7 +129,7 @@ def test_a_few_doubts_lead_to_sessions_and_the_others_wait() -> None:
 
 
 def test_what_is_certain_waits_for_nobody() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for number in range(CONFIG.sync_sessions):
         doubts.differs(A, X, 0)
         doubts.begun(A, number)
@@ -141,7 +141,7 @@ def test_what_is_certain_waits_for_nobody() -> None:
 
 
 def test_who_was_dialled_leaves_the_beginning_to_the_other_end() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.differs(A, X, 0, patient=True)
     doubts.settled(OWN, PERIOD // 2 - 1)
     assert doubts
@@ -152,7 +152,7 @@ def test_who_was_dialled_leaves_the_beginning_to_the_other_end() -> None:
 
 
 def test_who_waits_for_the_other_end_takes_its_turn_too() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.differs(A, X, 0, patient=True)
     doubts.differs(PEERS["b"], Y, 0)
     doubts.begun(PEERS["b"], PERIOD)
@@ -163,7 +163,7 @@ def test_who_waits_for_the_other_end_takes_its_turn_too() -> None:
     ("shown", "wanted"), [pytest.param(X, [A], id="another root"), pytest.param(OWN, [], id="the same")]
 )
 def test_who_is_asked_decides_by_the_next_root(shown: bytes, wanted: list[PeerId]) -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.ask(A, 0)
     assert not doubts, "nothing to do until the answer comes"
     doubts.differs(A, Y, 1)
@@ -176,7 +176,7 @@ def test_who_is_asked_decides_by_the_next_root(shown: bytes, wanted: list[PeerId
 
 
 def test_a_doubt_that_is_asked_takes_a_place_and_its_session_none() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for number in range(CONFIG.sync_sessions):
         doubts.differs(A, X, number)
         assert doubts.old(A, number + PERIOD // 2)
@@ -191,7 +191,7 @@ def test_a_doubt_that_is_asked_takes_a_place_and_its_session_none() -> None:
 
 
 def test_a_session_that_nobody_needed_keeps_its_place_longer() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     others = list(PEERS.values())[: CONFIG.sync_sessions]
     for peer in others:
         doubts.differs(peer, X, 0)
@@ -206,11 +206,11 @@ def test_a_session_that_nobody_needed_keeps_its_place_longer() -> None:
 
 
 def test_of_many_roots_only_the_last_are_remembered() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for number in range(MAX_ROOTS + 1):
         doubts.probe(PEERS["b"], b"%d" % number, OWN, number)
     assert doubts.roots == MAX_ROOTS
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     for number in range(MAX_ROOTS + 1):
         doubts.probe(PeerId(f"p{number}"), b"%d" % number, OWN, number)
     doubts.probe(A, b"0", OWN, PERIOD)
@@ -220,7 +220,7 @@ def test_of_many_roots_only_the_last_are_remembered() -> None:
 
 
 def test_a_lost_link_leaves_nothing_behind() -> None:
-    doubts = Doubts(CONFIG)
+    doubts = SyncScheduler(CONFIG)
     doubts.probe(A, X, OWN, 0)
     doubts.differs(A, X, 0)
     doubts.forget(A)

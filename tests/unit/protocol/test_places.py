@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.protocol.peers.addresses import Places, Trust
+from mesh.protocol.peers.addresses import KnownAddresses, Trust
 
 PROVEN, SIGNED = "/ip4/10.0.0.1/tcp/1", "/ip4/10.0.0.2/tcp/1"
 
@@ -12,7 +12,7 @@ def lies(count: int, start: int = 0) -> list[str]:
 
 
 def test_who_vouches_for_an_address_decides_its_place() -> None:
-    places = Places(most=4)
+    places = KnownAddresses(most=4)
     places.learn([SIGNED], Trust.NAMED)
     places.prove(PROVEN)
     for start in range(0, 100, 10):
@@ -23,7 +23,7 @@ def test_who_vouches_for_an_address_decides_its_place() -> None:
 
 
 def test_proven_ones_keep_their_place_while_their_owner_is_away() -> None:
-    places = Places(most=4)
+    places = KnownAddresses(most=4)
     places.prove(PROVEN)
     places.fail([PROVEN])
     places.learn(lies(10), Trust.HEARD)
@@ -31,14 +31,14 @@ def test_proven_ones_keep_their_place_while_their_owner_is_away() -> None:
 
 
 def test_what_is_heard_has_room_beside_many_signed_ones() -> None:
-    places = Places(most=8)
+    places = KnownAddresses(most=8)
     places.learn([f"signed {number}" for number in range(20)], Trust.NAMED)
     places.learn(lies(10), Trust.HEARD)
     assert places.addresses == [f"signed {number}" for number in range(6)] + lies(2)
 
 
 def test_what_failed_makes_room_and_then_the_oldest() -> None:
-    places = Places(most=3)
+    places = KnownAddresses(most=3)
     for address in ("a", "b", "c"):
         places.learn([address], Trust.HEARD)
     assert places.addresses == ["c", "b", "a"]
@@ -50,14 +50,14 @@ def test_what_failed_makes_room_and_then_the_oldest() -> None:
 
 
 def test_a_known_address_is_no_news_but_may_be_vouched_for_later() -> None:
-    places = Places(most=3)
+    places = KnownAddresses(most=3)
     assert places.learn(["a", "b"], Trust.HEARD)
     assert not places.learn(["b"], Trust.NAMED)
     assert places.addresses == ["b", "a"]
 
 
 def test_a_new_signed_address_comes_before_a_proven_one_that_failed() -> None:
-    places = Places(most=3)
+    places = KnownAddresses(most=3)
     places.prove(PROVEN)
     places.fail([PROVEN])
     places.learn([SIGNED], Trust.NAMED)

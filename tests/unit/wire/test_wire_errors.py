@@ -23,11 +23,11 @@ from wire.errors import (
     NotRunning,
     Offence,
     Overloaded,
-    Overtaken,
     ProposalTooLarge,
     ProtocolViolation,
     Rejected,
     RemoteError,
+    Stale,
     StoreError,
     Unavailable,
     UnknownSwarm,
@@ -38,7 +38,7 @@ from wire.errors import (
 
 FAMILIES = {
     UsageError: (UnknownSwarm, ProposalTooLarge, NotMember, Rejected),
-    RemoteError: (DecodeError, BadSignature, ProtocolViolation, Overtaken, Equivocation),
+    RemoteError: (DecodeError, BadSignature, ProtocolViolation, Stale, Equivocation),
     Unavailable: (NoQuorum, NotLeader, LeaseLost, Overloaded, NotRunning, Busy),
     StoreError: (CorruptLog, DiskFull),
     ConfigError: (),
@@ -58,7 +58,7 @@ TEXTS = {
 OFFENCES = {
     "of nothing special": (RemoteError("x"), Offence.PROTOCOL),
     "of a violation": (ProtocolViolation("x"), Offence.PROTOCOL),
-    "of what is settled": (Overtaken("x"), Offence.REPLAY),
+    "of what is settled": (Stale("x"), Offence.REPLAY),
     "of bytes": (DecodeError("x"), Offence.DECODE),
     "of bytes, too many": (DecodeError("x", Offence.OVERSIZE), Offence.OVERSIZE),
     "of a signature": (BadSignature("x"), Offence.SIGNATURE),

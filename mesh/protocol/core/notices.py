@@ -1,0 +1,70 @@
+"""What the services of one node tell each other, by `Outbox.notify`.
+
+A service calls the services in lower folders directly. It reaches the others by a notice, which the node delivers in
+the same step, after the sender has returned. So no service is entered while it is at work.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from mesh.protocol.messages import Heartbeat
+from mesh.protocol.peers.links import Link
+from wire.ids import SwarmId
+
+
+class Linked(Struct, frozen=True):
+    """Both ends of a link said HELLO as members. Services hear it as `Service.linked`."""
+
+    link: Link
+
+
+class LinkClosed(Struct, frozen=True):
+    """A link is gone. If it was established, services also hear it as `Service.unlinked`."""
+
+    link: Link
+
+
+class Probed(Struct, frozen=True):
+    """A PING or a PONG showed the state root of a member."""
+
+    link: Link
+    state_root: bytes
+    pong: bool
+
+
+class HeartbeatReceived(Struct, frozen=True):
+    """A swarm's heartbeat is authentic, and newer than its last one."""
+
+    beat: Heartbeat
+    raw: bytes
+
+
+class Banned(Struct, frozen=True):
+    """The offences of a member added up to a ban."""
+
+    swarm: SwarmId
+
+
+class Refuted(Struct, frozen=True):
+    """This node raised its incarnation, because a member accused it of having failed."""
+
+
+class SigningChanged(Struct, frozen=True):
+    """`Context.signing` changed."""
+
+
+class VotingChanged(Struct, frozen=True):
+    """This node began to abstain, or votes again."""
+
+
+class ClockSet(Struct, frozen=True):
+    """The wall clock jumped. Timers that follow from a date must be set again."""
+
+
+class PingsDue(Struct, frozen=True):
+    """The timer of `Links` is due."""
+
+
+class DialsDue(Struct, frozen=True):
+    """The timer of `Dialer` is due."""

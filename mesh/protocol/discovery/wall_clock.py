@@ -1,0 +1,41 @@
+"""The wall clock: this node follows it, and warns when a member's clock differs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from mesh.protocol.core.context import Context, WallReading
+from mesh.protocol.core.notices import (
+    ClockSet,
+)
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.events import WallClock
+from mesh.protocol.outbox import Outbox
+from wire.time import Instant
+
+WARNING_MS = 1_000
+
+
+class Clock(Service):
+    """Keeps `Context.wall` current."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {WallClock: self._read}
+
+    def _read(self, event: WallClock, now: Instant, out: Outbox) -> None:
+        context = self._context
+        if not context.wall.near(event.ms, now):
+            context.links.forget_clocks()  # they were measured against the old time
+        if not context.wall.holds(event.ms, now):
+            out.notify(ClockSet())
+        context.wall = WallReading(event.ms, now)
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        for link in self._context.links.members():
+            offset = link.clock_offset_ms
+            if offset is not None and abs(offset) > WARNING_MS:
+                name = self._context.name_of_peer(link.peer)
+                yield f"the clock of {name} differs from ours by {offset / 1000:+.1f} s: check NTP on both machines"

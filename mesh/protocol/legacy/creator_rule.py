@@ -1,0 +1,216 @@
+"""The creator as the `Authority`: it alone orders blocks, until it hands over to the queens.
+
+stranger ──JOIN_REQUEST──► member ──JOIN_FORWARD──► creator: checks, orders a block, tells everyone
+         ◄─JOIN_RESPONSE──        ◄─JOIN_OUTCOME───
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from consensus.admission import JoinRequest, JoinStatus
+from consensus.blocks import GovernTx, JoinTx, LeaveTx, decode_tx, join_tx
+from consensus.certificates import parse_member_cert
+from mesh.protocol.commands import (
+    Failure,
+    FailureKind,
+    Outcome,
+    Success,
+    not_now,
+)
+from mesh.protocol.core.claims import ahead
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.members.authority import Authority
+from mesh.protocol.members.join_responses import join_response, respond, too_heavy, without_decision
+from mesh.protocol.messages import BlockRecord, ChainBlocks, JoinForward, JoinOutcome
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
+from wire import cbor
+from wire.errors import ProtocolViolation, RemoteError, Stale
+from wire.ids import PeerId, sha256
+from wire.time import Instant
+from wire.types import Channel, MessageType
+
+_MAX_FORWARDED = 64
+
+
+class CreatorRule(Service):
+    """Stands in for `queens` while the creator governs, and passes everything on to them afterwards."""
+
+    def __init__(self, context: Context, queens: Authority, log_confirmed: Callable[[], bool]) -> None:
+        self._context = context
+        self._queens = queens
+        self._log_confirmed = log_confirmed
+        self._forwarded: dict[bytes, PeerId] = {}  # strangers whose requests went to the creator
+        self._waiting: dict[str, JoinRequest] = {}  # for the creator's operator, by the name of the swarm
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {
+            MessageType.JOIN_FORWARD: Inbound(JoinForward, self._on_forward),
+            MessageType.JOIN_OUTCOME: Inbound(JoinOutcome, self._on_outcome),
+        }
+
+    def _governs(self) -> bool:
+        """This node is the creator, and governs alone."""
+        chain = self._context.chain
+        return not chain.governed and chain.creator.swarm == self._context.me.swarm
+
+    def _creator(self) -> Link | None:
+        return self._context.links.of_swarm(self._context.chain.creator.swarm)
+
+    # transactions
+
+    def refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
+        if self._context.chain.governed:
+            return self._queens.refusal(what, transaction, now)
+        if not isinstance(decode_tx(transaction), LeaveTx):
+            return None
+        if self._governs():
+            reason = "it governs this federation alone, which would end with it"
+            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
+        if self._creator() is None:
+            name = self._context.chain.creator.name
+            reason = f"{name}, which governs this federation, is out of reach: start its node"
+            return not_now(what, reason, FailureKind.NO_QUORUM)
+        return None
+
+    def allows_new_term(self, now: Instant) -> bool:
+        """The creator orders its own new term. So it must know other members, and none of them may have later blocks:
+        they may have taken over."""
+        context = self._context
+        if not self._governs():
+            return self._queens.allows_new_term(now)
+        return not context.chain.decides_alone(context.me.swarm) and not ahead(context, now)
+
+    def submit(self, transaction: bytes, now: Instant, out: Outbox) -> None:
+        if self._context.chain.governed:
+            self._queens.submit(transaction, now, out)
+        elif self._governs():
+            if self._log_confirmed():
+                with suppress(RemoteError):  # the chain refuses it
+                    order(self._context, transaction, now, out)
+        elif (creator := self._creator()) is not None:
+            out.send(creator.peer, Channel.MESH, MessageType.TX_SUBMIT, transaction)
+
+    def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
+        if self._context.chain.governed:
+            self._queens.on_transaction(link, transaction, now, out)
+        elif self._governs() and self._context.signing:
+            match decode_tx(transaction):
+                case JoinTx():
+                    raise ProtocolViolation("joins are asked for on the join channel")
+                case GovernTx():
+                    raise ProtocolViolation("when to hand over is the creator's to say")
+            try:
+                order(self._context, transaction, now, out)
+            except Stale:  # a member repeats its step until its own chain shows it
+                self._context.counters["transactions_overtaken"] += 1
+
+    # strangers
+
+    def bounds_tickets(self) -> bool:
+        return self._queens.bounds_tickets() and not self._governs()
+
+    def waiting(self) -> list[str]:
+        return self._queens.waiting() if self._context.chain.governed else list(self._waiting)
+
+    def admit(self, swarm: str, now: Instant, out: Outbox) -> Outcome:
+        if self._context.chain.governed:
+            return self._queens.admit(swarm, now, out)
+        request = self._waiting.pop(swarm, None)
+        if request is None:
+            names = ", ".join(sorted(self._waiting)) or "none"
+            message = f"no request of {swarm!r} is waiting here; waiting: {names}"
+            return Failure(kind=FailureKind.USAGE, message=message)
+        assert request.certificate is not None, "a waiting request carries its certificate"
+        transaction = join_tx(request.grant, request.certificate, request.join, approved=True)
+        try:
+            order(self._context, transaction, now, out)
+        except RemoteError as error:
+            return Failure(kind=FailureKind.REJECTED, message=f"{swarm} cannot be admitted: {error.detail}")
+        return Success(result={"admitted": swarm, "state": "admitted", "height": self._context.chain.height})
+
+    def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
+        context, creator = self._context, self._creator()
+        if context.chain.governed:
+            self._queens.apply(peer, request, now, out)
+        elif self._governs():
+            respond(context, peer, *self._decide(request, now, out), out)
+        elif creator is None or len(self._forwarded) >= _MAX_FORWARDED:
+            respond(context, peer, JoinStatus.PENDING, "the creator of the federation is out of reach", out)
+        else:
+            raw = cbor.encode_struct(request)
+            correlation = sha256(raw, context.me.boot_nonce)[:16]
+            self._forwarded[correlation] = peer
+            deadline = now + context.config.forward_deadline
+            context.timers.set(("forward", correlation), deadline, partial(self._unanswered, correlation))
+            out.send(creator.peer, Channel.MESH, MessageType.JOIN_FORWARD, JoinForward(correlation, raw))
+
+    def _unanswered(self, correlation: bytes, now: Instant, out: Outbox) -> None:
+        reason = "the creator of the federation did not answer in time"
+        respond(self._context, self._forwarded.pop(correlation), JoinStatus.PENDING, reason, out)
+
+    def _on_forward(self, link: Link, forward: JoinForward, now: Instant, out: Outbox) -> None:
+        request = cbor.decode_as(forward.request, JoinRequest)
+        answer = without_decision(self._context, request) or self._decide(request, now, out)
+        outcome = JoinOutcome(forward.correlation, cbor.encode_struct(join_response(self._context, *answer)))
+        out.send(link.peer, Channel.MESH, MessageType.JOIN_OUTCOME, outcome)
+
+    def _on_outcome(self, link: Link, outcome: JoinOutcome, now: Instant, out: Outbox) -> None:
+        if not link.queen or link.swarm != self._context.chain.creator.swarm:
+            raise ProtocolViolation("only the creator decides about a join")
+        stranger = self._forwarded.pop(outcome.correlation, None)
+        if stranger is not None:
+            self._context.timers.cancel(("forward", outcome.correlation))
+            out.send(stranger, Channel.JOIN, MessageType.JOIN_RESPONSE, outcome.response)
+
+    def _decide(self, request: JoinRequest, now: Instant, out: Outbox) -> tuple[JoinStatus, str]:
+        context = self._context
+        assert request.certificate is not None, "a request that needs a decision carries a certificate"
+        certificate = parse_member_cert(request.certificate, context.federation, context.verify)
+        if refusal := too_heavy(context, certificate):
+            return JoinStatus.REJECTED, refusal
+        if not self._governs():  # the member that passed it on has not seen the handover yet
+            return JoinStatus.PENDING, "this node does not admit alone: ask again"
+        if not context.signing:
+            return JoinStatus.PENDING, "the creator is not ready to sign: see its status"
+        try:
+            order(context, join_tx(request.grant, request.certificate, request.join), now, out)
+        except RemoteError as error:
+            return self._refused(request, certificate.name, error.detail, out)
+        return JoinStatus.ACCEPTED, ""
+
+    def _refused(self, request: JoinRequest, name: str, reason: str, out: Outbox) -> tuple[JoinStatus, str]:
+        """The rules do not admit it. Under the `vote` policy the operator still may."""
+        context = self._context
+        if context.chain.params.admission == "vote" and len(self._waiting) < context.config.max_pending_joins:
+            if name not in self._waiting:
+                out.trace(TraceKind.JOIN, outcome="waiting", swarm=name, reason="the operator has to admit it")
+            self._waiting[name] = request
+            return JoinStatus.PENDING, "waiting for the creator's operator to admit you"
+        out.trace(TraceKind.JOIN, outcome="refused", reason=reason)
+        return JoinStatus.REJECTED, reason
+
+
+def order(context: Context, transaction: bytes, now: Instant, out: Outbox) -> None:
+    """Decide a block with this transaction alone. Raises RemoteError when the chain refuses it."""
+    time_ms = context.chain_ms(now)
+    context.chain.check_transaction(transaction, time_ms)
+    append(context, *context.chain.propose([transaction], time_ms, context.me.queen_key), out)
+
+
+def append(context: Context, block: bytes, certificate: bytes, out: Outbox) -> None:
+    """Append a block, durably, and tell every member. Raises RemoteError when it may not be."""
+    context.chain.append(block, certificate)
+    record = BlockRecord(block=block, certificate=certificate)
+    out.persist(RecordKind.BLOCK, cbor.encode_struct(record))
+    out.trace(TraceKind.BLOCK_APPLIED, height=context.chain.height, epoch=context.chain.epoch)
+    news = ChainBlocks(height=context.chain.height, blocks=(record,))
+    for link in context.links.members():
+        out.send(link.peer, Channel.MESH, MessageType.CHAIN_BLOCKS, news)
+    out.grew = True

@@ -1,0 +1,48 @@
+"""Who orders blocks, as seen by a swarm that wants something ordered.
+
+The queens do (`mesh.protocol.members.queens_rule`). Old federations begin under their creator, whose rule
+(`mesh.protocol.legacy.creator_rule`) stands in for the queens until it hands over. Joining and terms know only this
+interface.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from consensus.admission import JoinRequest
+from mesh.protocol.commands import (
+    Failure,
+    Outcome,
+)
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire.ids import PeerId
+from wire.time import Instant
+
+
+class Authority(Protocol):
+    """Orders transactions, and decides about strangers."""
+
+    def refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
+        """Why nobody could order this step of our swarm now. `what` begins the message."""
+
+    def allows_new_term(self, now: Instant) -> bool:
+        """Return True if this swarm may submit its new term now."""
+
+    def submit(self, transaction: bytes, now: Instant, out: Outbox) -> None:
+        """Try once to have a step of our swarm ordered."""
+
+    def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
+        """Another node wants a transaction ordered. Raises RemoteError."""
+
+    def bounds_tickets(self) -> bool:
+        """Return True if the limits on invitations apply to this swarm."""
+
+    def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
+        """Have a stranger's request decided, and answer it. Raises RemoteError."""
+
+    def waiting(self) -> list[str]:
+        """The swarms whose requests wait for this node's operator."""
+
+    def admit(self, swarm: str, now: Instant, out: Outbox) -> Outcome:
+        """The operator says yes to a swarm."""

@@ -1,0 +1,50 @@
+"""The answers to a join request, whoever decides about it."""
+
+from __future__ import annotations
+
+from consensus.admission import JoinRequest, JoinResponse, JoinStatus
+from consensus.certificates import MemberCert, parse_member_cert
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.types import Channel, MessageType
+
+
+def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus, str] | None:
+    """The answer to a request that needs no decision. Raises RemoteError for a forged certificate."""
+    if request.federation not in (None, context.federation):
+        return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"
+    if request.certificate is None:
+        return JoinStatus.PENDING, "tell us who you are: send your certificate"
+    certificate = parse_member_cert(request.certificate, context.federation, context.verify)
+    member = context.chain.member(certificate.swarm)
+    return (JoinStatus.ACCEPTED, "") if member is not None and member.term >= certificate.term else None
+
+
+def too_heavy(context: Context, certificate: MemberCert) -> str:
+    """By the first rules a certificate says what its swarm weighs: this node hands in none that claims more than
+    others have. Empty for all others."""
+    if context.chain.standing.bounds_invitations or certificate.body.weight == 1:
+        return ""
+    return f"whoever joins weighs 1, and this certificate claims {certificate.body.weight}: make another one"
+
+
+def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResponse:
+    """An answer, with the genesis and the addresses that a joiner needs."""
+    known = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
+    for member in context.chain.members():
+        peer = PeerId(member.peer)
+        known += [f"{address}/p2p/{peer}" for address in context.dialer.addresses(peer)[:2]]
+    return JoinResponse(
+        status=status,
+        reason=reason,
+        genesis=context.chain.genesis.raw,
+        height=context.chain.height,
+        retry_after_ms=context.config.join_retry // 1000,
+        addresses=tuple(known[:32]),
+    )
+
+
+def respond(context: Context, peer: PeerId, status: JoinStatus, reason: str, out: Outbox) -> None:
+    """Answer the request of `peer`."""
+    out.send(peer, Channel.JOIN, MessageType.JOIN_RESPONSE, join_response(context, status, reason))

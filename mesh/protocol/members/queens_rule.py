@@ -1,0 +1,200 @@
+"""The queens as the `Authority`: transactions go to consensus, and strangers to a vote where they need one.
+
+A join by ticket is a transaction that proves itself. Any other join becomes a proposal. The stranger gets its answer
+once the chain names it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from consensus.admission import JoinRequest, JoinStatus
+from consensus.blocks import join_tx
+from consensus.certificates import MemberCert, parse_member_cert
+from consensus.governance.proposals import Choice, ProposalId, Subject
+from consensus.governance.tally import Status
+from consensus.tickets import peek_grant
+from consensus.transactions import NeedsVote
+from mesh.protocol.commands import (
+    Failure,
+    FailureKind,
+    Outcome,
+    Success,
+    Vote,
+)
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import quorum_loss, reach
+from mesh.protocol.core.service import Service
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.voting import Voting
+from mesh.protocol.members.applications import applications, without_vote
+from mesh.protocol.members.join_responses import respond, too_heavy
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
+from wire.errors import Overloaded, RemoteError
+from wire.ids import PeerId, SwarmId
+from wire.time import SECOND, Instant
+
+_MAX_APPLICANTS = 64
+MOST_OPEN = 4  # admissions that this queen has proposed and that are open: by ticket so many, without one so many
+_LATE = 60 * SECOND  # clocks differ: so long after its deadline a proposal is not decided any more
+_REMEMBERED = 256  # swarms whose admission was decided against
+
+
+@dataclass(frozen=True, slots=True)
+class _Asked:
+    """An admission that this queen has proposed; `ticket` is the id of the one that it came with."""
+
+    proposal: ProposalId
+    ticket: bytes | None
+    until: Instant
+
+
+class QueensRule(Service):
+    """Brings transactions and join requests before the queens."""
+
+    def __init__(self, context: Context, driver: ReplicaDriver, voting: Voting) -> None:
+        self._context = context
+        self._driver = driver
+        self._voting = voting
+        self._applicants: dict[SwarmId, PeerId] = {}  # strangers that wait for an answer
+        self._proposed: dict[SwarmId, _Asked] = {}  # what is not decided yet
+        self._declined: dict[SwarmId, str] = {}  # what the members decided instead
+
+    # transactions
+
+    def refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
+        return self._voting.refusal(what, now)
+
+    def allows_new_term(self, now: Instant) -> bool:
+        return True
+
+    def submit(self, transaction: bytes, now: Instant, out: Outbox) -> None:
+        with suppress(RemoteError, Overloaded):  # the chain refuses it, or too much waits
+            self._driver.submit(transaction, now, out)
+
+    def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
+        if self._driver.on_transaction(transaction, now, out):
+            self._voting.heard(transaction, now, out)
+
+    # strangers
+
+    def bounds_tickets(self) -> bool:
+        return self._context.chain.standing.bounds_invitations
+
+    def waiting(self) -> list[str]:
+        return list(applications(self._context))
+
+    def admit(self, swarm: str, now: Instant, out: Outbox) -> Outcome:
+        """This queen's yes to a swarm on whose admission the queens vote, or to a member that has no vote yet."""
+        context = self._context
+        waiting = applications(context)
+        member = context.chain.member_by_name(swarm)
+        if swarm not in waiting and member is not None and without_vote(context, member):
+            if refusal := self._voting.refusal("no vote was given", now):
+                return refusal
+            return self._voting.give_vote(member, now, out)
+        if swarm not in waiting:
+            message = f"no request of {swarm!r} waits for this queen's vote; waiting: {', '.join(waiting) or 'none'}"
+            return Failure(kind=FailureKind.USAGE, message=message)
+        if refusal := self._voting.refusal("nobody was admitted", now):
+            return refusal
+        for proposal in waiting[swarm]:
+            outcome = self._voting.vote(Vote(proposal=proposal.id.hex(), choice=Choice.APPROVE.name), now, out)
+            if isinstance(outcome, Failure):
+                return outcome
+        member = context.chain.member_by_name(swarm)
+        state = "approved" if member is None or without_vote(context, member) else "admitted"
+        return Success(result={"admitted": swarm, "state": state, "height": context.chain.height})
+
+    def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
+        """Have the federation decide about a stranger."""
+        context = self._context
+        assert request.certificate is not None, "a request that needs a decision carries a certificate"
+        certificate = parse_member_cert(request.certificate, context.federation, context.verify)
+        if refusal := too_heavy(context, certificate):
+            respond(self._context, peer, JoinStatus.REJECTED, refusal, out)
+            return
+        wait = "" if context.signing else "this node is not ready to sign: see its status"
+        if not context.chain.standing.bounds_invitations:  # else one more member changes no quorum
+            wait = wait or quorum_loss(context, now)
+        if wait:
+            respond(self._context, peer, JoinStatus.PENDING, wait, out)
+            return
+        try:
+            self._driver.submit(join_tx(request.grant, request.certificate, request.join), now, out)
+        except NeedsVote as reason:
+            self._ask_for_votes(peer, request, certificate, reason.detail, now, out)
+            return
+        except RemoteError as error:
+            out.trace(TraceKind.JOIN, outcome="refused", reason=error.detail)
+            respond(self._context, peer, JoinStatus.REJECTED, error.detail, out)
+            return
+        self._await(peer, certificate.swarm, now, out)
+
+    def _ask_for_votes(
+        self, peer: PeerId, request: JoinRequest, cert: MemberCert, reason: str, now: Instant, out: Outbox
+    ) -> None:
+        """Propose the admission, once; a rejection is final for this swarm. Strangers take away nobody's right to
+        propose something else: few admissions are open at a time, and a ticket opens one."""
+        self._conclude(now)
+        if why := self._declined.get(cert.swarm):
+            respond(self._context, peer, JoinStatus.REJECTED, why, out)
+            return
+        if cert.swarm not in self._proposed:
+            ticket = None if request.grant is None else peek_grant(request.grant).ticket_id
+            asked = [one.ticket for one in self._proposed.values()]
+            if ticket is not None and ticket in asked:
+                why = "this ticket asks for another swarm already: each admits one; ask for a new one"
+                respond(self._context, peer, JoinStatus.REJECTED, why, out)
+                return
+            if sum((one is None) == (ticket is None) for one in asked) >= MOST_OPEN:
+                why = f"{reason}; they vote on {MOST_OPEN} others first, or ask through another member"
+                respond(self._context, peer, JoinStatus.PENDING, why, out)
+                return
+            details = {"certificate": cert.raw.hex()}
+            deadline_s = self._context.config.admission_deadline_s
+            opened = self._voting.open(Subject.FEDERATION_POLICY, "admit", details, deadline_s, now, out)
+            self._proposed[cert.swarm] = _Asked(opened, ticket, now + deadline_s * SECOND)
+        self._await(peer, cert.swarm, now, out)
+        respond(self._context, peer, JoinStatus.PENDING, f"{reason}; they vote on it now", out)
+
+    def _conclude(self, now: Instant) -> None:
+        """Forget the admissions that are decided, but for a while those that were decided against."""
+        outcomes = self._context.chain.standing.outcomes
+        for swarm, asked in list(self._proposed.items()):
+            outcome = outcomes.get(asked.proposal)
+            if outcome is None and now < asked.until + _LATE:
+                continue
+            del self._proposed[swarm]
+            if outcome is not None and outcome.status is not Status.APPROVED:
+                while len(self._declined) >= _REMEMBERED:
+                    del self._declined[next(iter(self._declined))]
+                self._declined[swarm] = f"the members decided: {outcome.status.value}"
+
+    def _await(self, peer: PeerId, swarm: SwarmId, now: Instant, out: Outbox) -> None:
+        """Answer once the chain names `swarm`."""
+        context = self._context
+        if len(self._applicants) < _MAX_APPLICANTS:
+            self._applicants[swarm] = peer
+            deadline = now + context.config.forward_deadline
+            context.timers.set(("applicant", swarm), deadline, partial(self._undecided, swarm))
+        self.chain_grew(now, out)
+        if swarm in self._applicants and (refusal := reach(context, now).refusal):
+            respond(context, peer, JoinStatus.PENDING, f"the members cannot decide now: {refusal}", out)
+
+    def _undecided(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
+        respond(
+            self._context, self._applicants.pop(swarm), JoinStatus.PENDING, "the members have not decided yet", out
+        )
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """Tell the applicants that are members now."""
+        context = self._context
+        for swarm in [swarm for swarm in self._applicants if context.chain.member(swarm) is not None]:
+            context.timers.cancel(("applicant", swarm))
+            self._proposed.pop(swarm, None)
+            respond(context, self._applicants.pop(swarm), JoinStatus.ACCEPTED, "", out)

@@ -1,0 +1,59 @@
+"""Follows the state of the lifecycle (`mesh.protocol.lifecycle`), and traces each change."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Service
+from mesh.protocol.lifecycle import Lifecycle, Surroundings, lifecycle_of, lifecycle_reason
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.signing import Signing
+from mesh.protocol.trace import TraceKind
+from wire.time import Instant
+
+
+class LifecycleTracker(Service):
+    """Keeps `Context.lifecycle` current."""
+
+    def __init__(self, context: Context, signing: Signing, sync: AntiEntropy) -> None:
+        self._context = context
+        self._signing = signing
+        self._sync = sync
+        self._was_operational = False
+        self._seen: tuple[int, int, bool] | None = None  # what the state was last worked out from
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        """Three facts decide the state. Without a link it depends on the known addresses too."""
+        context = self._context
+        seen = context.links.established, context.chain.epoch, self._sync.in_step()
+        if seen == self._seen and context.links.established:
+            return
+        self._seen = seen
+        state = lifecycle_of(self._surroundings())
+        if state is not context.lifecycle:
+            context.lifecycle = state
+            self._was_operational |= state is Lifecycle.OPERATIONAL
+            out.trace(TraceKind.LIFECYCLE, state=state.value, reason=self.reason())
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        return {"lifecycle": self._context.lifecycle.value, "lifecycle_reason": self.reason()}
+
+    def reason(self) -> str:
+        """Why the node is in its present state."""
+        return lifecycle_reason(self._context.lifecycle, self._surroundings())
+
+    def _surroundings(self) -> Surroundings:
+        """What the lifecycle depends on."""
+        context = self._context
+        return Surroundings(
+            gone=self._signing.gone(),
+            fenced=self._signing.replaced(),
+            members=context.population(),
+            linked=context.links.others(context.me.swarm),
+            addresses_known=context.links.established > 0 or context.dialer.knows_any(context.chain.members()),
+            in_step=self._sync.in_step(),
+            was_operational=self._was_operational,
+            voters=context.chain.state.membership.electorate,
+        )

@@ -1,0 +1,73 @@
+"""What the services of a node registered, joined into one table for each kind of input."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TypeVar, cast
+
+import msgspec
+
+from mesh.protocol.core.notices import (
+    LinkClosed,
+    Linked,
+)
+from mesh.protocol.core.service import Gossip, Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from wire.errors import DecodeError
+from wire.time import Instant
+from wire.types import MessageType
+
+ServiceT = TypeVar("ServiceT", bound=Service)
+Key = TypeVar("Key")
+Row = TypeVar("Row")
+
+
+class Services:
+    """The services of one node. A message or a command has one handler; a notice may have several."""
+
+    def __init__(self, services: Iterable[Service]) -> None:
+        self._all = tuple(services)
+        self._by_class = {kind: service for service in self._all for kind in type(service).mro()}
+        self.finishing = [service for service in self._all if type(service).end_step is not Service.end_step]
+        self.messages: Mapping[MessageType, Inbound] = _joined(service.messages() for service in self._all)
+        self.gossip: Mapping[MessageType, Gossip] = _joined(service.gossip() for service in self._all)
+        self.commands: Mapping[type, OnCommand] = _joined(service.commands() for service in self._all)
+        self.notices: dict[type, list[OnNotice]] = {Linked: [self._linked], LinkClosed: [self._unlinked]}
+        for service in self._all:
+            for kind, handle in service.notices().items():
+                self.notices.setdefault(kind, []).append(handle)
+
+    def __iter__(self) -> Iterator[Service]:
+        return iter(self._all)
+
+    def find(self, kind: type[ServiceT]) -> ServiceT:
+        """The service of a class: for metrics, checkers and tests."""
+        return cast(ServiceT, self._by_class[kind])
+
+    def notice(self, body: msgspec.Struct, now: Instant, out: Outbox) -> None:
+        """Tell all services that listen to it."""
+        for handle in self.notices[type(body)]:
+            handle(body, now, out)
+
+    def restore(self, kind: RecordKind, body: bytes) -> None:
+        """Hand a record from disk to its service. Raises RemoteError when it cannot be read."""
+        if not any(service.restore(kind, body) for service in self._all):
+            raise DecodeError(f"a record of kind {kind} is of no service")
+
+    def _linked(self, linked: Linked, now: Instant, out: Outbox) -> None:
+        for service in self._all if linked.link.established else ():  # a block of this step may have ended that
+            service.linked(linked.link, now, out)
+
+    def _unlinked(self, closed: LinkClosed, now: Instant, out: Outbox) -> None:
+        for service in self._all if closed.link.established else ():
+            service.unlinked(closed.link, now, out)
+
+
+def _joined(tables: Iterable[Mapping[Key, Row]]) -> dict[Key, Row]:
+    """One table out of those of all services."""
+    joined: dict[Key, Row] = {}
+    for table in tables:
+        assert joined.keys().isdisjoint(table), "two services answer the same"
+        joined |= table
+    return joined

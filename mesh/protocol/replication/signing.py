@@ -1,0 +1,178 @@
+"""Whether this node may sign for its swarm, and if not, why.
+
+It signs when all of these hold:
+
+- The chain names it as its swarm's queen, by term and key.
+- The start-up check has confirmed its own log (`mesh.protocol.replication.own_log_check`).
+- If it took over as a backup, its guard time is over. The guard is a little longer than the time after which a queen
+  without a quorum stops by itself, so the old queen has stopped even if her clock ran slow.
+
+To promise anything to a user it also needs contact with a quorum (`mesh.protocol.replication.quorum_contact`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from consensus.membership import Member, MemberState
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import (
+    SigningChanged,
+)
+from mesh.protocol.core.reachability import LONE
+from mesh.protocol.core.service import Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.own_log_check import OwnLogCheck
+from mesh.protocol.replication.quorum_contact import QuorumContact
+from mesh.protocol.trace import TraceKind
+from wire.time import Instant
+
+
+class _Gone(NamedTuple):
+    """Why a swarm does not belong any more, and what its operator can do."""
+
+    why: str
+    then: str
+
+
+_GONE: dict[MemberState | None, _Gone] = {
+    MemberState.LEFT: _Gone(
+        "this swarm has left the federation",
+        "stop this node, its home stays readable; to come back, make a new home (`zenmesh init`) and join by ticket",
+    ),
+    MemberState.EXPELLED: _Gone(
+        "the members have expelled this swarm",
+        "one of them can ask the others to take it back (`zenmesh reinstate`)",
+    ),
+}
+
+
+class Signing(Service):
+    """Follows this node's term on the chain, and keeps `Context.queen` and `Context.signing` current."""
+
+    def __init__(self, context: Context, own_log: OwnLogCheck, contact: QuorumContact) -> None:
+        self._context = context
+        self._own_log = own_log
+        self._contact = contact
+        self._guard_until: Instant = 0
+        self._guarded = 0  # the term of that guard
+        self._replaced_in = 0  # the latest term of another queen that was traced
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """The chain may have made this node queen, or another one in its place."""
+        context = self._context
+        member = context.chain.member(context.me.swarm)
+        if member is None or not context.chain.anchored:
+            context.queen = False
+        else:
+            self._follow(member, now, out)
+            context.queen = (member.term, member.queen_key) == (context.me.term, context.me.queen_key.public)
+        self.end_step(now, out)
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        context = self._context
+        signing = context.queen and self._own_log.confirmed and not self.guarding(now)
+        if signing != context.signing:
+            context.signing = signing
+            out.notify(SigningChanged())
+
+    def _follow(self, member: Member, now: Instant, out: Outbox) -> None:
+        context = self._context
+        me = context.me.on(context.chain)
+        if me.term > context.me.term:
+            context.me, context.incarnation = me, 0
+            out.trace(TraceKind.TAKING_OVER, swarm=me.name, term=me.term)
+            self._guard(now)
+        elif member.state is MemberState.TAKING_OVER and member.term == me.term != self._guarded:
+            self._guard(now)  # after a restart nobody knows how much of the guard has passed
+        if self.replaced() and self._replaced_in != member.term:
+            self._replaced_in = member.term
+            out.trace(TraceKind.FENCED, swarm=me.name, term=me.term, since=member.term)
+
+    def _guard(self, now: Instant) -> None:
+        context = self._context
+        self._guarded = context.me.term
+        self._guard_until = now + context.config.profile.guard_of(len(context.chain.members()))
+        context.timers.set("guard", self._guard_until, self.end_step)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        context = self._context
+        member = context.chain.member(context.me.swarm)
+        role = "queen" if member is not None and member.term == context.me.term else "observer"
+        return {
+            "role": "backup" if context.backup() else role,
+            "term": context.me.term,
+            "read_only": self.read_only_reason(now) or None,
+        }
+
+    def read_only_reason(self, now: Instant) -> str:
+        """Why this node takes no writes and no other commands that sign; empty when it does."""
+        if gone := self.gone():
+            return f"read-only: {gone}"
+        return self._backup_reason(now) or self._own_log.reason() or self._term_reason() or self._contact.reason(now)
+
+    def replaced(self) -> bool:
+        """This node was its swarm's queen, and another one is since."""
+        member = self._context.chain.member(self._context.me.swarm)
+        return member is not None and member.term > self._context.me.term > 0
+
+    def guarding(self, now: Instant) -> bool:
+        """It is queen, and the one before it may not have stopped yet."""
+        return now < self._guard_until
+
+    def gone(self) -> str:
+        """That this swarm does not belong any more, and what its operator can do; empty while it does."""
+        gone = _GONE.get(self._context.chain.standing_of(self._context.me.swarm))
+        return f"{gone.why}: {gone.then}" if gone is not None else ""
+
+    def _backup_reason(self, now: Instant) -> str:
+        """Why this node does not sign, if it is a backup or just took over; else empty."""
+        context = self._context
+        member = context.chain.member(context.me.swarm)
+        if member is None:
+            return ""
+        if self.guarding(now):
+            return f"read-only: taking over as queen of {member.name} in term {member.term}, in a few seconds"
+        if context.backup() is None:
+            return ""
+        where = ", ".join(f"{address}/p2p/{member.peer}" for address in context.dialer.addresses(member.peer)[:1])
+        queen = f"the queen of {member.name} in term {member.term} is {where or member.peer}"
+        if not self.replaced():
+            return f"NotLeader: this node is a backup; {queen}: ask there"
+        return (
+            f"NotLeader: a backup took over while this node, queen of term {context.me.term}, was silent; {queen},"
+            " and this node is its backup now. To make it queen again: `zenmesh recover --new-term` with the root key"
+        )
+
+    def _term_reason(self) -> str:
+        """Why this node of a member is not its current queen; empty when it is."""
+        me = self._context.me
+        member = self._context.chain.member(me.swarm)
+        if member is None:
+            return "read-only: the part of the federation's chain held here does not name this swarm yet"
+        if not self._context.chain.anchored:
+            return "read-only: the chain held here does not reach the block that this swarm's ticket names"
+        if member.term > me.term:
+            older = f"the federation knows term {member.term} of this swarm, this home is of term {me.term}"
+            remedy = "stop this one, or begin a newer term here: `zenmesh recover --new-term` with the root key"
+            return f"read-only: {older}: another node speaks for it; {remedy}"
+        if member.term == me.term and member.queen_key != me.queen_key.public:
+            other = f"the federation knows another queen key of term {me.term} than this home holds"
+            return f"read-only: {other}: begin a newer term here with `zenmesh recover --new-term` and the root key"
+        if member.term < me.term:
+            waits = f"read-only: term {me.term} of this swarm waits for the federation to order it"
+            why = LONE if self._context.chain.decides_alone(me.swarm) else self._unconfirmable()
+            return f"{waits}: {why}" if why else waits
+        return ""
+
+    def _unconfirmable(self) -> str:
+        """Others begin new terms too, and who is left is no quorum: nobody can ever confirm one of them."""
+        context, voters = self._context, self._context.chain.validators()
+        links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)
+        anew = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]
+        left = [v.swarm for v in voters.validators if v.swarm not in (context.me.swarm, *anew)]
+        if not anew or not context.chain.governed or voters.is_quorum(left):
+            return ""
+        names = ", ".join(map(context.name_of, anew))
+        return f"that cannot be, for {names} lost its term too, and the others are no quorum: found a new federation"
