@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from wire.types import MessageType
+
 
 class Feature(StrEnum):
     """The values travel in HELLO and are never reused."""
@@ -23,3 +25,9 @@ class Feature(StrEnum):
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node
+
+NEEDS = {  # messages that a node sends unasked, and the feature that their receiver must have
+    MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
+    MessageType.TASK_CALL: Feature.CALLS,
+    MessageType.TASK_MOVED: Feature.PERMITS,
+}

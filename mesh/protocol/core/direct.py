@@ -12,10 +12,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound
-from mesh.protocol.features import Feature
+from mesh.protocol.features import NEEDS, Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import Channel, MessageType
@@ -44,16 +46,21 @@ class Direct:
         return {kind: Inbound(row.body, _by_peer(row.handle)) for kind, row in heard.items()}
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
-        """Say it to `peer`, if there is a link; without one it is lost, and its sender has to repeat it."""
+        """Send it, and return True. Return False without a link, or if the receiver would not take it."""
+        if not self.reaches(peer) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
+            return False
+        try:
+            body, payload = sendable(kind, body)
+        except Unsendable as error:
+            out.trace(TraceKind.UNSENDABLE, peer=peer, type=kind.name, why=str(error))
+            return False
         if peer == self._context.me.peer:
             handle = self._local[kind]
             self._context.timers.set(
                 ("direct", next(self._numbers)), now + 1, lambda then, outbox: handle(peer, body, then, outbox)
             )
-            return True
-        if not self.reaches(peer):
-            return False
-        out.send(peer, Channel.MESH, kind, body)
+        else:
+            out.send(peer, Channel.MESH, kind, payload)
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:

@@ -9,6 +9,8 @@ source                                     destination
   │ ◄───────────────────────── MOVE_COPIED │  staged on disk
   │ MOVE_HANDOFF ────────────────────────► │  it is yours: durable at the source before it is sent, and repeated
   │ ◄───────────────────────── MOVE_ACTIVE │  it works here
+
+A conversation between two turns takes the same steps. It needs no free agent, and its first copy is the final one.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
-from mesh.protocol.work.messages import Lease, Sentence, TaskOrder
+from mesh.protocol.work.messages import NO_USAGE, Delay, Lease, Sentence, TaskOrder, Usage
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):
@@ -30,6 +32,18 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     borrower: Annotated[str, Meta(min_length=1, max_length=128)]
     lease: Lease
     order: TaskOrder
+    key: Annotated[str, Meta(max_length=128)] = ""  # as the agent knows it
+    preset: Annotated[str, Meta(max_length=64)] = ""
+    dependencies: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=64)] = ()
+    state: Bytes32 | None = None  # of the conversation after its last whole turn
+    idle_s: Delay = 0  # not 0: a conversation between two turns, which ends after this time
+    confined: bool = False  # it may quote a lender's project: it moves on only to swarms that `move_to` names
+    asleep: bool = False  # the source does not reach the borrower either
+    budget_milli: Natural | None = None  # of the lease's request, for a run without a permit
+
+    def directories(self) -> list[bytes]:
+        """What the destination fetches beside the copies."""
+        return [root for root in (self.state, self.order.input_files) if root is not None]
 
 
 class MoveAnswer(Struct, frozen=True, array_like=True):
@@ -62,6 +76,7 @@ class MoveHandoff(Struct, frozen=True, array_like=True):
     move: Bytes16
     root: Bytes32
     epoch: Natural
+    usage: Usage = NO_USAGE  # of the run so far
 
 
 class MoveActive(Struct, frozen=True, array_like=True):

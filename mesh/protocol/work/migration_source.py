@@ -20,9 +20,10 @@ back, the borrower's lease ends, and its task begins anew elsewhere.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -36,10 +37,14 @@ from mesh.protocol.effects import Instruct, RecordKind, Reply
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrowing import Borrowing, Want
-from mesh.protocol.work.commands import CancelMove, Drain, GetMoves, MoveAgent, ReclaimMove
-from mesh.protocol.work.files import Files
-from mesh.protocol.work.lending import Lending, Working
+from mesh.protocol.work.commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
+from mesh.protocol.work.lender.departures import Departures, Work
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
+from mesh.protocol.work.lending import Lending
+from mesh.protocol.work.messages import NO_USAGE, Usage
 from mesh.protocol.work.migration_messages import (
     MoveAbort,
     MoveActive,
@@ -49,6 +54,8 @@ from mesh.protocol.work.migration_messages import (
     MoveHandoff,
     MoveRequest,
 )
+from mesh.protocol.work.senders import Sender, guarded
+from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -61,6 +68,8 @@ AGAIN = seconds(2)  # between two HANDOFFs without an answer
 UNSURE = seconds(60)  # without an answer to HANDOFF: nobody can know from here whether the agent runs
 KEEP = 200  # moves that are over
 OVER = "its task has ended meanwhile"
+CONTINUED = "the conversation has gone on, or ended, meanwhile"
+MAX_EPOCH = (1 << 63) - 1
 
 
 class Step(StrEnum):
@@ -86,6 +95,24 @@ class MoveState(StrEnum):
     UNCERTAIN = "UNCERTAIN"
 
 
+MOVES: Transitions[Step | MoveState] = Transitions(
+    TraceKind.MOVE,
+    {
+        None: (Step.REQUEST,),
+        Step.REQUEST: (Step.VALIDATE, MoveState.ABORTED),
+        Step.VALIDATE: (Step.VALIDATE, Step.ACCEPT, MoveState.ABORTED),  # again: the next node is asked
+        Step.ACCEPT: (Step.PREPARE, Step.TRANSFER),  # between two turns no agent has to stop
+        Step.PREPARE: (Step.CHECKPOINT, MoveState.ABORTED),
+        Step.CHECKPOINT: (Step.TRANSFER, MoveState.ABORTED),
+        Step.TRANSFER: (Step.CONFIRM, MoveState.ABORTED),
+        Step.CONFIRM: (Step.RELEASE,),
+        Step.RELEASE: (Step.ACTIVE, MoveState.UNCERTAIN),
+        MoveState.UNCERTAIN: (Step.ACTIVE, MoveState.ABORTED),  # aborted by `migration reclaim` alone
+        Step.ACTIVE: (MoveState.DONE,),
+    },
+)
+
+
 class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
     """The agent was given away; the body of a MOVE record. `over`: the other node has answered. `back`: whoever
     asks for the agent is not sent there any more, since it has come here again, or that node is lost."""
@@ -100,6 +127,8 @@ class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
     epoch: Natural
     over: bool = False
     back: bool = False
+    usage: Usage = NO_USAGE
+    conversation: str = ""
 
 
 @dataclass(slots=True)
@@ -109,6 +138,8 @@ class Move:
     id: bytes
     agent: str
     run: str
+    conversation: str = ""  # if it moves between two turns
+    work: Work | None = None  # until it is handed over, or stays
     to: str = ""  # the name of a swarm
     destination: PeerId | None = None
     wanted: str | None = None  # the swarm that was asked for
@@ -120,8 +151,7 @@ class Move:
     root: bytes = b""
     stopped_at: Instant | None = None
     pause: int = 0  # microseconds in which the agent did not work, as far as the source sees
-    since: Instant = 0
-    tried: list[PeerId] = field(default_factory=list)
+    tried: dict[PeerId, str] = field(default_factory=dict)  # nodes that did not take it, and why
     offered: list[bytes] = field(default_factory=list)  # copies that the destination may fetch
     handoff: Handoff | None = None
     waiters: list[int] = field(default_factory=list)
@@ -133,27 +163,28 @@ class Moves(Service):
     name = "moves"
 
     def __init__(
-        self, context: Context, direct: Direct, lending: Lending, borrowing: Borrowing, files: Files
+        self, context: Context, direct: Direct, parts: Parts, lending: Lending, borrowing: Borrowing
     ) -> None:
         self._context = context
         self._direct = direct
+        self._roster = parts.roster
+        self._conversations = parts.conversations
+        self._files = parts.files
         self._lending = lending
         self._borrowing = borrowing
-        self._files = files
+        self._departures = Departures(context, direct, parts)
         self._moves: dict[bytes, Move] = {}
-        self.gone: Callable[[bytes, int], None] = lambda lease, epoch: None  # handed over, as this epoch
-        self._draining: list[int] = []  # requests that wait until no agent works here
 
     # tables
 
     def messages(self) -> Mapping[MessageType, Inbound]:
-        return self._direct.table(
-            {
-                MessageType.MOVE_ANSWER: Heard(MoveAnswer, self._on_answer),
-                MessageType.MOVE_COPIED: Heard(MoveCopied, self._on_copied),
-                MessageType.MOVE_ACTIVE: Heard(MoveActive, self._on_active),
-            }
-        )
+        heard = {
+            MessageType.MOVE_ANSWER: Heard(MoveAnswer, self._on_answer),
+            MessageType.MOVE_COPIED: Heard(MoveCopied, self._on_copied),
+            MessageType.MOVE_ACTIVE: Heard(MoveActive, self._on_active),
+        }
+        parties, otherwise = {Sender.DESTINATION: self._is_destination}, {MessageType.MOVE_COPIED: self._say_it_stays}
+        return self._direct.table(guarded(self._context, heard, parties, otherwise))
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {RunCopied: self._run_copied}
@@ -164,22 +195,27 @@ class Moves(Service):
             GetMoves: self._show,
             CancelMove: self._cancel,
             ReclaimMove: self._reclaim,
-            Drain: self._drain,
         }
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is not RecordKind.MOVE:
             return False
         handoff = cbor.decode_as(body, Handoff)
-        move = Move(handoff.move, handoff.agent, handoff.run, to=handoff.to, destination=PeerId(handoff.destination))
+        move = Move(
+            handoff.move,
+            handoff.agent,
+            handoff.run,
+            handoff.conversation,
+            to=handoff.to,
+            destination=PeerId(handoff.destination),
+        )
         move.step, move.root, move.handoff = Step.ACTIVE if handoff.over else Step.RELEASE, handoff.root, handoff
         move.state = MoveState.DONE if handoff.over else MoveState.UNCERTAIN
         self._moves[move.id] = move
         if handoff.back:
-            self._lending.reclaimed(handoff.lease)
+            self._stop_forwarding(handoff)
         else:
-            self._lending.forwarding[handoff.lease] = PeerId(handoff.destination)
-        self.gone(handoff.lease, handoff.epoch)
+            self._roster.forwarding[borrower_of(handoff.run), handoff.lease] = PeerId(handoff.destination)
         return True
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -192,7 +228,6 @@ class Moves(Service):
         for move in self._moves.values():
             if move.state is MoveState.UNCERTAIN:
                 self._hand_over(move, now, out)
-        self._keep_files()
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Whoever got an agent and may not know it hears of it now: nobody works on its task."""
@@ -213,158 +248,215 @@ class Moves(Service):
             if move.state in (MoveState.MOVING, MoveState.UNCERTAIN):
                 yield move.destination, f"the move of {move.agent} to {move.to} is {move.state} at {move.step}"
 
+    def all(self) -> list[Move]:
+        """Every move that is remembered, the oldest first."""
+        return list(self._moves.values())
+
+    def movable(self) -> list[str]:
+        """Agents whose run can go on elsewhere."""
+        return [run.loan.agent.name for run in self._roster.runs.values() if not self._departures.immobile(run)]
+
     # before HANDOFF
 
-    def start(self, agent: str, wanted: str | None, now: Instant, out: Outbox) -> Move | Failure:
-        """Have the run of an agent go on elsewhere."""
-        working = self._lending.working(agent)
-        if isinstance(working, str):
-            return Failure(kind=FailureKind.REJECTED, message=f"{agent} does not move: {working}")
+    def obstacle(self, work: Work, now: Instant) -> str:
+        """Why no node is worth asking now; empty if one is."""
+        request = self._departures.request(bytes(16), work, now)
+        return self._departures.immobile(work) or self._choose(request, None, {}, now)[1]
+
+    def start(self, work: Work, wanted: str | None, now: Instant, out: Outbox) -> Move | Failure:
+        """Have a run or a conversation go on elsewhere."""
+        request = self._departures.request(self._context.rng.bytes(16), work, now)
+        agent, run = request.lease.agent, run_name(work.borrower, request.order.run)
+        if why := self._departures.immobile(work):
+            return Failure(kind=FailureKind.REJECTED, message=f"{agent} does not move: {why}")
         if wanted == self._context.me.name:
             return Failure(kind=FailureKind.USAGE, message=f"{agent} is at {wanted} already: name another swarm")
-        if wanted is not None and (refusal := self._borrowing.refusal(working.type, wanted, now)) is not None:
+        if wanted is not None and (refusal := self._borrowing.refusal(request.type, wanted, now)) is not None:
             return refusal
-        if any(move.run == working.run and move.state is MoveState.MOVING for move in self._moves.values()):
+        if any(move.work is work for move in self._moves.values()):
             return Failure(kind=FailureKind.REJECTED, message=f"{agent} moves already: see `zenmesh migration list`")
-        move = Move(self._context.rng.bytes(16), agent, working.run, wanted=wanted, since=now)
-        self._moves[move.id] = move
+        conversation = "" if isinstance(work, Run) else work.id
+        move = self._moves[request.move] = Move(request.move, agent, run, conversation, work, wanted=wanted)
+        MOVES.step(move.id.hex(), None, Step.REQUEST, out, agent=agent, run=request.order.run)
         self._context.counters["moves_started"] += 1
-        self._ask_next(move, working, "no other node that can be reached has agents of this type", now, out)
+        self._ask_next(move, now, out)
         return move
 
-    def _working(self, move: Move) -> Working | None:
-        """The run that moves; None when it has ended."""
-        working = self._lending.working(move.agent)
-        return None if isinstance(working, str) or working.run != move.run else working
+    def _enter(self, move: Move, then: Step | MoveState, out: Outbox) -> None:
+        was = move.step if move.state is MoveState.MOVING else move.state
+        run = move.run.rpartition("@")[0]
+        MOVES.step(move.id.hex(), was, then, out, run=run, to=move.to or None, why=move.cause or None)
+        if isinstance(then, Step):
+            move.step, move.state = then, MoveState.MOVING
+        else:
+            move.state = then
 
-    def _ask_next(self, move: Move, working: Working, why: str, now: Instant, out: Outbox) -> None:
-        """Ask the next node that has such agents; first those that have a free one, as far as we know."""
-        me = self._context.me.peer
-        want = Want("", working.type, swarm=move.wanted)
-        offers = sorted(self._borrowing.offers(want), key=lambda row: -row[1].free)
-        found = [one for one, _ in offers if one != me and one not in move.tried and self._direct.reaches(one)]
-        if not found:
+    def _work_or_abort(self, move: Move, now: Instant, out: Outbox) -> Work | None:
+        """Return what moves. If that has ended meanwhile, end the move."""
+        if move.work is not None and self._departures.is_current(move.work):
+            return move.work
+        self._abort(move, CONTINUED if move.conversation else OVER, now, out)
+        return None
+
+    def _choose(
+        self, request: MoveRequest, wanted: str | None, tried: Mapping[PeerId, str], now: Instant
+    ) -> tuple[PeerId | None, str]:
+        offers = self._borrowing.offers(Want("", request.type))
+        named = [row for row in offers if wanted in (None, self._context.name_of_peer(row[0]))]
+        return self._departures.choose(request, named, tried, now)
+
+    def _ask_next(self, move: Move, now: Instant, out: Outbox) -> None:
+        """Ask the next node that may have the work. No other node sees the task."""
+        if (work := self._work_or_abort(move, now, out)) is None:
+            return
+        request = self._departures.request(move.id, work, now, asleep=self._lending.is_asleep(work.borrower))
+        peer, why = self._choose(request, move.wanted, move.tried, now)
+        if peer is None:
             self._abort(move, why, now, out)
             return
-        peer = move.destination = found[0]
-        move.tried.append(peer)
-        move.to, move.step = self._context.name_of_peer(peer), Step.VALIDATE
-        request = MoveRequest(
-            move=move.id,
-            type=working.type,
-            version=working.version,
-            borrower=working.borrower,
-            lease=working.lease,
-            order=working.order,
-        )
+        move.destination, move.to = peer, self._context.name_of_peer(peer)
+        self._enter(move, Step.VALIDATE, out)
         self._send(move, MessageType.MOVE_REQUEST, request, now, out)
 
     def _give_up(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
         """Nothing comes from the destination: another one is asked, if this one has got nothing yet."""
-        working = self._working(move)
-        if move.step is Step.VALIDATE and working is not None:
+        if move.step is Step.VALIDATE:
             assert move.destination is not None, "somebody was asked"
             abort = MoveAbort(move=move.id, reason="another node is asked")
             self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
-            self._ask_next(move, working, why, now, out)
+            move.tried[move.destination] = why
+            self._ask_next(move, now, out)
         else:
             self._abort(move, why, now, out)
 
+    def _is_destination(self, peer: PeerId, body: Any) -> bool:
+        move = self._moves.get(body.move)
+        return move is not None and move.destination == peer and move.state is not MoveState.ABORTED
+
+    def _say_it_stays(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
+        """The sender missed the end of the move: this node restarted, or the link broke."""
+        abort = MoveAbort(move=copied.move, reason="the agent stays where it is")
+        self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
+
     def _on_answer(self, peer: PeerId, answer: MoveAnswer, now: Instant, out: Outbox) -> None:
-        move = self._going(peer, answer.move, Step.VALIDATE)
-        if move is None:
+        move = self._moves[answer.move]
+        if move.step is not Step.VALIDATE or (work := self._work_or_abort(move, now, out)) is None:
             return
-        working = self._working(move)
-        if working is None:
-            self._abort(move, OVER, now, out)
-        elif answer.reason:
-            self._ask_next(move, working, f"{move.to}: {answer.reason}", now, out)
-        else:
-            move.step = Step.PREPARE
+        if answer.reason:
+            move.tried[peer] = f"{move.to}: {answer.reason}"
+            self._ask_next(move, now, out)
+            return
+        self._enter(move, Step.ACCEPT, out)
+        for root in self._departures.request(move.id, work, now).directories():
+            self._offer(move, root)
+        if isinstance(work, Run):
+            self._enter(move, Step.PREPARE, out)
             out.add(Instruct(order=CopyRun(run=move.run)))
             self._wait(move, now, OWN_COPY)
+        else:
+            assert work.state is not None, "the conversation is here"
+            move.stopped_at = now
+            self._send_copy(move, work.state, now, out, final=True)
 
     def _run_copied(self, copied: RunCopied, now: Instant, out: Outbox) -> None:
         """The runtime has made a copy; the final one once the agent has stopped."""
-        move = next((m for m in self._moves.values() if m.run == copied.run and m.state is MoveState.MOVING), None)
-        if move is None or move.destination is None:
-            if copied.final:
-                out.add(Instruct(order=ThawRun(run=copied.run)))  # the move was given up meanwhile
-            return
-        if copied.error:
-            gone = self._working(move) is None
-            why = OVER if gone else f"its directory cannot be copied: {copied.error}"
-            self._abort(move, why, now, out)
-            return
-        move.root, move.size = copied.root, copied.size
-        if copied.final:
-            move.step = Step.TRANSFER
-        self._files.offer(copied.root, move.destination)
-        move.offered.append(copied.root)
-        self._keep_files()
-        copy = MoveCopy(move=move.id, root=copied.root, final=copied.final)
-        self._send(move, MessageType.MOVE_COPY, copy, now, out)
+        copying = (Step.PREPARE, Step.CHECKPOINT)
+        moves = [one for one in self._moves.values() if one.run == copied.run and one.state is MoveState.MOVING]
+        move = next((one for one in moves if one.step in copying), None)
+        if move is not None and copied.error:
+            if self._work_or_abort(move, now, out) is not None:
+                self._abort(move, f"its directory cannot be copied: {copied.error}", now, out)
+        elif move is not None and copied.final == (move.step is Step.CHECKPOINT):
+            move.size = copied.size
+            self._send_copy(move, copied.root, now, out, final=copied.final)
+        elif copied.final and not any(one.step is Step.TRANSFER for one in moves):
+            out.add(Instruct(order=ThawRun(run=copied.run)))  # the move that froze it was given up meanwhile
+
+    def _send_copy(self, move: Move, root: bytes, now: Instant, out: Outbox, *, final: bool) -> None:
+        move.root = root
+        self._offer(move, root)
+        if final:
+            self._enter(move, Step.TRANSFER, out)
+        self._send(move, MessageType.MOVE_COPY, MoveCopy(move=move.id, root=root, final=final), now, out)
+
+    def _offer(self, move: Move, root: bytes) -> None:
+        assert move.destination is not None, "somebody was asked"
+        if root not in move.offered:
+            self._files.offer(root, move.destination)
+            move.offered.append(root)
+            self._keep_files()
 
     def _on_copied(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
-        move = self._going(peer, copied.move, Step.PREPARE, Step.TRANSFER)
-        known = self._moves.get(copied.move)
-        if known is None or known.state is MoveState.ABORTED:  # it was started anew, or the link was broken
-            abort = MoveAbort(move=copied.move, reason="the agent stays where it is")
-            self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
-        if move is None or copied.root != move.root:
+        move = self._moves[copied.move]
+        if move.step not in (Step.PREPARE, Step.TRANSFER) or copied.root != move.root:
             return
         if copied.error:
             self._abort(move, f"{move.to}: {copied.error}", now, out)
             return
-        move.sent = move.size
+        if (work := self._work_or_abort(move, now, out)) is None:
+            return
+        move.sent = move.size = move.size or self._served(move)
         if move.step is Step.PREPARE:
-            move.step, move.stopped_at = Step.CHECKPOINT, now
+            move.stopped_at = now
+            self._enter(move, Step.CHECKPOINT, out)
             out.add(Instruct(order=FreezeRun(run=move.run)))
             self._wait(move, now, OWN_COPY)
-            return
-        working = self._working(move)
-        if working is None:
-            self._abort(move, OVER, now, out)
-            return
-        move.step = Step.RELEASE
+        else:
+            self._enter(move, Step.CONFIRM, out)
+            self._release(move, work, peer, now, out)
+
+    # from HANDOFF on
+
+    def _release(self, move: Move, work: Work, to: PeerId, now: Instant, out: Outbox) -> None:
+        """Write down that the work is the destination's, then say so."""
+        lease = self._departures.request(move.id, work, now).lease
+        move.work = None
         move.handoff = Handoff(
             move=move.id,
             agent=move.agent,
             run=move.run,
-            lease=working.lease.id,
-            destination=peer,
+            lease=lease.id,
+            destination=to,
             to=move.to,
             root=move.root,
-            epoch=working.lease.epoch + 1,
+            epoch=min(lease.epoch + 1, MAX_EPOCH),
+            usage=work.usage if isinstance(work, Run) else NO_USAGE,
+            conversation=move.conversation,
         )
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
-        self.gone(move.handoff.lease, move.handoff.epoch)
+        self._enter(move, Step.RELEASE, out)
         self._context.timers.cancel(("move", move.id))
+        if isinstance(work, Run):
+            self._lending.moved(work, to, now, out)
+            out.add(Instruct(order=DropRun(run=move.run)))  # it never runs here again, so its place is free
+        else:
+            self._conversations.moved(work, to, now, out)
         self._hand_over(move, now, out)
-        self._lending.moved(move.agent, peer, now, out)
-        out.add(Instruct(order=DropRun(run=move.run)))  # it never runs here again, so its place is free
 
     def _hand_over(self, move: Move, now: Instant, out: Outbox) -> None:
         """Say HANDOFF, again and again until the destination has answered."""
         handoff = move.handoff
         if handoff is None or handoff.over or move.destination is None:
             return
-        if move.stopped_at is not None and now - move.stopped_at > UNSURE:
-            move.state, move.cause = MoveState.UNCERTAIN, f"{move.to} does not answer"
+        if move.state is MoveState.MOVING and move.stopped_at is not None and now - move.stopped_at > UNSURE:
+            move.cause = f"{move.to} does not answer"
+            self._enter(move, MoveState.UNCERTAIN, out)
             self._tell(move, out)
-        message = MoveHandoff(move=move.id, root=handoff.root, epoch=handoff.epoch)
+        message = MoveHandoff(move=move.id, root=handoff.root, epoch=handoff.epoch, usage=handoff.usage)
         self._direct.send(move.destination, MessageType.MOVE_HANDOFF, message, now, out)
         self._context.timers.set(
             ("handoff", move.id), now + AGAIN, lambda then, late: self._hand_over(move, then, late)
         )
 
     def _on_active(self, peer: PeerId, active: MoveActive, now: Instant, out: Outbox) -> None:
-        move = self._moves.get(active.move)
-        if move is None or move.handoff is None or move.handoff.over or move.destination != peer:
+        move = self._moves[active.move]
+        if move.handoff is None or move.handoff.over:
             return
         move.handoff = msgspec.structs.replace(move.handoff, over=True)
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
-        move.step, move.state, move.cause = Step.ACTIVE, MoveState.DONE, ""
+        move.cause = ""
+        self._enter(move, Step.ACTIVE, out)
+        self._enter(move, MoveState.DONE, out)
         move.pause = 0 if move.stopped_at is None else now - move.stopped_at
         self._context.timers.cancel(("handoff", move.id))
         self._context.counters["moves_done"] += 1
@@ -376,11 +468,12 @@ class Moves(Service):
         if move.state is not MoveState.MOVING:
             return
         if move.destination is not None:
-            abort = MoveAbort(move=move.id, reason=why[:512])
+            abort = MoveAbort(move=move.id, reason=why)
             self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
-        if move.stopped_at is not None:
+        if move.stopped_at is not None and not move.conversation:
             out.add(Instruct(order=ThawRun(run=move.run)))
-        move.state, move.cause = MoveState.ABORTED, why
+        move.work, move.cause = None, why
+        self._enter(move, MoveState.ABORTED, out)
         self._context.counters["moves_aborted"] += 1
         self._over(move, now, out)
 
@@ -395,28 +488,22 @@ class Moves(Service):
         for id_ in over[: max(0, len(over) - KEEP)]:
             handoff = self._moves.pop(id_).handoff
             if handoff is not None:
-                self._lending.reclaimed(handoff.lease)
+                self._stop_forwarding(handoff)
         self._keep_files()
-        self._look_whether_drained(out)
-
-    def _going(self, peer: PeerId, id_: bytes, *steps: Step) -> Move | None:
-        """The move that `peer` speaks of, if it is at one of these steps."""
-        move = self._moves.get(id_)
-        if move is None or move.destination != peer or move.state is not MoveState.MOVING or move.step not in steps:
-            return None
-        return move
 
     def _send(self, move: Move, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> None:
         assert move.destination is not None, "somebody was asked"
-        self._direct.send(move.destination, kind, body, now, out)
-        self._wait(move, now, ANSWER if move.step is Step.VALIDATE else PATIENCE)
+        if self._direct.send(move.destination, kind, body, now, out):
+            self._wait(move, now, ANSWER if move.step is Step.VALIDATE else PATIENCE)
+        else:
+            self._give_up(move, f"{kind.name} could not be sent to {move.to}: see the node's log", now, out)
 
     def _wait(self, move: Move, now: Instant, patience: Instant) -> None:
         """Give the move up after `patience`, unless its copy still travels: that may take hours."""
-        before = self._served(move)
+        before = self._served_in_all(move)
 
         def look(then: Instant, out: Outbox) -> None:
-            if self._served(move) > before:
+            if self._served_in_all(move) > before:
                 self._wait(move, then, patience)
             else:
                 self._give_up(move, f"{move.to}: {move.step} took too long", then, out)
@@ -427,35 +514,42 @@ class Moves(Service):
         """Bytes of its present copy that went to the destination."""
         return 0 if move.destination is None else self._files.served(move.root, move.destination)
 
+    def _served_in_all(self, move: Move) -> int:
+        to = move.destination
+        return 0 if to is None else sum(self._files.served(root, to) for root in move.offered)
+
     def _keep_files(self) -> None:
-        roots = {move.root for move in self._moves.values() if move.state is not MoveState.DONE and move.root}
-        roots |= {root for move in self._moves.values() for root in move.offered}
-        self._files.keep(self.name, sorted(roots))
+        self._files.keep(self.name, [root for move in self._moves.values() for root in move.offered])
+
+    def _stop_forwarding(self, handoff: Handoff) -> None:
+        self._roster.forwarding.pop((borrower_of(handoff.run), handoff.lease), None)
 
     # agents that come back
 
-    def taken(self, peer: PeerId, lease: bytes, now: Instant, out: Outbox) -> None:
+    def handoffs(self, request: MoveRequest) -> list[Handoff]:
+        """The times that this node gave away the lease which now comes here."""
+        given = [move.handoff for move in self._moves.values() if move.handoff is not None]
+        return [one for one in given if (one.lease, borrower_of(one.run)) == (request.lease.id, request.borrower)]
+
+    def taken(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
         """`peer` has the agent of this lease: if it went there from here, it has arrived."""
-        for move in [one for one in self._moves.values() if one.handoff is not None and one.handoff.lease == lease]:
-            self._on_active(peer, MoveActive(move=move.id), now, out)
+        for handoff in self.handoffs(request):
+            if handoff.destination == peer and not handoff.over:
+                self._on_active(peer, MoveActive(move=handoff.move), now, out)
 
-    def is_leaving(self, lease: bytes) -> bool:
-        """Whether the node that the agent was given to has not answered yet."""
-        given = (move.handoff for move in self._moves.values())
-        return any(one is not None and one.lease == lease and not one.over for one in given)
-
-    def back(self, lease: bytes, out: Outbox) -> None:
-        """Whoever asks for an agent that had gone from here is not sent away any more."""
-        self._lending.reclaimed(lease)
-        for move in self._moves.values():
-            if move.handoff is not None and move.handoff.lease == lease and not move.handoff.back:
-                move.handoff = msgspec.structs.replace(move.handoff, back=True)
-                out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
+    def back(self, request: MoveRequest, out: Outbox) -> None:
+        """Stop sending the borrower elsewhere: its agent is here again."""
+        for handoff in self.handoffs(request):
+            self._stop_forwarding(handoff)
+            if not handoff.back:
+                back = self._moves[handoff.move].handoff = msgspec.structs.replace(handoff, back=True)
+                out.persist(RecordKind.MOVE, cbor.encode_struct(back))
 
     # commands
 
     def _move_agent(self, request_id: int, operation: MoveAgent, now: Instant, out: Outbox) -> None:
-        started = self.start(operation.agent, operation.swarm, now, out)
+        work = self._departures.find(operation.agent)
+        started = work if isinstance(work, Failure) else self.start(work, operation.swarm, now, out)
         if isinstance(started, Failure):
             out.add(Reply(request_id=request_id, outcome=started))
         elif operation.wait and started.state is MoveState.MOVING:
@@ -473,6 +567,7 @@ class Moves(Service):
         return {
             "id": move.id.hex(),
             "agent": move.agent,
+            "conversation": move.conversation or None,
             "from": self._context.me.name,
             "to": move.to or None,
             "state": move.state.value,
@@ -519,35 +614,8 @@ class Moves(Service):
         move.handoff = msgspec.structs.replace(move.handoff, over=True, back=True)
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
         self._context.timers.cancel(("handoff", move.id))
-        self._lending.reclaimed(move.handoff.lease)
-        move.state, move.cause = MoveState.ABORTED, f"{move.to} is lost; its task begins anew"
+        self._stop_forwarding(move.handoff)
+        move.cause = f"{move.to} is lost; its task begins anew"
+        self._enter(move, MoveState.ABORTED, out)
         self._over(move, now, out)
         out.add(Reply(request_id=request_id, outcome=Success(result=self.row(move))))
-
-    def _drain(self, request_id: int, operation: Drain, now: Instant, out: Outbox) -> None:
-        """No new work, and whatever is under way goes elsewhere."""
-        self._lending.set_draining(not operation.undo, now, out)
-        rows = []
-        for agent in [] if operation.undo else self._lending.at_work():
-            started = self.start(agent, None, now, out)
-            if isinstance(started, Move):
-                rows.append(self.row(started))
-        if operation.wait and self._lending.at_work():
-            self._draining.append(request_id)
-            self._context.timers.set("drained", now + AGAIN, self._look_again)
-        else:
-            result = {"draining": not operation.undo, "migrations": rows, "working": len(self._lending.at_work())}
-            out.add(Reply(request_id=request_id, outcome=Success(result=result)))
-
-    def _look_again(self, now: Instant, out: Outbox) -> None:
-        self._look_whether_drained(out)
-        if self._draining:
-            self._context.timers.set("drained", now + AGAIN, self._look_again)
-
-    def _look_whether_drained(self, out: Outbox) -> None:
-        if self._draining and not self._lending.at_work():
-            rows = [self.row(move) for move in self._moves.values()]
-            for request_id in self._draining:
-                result = {"draining": True, "migrations": rows, "working": 0}
-                out.add(Reply(request_id=request_id, outcome=Success(result=result)))
-            self._draining.clear()

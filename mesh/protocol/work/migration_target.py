@@ -6,25 +6,38 @@
 A place is reserved first. A staged agent waits for the word of its source, and asks for it: this node starts it after
 HANDOFF alone, and that is durable before the source may forget the agent. When HANDOFF comes late, the borrower may
 have given the agent up and begun its task anew, so it has to ask for the agent first.
+
+Only the borrower can have an agent work for it. Its permit says so in advance. A run without one (its borrower or an
+earlier lender is too old) starts only when the borrower asks for it here.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+from typing import Any
 
 import msgspec
 from msgspec import Struct
 
+from mesh.protocol.agent_io import CheckDependencies, DependenciesChecked
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
-from mesh.protocol.core.service import Inbound, Service
-from mesh.protocol.effects import RecordKind
+from mesh.protocol.core.direct import Direct, Handle, Heard
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.files import Files
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.conversations import MAX_CONVERSATIONS, Conversation
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.roster import Agent, Arriving, LoanState, Run
 from mesh.protocol.work.lending import LEASE_TTL, OWNER_GRACE, Lending
+from mesh.protocol.work.messages import CONVERSATION_S, NO_USAGE, TaskMoved, Usage
 from mesh.protocol.work.migration_messages import (
     MoveAbort,
     MoveActive,
@@ -35,10 +48,33 @@ from mesh.protocol.work.migration_messages import (
     MoveRequest,
 )
 from mesh.protocol.work.migration_source import AGAIN, PATIENCE, Moves
+from mesh.protocol.work.permits import Permit, open_permit
+from mesh.protocol.work.senders import Sender, guarded
+from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import PeerId
-from wire.time import Instant
+from wire.time import SECOND, Instant
 from wire.types import MessageType
+
+
+class Stage(StrEnum):
+    """The states of a move at its destination."""
+
+    RESERVED = "RESERVED"
+    STAGED = "STAGED"
+    TAKEN = "TAKEN"
+    OVER = "OVER"
+
+
+ARRIVALS: Transitions[Stage] = Transitions(
+    TraceKind.MOVE,
+    {
+        None: (Stage.RESERVED,),
+        Stage.RESERVED: (Stage.STAGED, Stage.OVER),
+        Stage.STAGED: (Stage.TAKEN, Stage.OVER),
+        Stage.TAKEN: (Stage.OVER,),
+    },
+)
 
 
 class Staged(Struct, frozen=True, array_like=True, kw_only=True):
@@ -50,6 +86,7 @@ class Staged(Struct, frozen=True, array_like=True, kw_only=True):
     root: Bytes32
     epoch: Natural = 0
     over: bool = False
+    usage: Usage = NO_USAGE
 
 
 @dataclass(slots=True)
@@ -60,51 +97,64 @@ class Arrival:
     request: MoveRequest
     root: bytes = b""
     staged: Staged | None = None
+    stage: Stage | None = None
+    has_extras: bool = False  # the directories that the request names are here
     fresh_until: Instant = 0  # nobody has given it up before
     wanted: bool = False  # the borrower has asked for it on the link that stands
 
     @property
     def ours(self) -> bool:
         """Whether HANDOFF came."""
-        return self.staged is not None and self.staged.epoch > 0
+        return self.stage is Stage.TAKEN
+
+    @property
+    def borrower(self) -> PeerId:
+        return PeerId(self.request.borrower)
 
 
 class Arrivals(Service):
-    """The agents that come to this node."""
+    """The agents and conversations that come to this node."""
 
     name = "arrivals"
 
-    def __init__(self, context: Context, direct: Direct, lending: Lending, files: Files, moves: Moves) -> None:
+    def __init__(self, context: Context, direct: Direct, parts: Parts, lending: Lending, moves: Moves) -> None:
         self._context = context
         self._direct = direct
+        self._parts = parts
+        self._roster = parts.roster
         self._lending = lending
-        self._files = files
         self._moves = moves
         self._arrivals: dict[bytes, Arrival] = {}
-        moves.gone = self._gone
 
     # tables
 
     def messages(self) -> Mapping[MessageType, Inbound]:
-        return self._direct.table(
-            {
-                MessageType.MOVE_REQUEST: Heard(MoveRequest, self._on_request),
-                MessageType.MOVE_COPY: Heard(MoveCopy, self._on_copy),
-                MessageType.MOVE_HANDOFF: Heard(MoveHandoff, self._on_handoff),
-                MessageType.MOVE_ABORT: Heard(MoveAbort, self._on_abort),
-            }
-        )
+        heard = {
+            MessageType.MOVE_REQUEST: Heard(MoveRequest, self._on_request),
+            MessageType.MOVE_COPY: Heard(MoveCopy, self._on_copy),
+            MessageType.MOVE_HANDOFF: Heard(MoveHandoff, self._on_handoff),
+            MessageType.MOVE_ABORT: Heard(MoveAbort, self._on_abort),
+        }
+        parties = {Sender.PERMITTED: self._is_permitted, Sender.SOURCE: self._is_source}
+        otherwise: dict[MessageType, Handle] = {
+            MessageType.MOVE_REQUEST: self._not_permitted,
+            MessageType.MOVE_HANDOFF: self._say_active,
+        }
+        return self._direct.table(guarded(self._context, heard, parties, otherwise))
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {DependenciesChecked: self._dependencies_checked}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is not RecordKind.ARRIVAL:
             return False
         staged = cbor.decode_as(body, Staged)
-        self._arrivals.pop(staged.request.move, None)
+        request, stage = staged.request, Stage.TAKEN if staged.epoch else Stage.STAGED
+        self._arrivals.pop(request.move, None)
         if staged.epoch:
-            self._lending.reclaimed(staged.request.lease.id)
+            self._roster.forwarding.pop((PeerId(request.borrower), request.lease.id), None)
         if not staged.over:
-            arrival = Arrival(PeerId(staged.source), staged.request, staged.root, staged)
-            self._arrivals[staged.request.move] = arrival
+            self._arrivals[request.move] = Arrival(PeerId(staged.source), request, staged.root, staged, stage)
         return True
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -115,10 +165,9 @@ class Arrivals(Service):
     def begin(self, now: Instant, out: Outbox) -> None:
         """What came goes on once its borrower asks for it here: a disk that was restored from an older copy does not
         know that the agent has left since."""
-        self._lending.finished = self._run_finished
-        self._lending.wanted = self._run_wanted
+        self._arrivals = {id_: one for id_, one in self._arrivals.items() if not self._has_left(one)}
         for arrival in self._arrivals.values():
-            self._lending.expected[arrival.request.lease.id] = None
+            self._expect(arrival, now)
             if arrival.ours:
                 self._give_up_later(arrival, now)
             else:
@@ -134,9 +183,9 @@ class Arrivals(Service):
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         """What is not whole here does not come any more: its source has given the move up as well."""
         for arrival in self._arrivals.values():
-            arrival.wanted &= arrival.request.borrower != link.peer
+            arrival.wanted &= arrival.borrower != link.peer
         for arrival in [one for one in self._arrivals.values() if one.source == link.peer and one.staged is None]:
-            self._forget(arrival, now, out)
+            self._forget(arrival, "the link to its source broke", now, out)
 
     def under_way(self) -> Iterator[tuple[PeerId | None, str]]:
         """Each agent that has not come yet: its source, and a sentence on it."""
@@ -144,61 +193,162 @@ class Arrivals(Service):
             if not arrival.ours:
                 yield arrival.source, f"an agent waits for {arrival.request.order.run}, which has not come"
 
-    # before HANDOFF
+    # who may send what
+
+    def _permit(self, request: MoveRequest) -> Permit | None:
+        return open_permit(self._context, request.order.permit, PeerId(request.borrower))
+
+    def _is_permitted(self, peer: PeerId, request: MoveRequest) -> bool:
+        order = request.order
+        if order.lease != request.lease.id or order.files is not None or order.resumes != (request.state is not None):
+            return False
+        if not order.permit:  # only old nodes lose a permit, and with it all that they do not know
+            old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, PeerId(request.borrower)))
+            return old and not (order.needs() or order.conversation or request.idle_s)
+        permit = self._permit(request)
+        if permit is None or permit.type != request.type or not permit.admits(self._context.swarm_of(peer)):
+            return False
+        if request.idle_s:
+            return (permit.run, permit.conversation) == (order.run, order.conversation)
+        return permit.covers(order)
+
+    def _not_permitted(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
+        self._answer(peer, request, "the task has no valid permit of its borrower", now, out)
+
+    def _is_source(self, peer: PeerId, body: Any) -> bool:
+        arrival = self._arrivals.get(body.move)
+        return arrival is not None and arrival.source == peer
+
+    # whether it may come
 
     def _on_request(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        known = self._arrivals.get(request.move)
-        if known is not None:
+        if request.move in self._arrivals:
             return  # it was repeated
-        self._settle(peer, request.lease.id, now, out)
-        borrower = PeerId(request.borrower)
-        if request.lease.id in self._lending.expected or self._moves.is_leaving(request.lease.id):
-            agent, reason = "", "an earlier move of this agent is not over here"
-        elif not self._direct.reaches(borrower):
-            agent, reason = "", "the swarm that the agent works for cannot be reached from here"
+        self._settle(peer, request, now, out)
+        agent = self._conflict(peer, request) or self._agent_for(request, now)
+        if isinstance(agent, str):
+            self._answer(peer, request, agent, now, out)
+            return
+        arrival = self._arrivals[request.move] = Arrival(peer, request)
+        self._enter(arrival, Stage.RESERVED, out)
+        self._expect(arrival, now)
+        if not request.idle_s:
+            self._lending.reserve(agent, request.lease, arrival.borrower, now, out)
+        if request.dependencies:
+            check = CheckDependencies(check=request.move, type=request.type, dependencies=request.dependencies)
+            out.add(Instruct(order=check))
         else:
-            agent, reason = self._lending.reserve(request.lease, request.type, request.version, borrower, now, out)
-        if agent:
-            self._arrivals[request.move] = Arrival(peer, request)
-            self._lending.expected[request.lease.id] = None
-        answer = MoveAnswer(move=request.move, agent=agent, reason=reason[:512])
+            self._answer(peer, request, "", now, out)
+
+    def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
+        """A node that sends an agent here has taken it, if it came from here; and has given up its earlier moves."""
+        self._moves.taken(peer, request, now, out)
+        for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
+            if arrival.source == peer and not arrival.ours:
+                self._forget(arrival, "its source began another move", now, out)
+
+    def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
+        """Why this move cannot begin, whatever agents there are."""
+        lease, borrower = request.lease.id, PeerId(request.borrower)
+        leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
+        if leaving or lease in self._roster.arriving or lease in self._roster.loans:
+            return "an earlier move of this agent is not over here"
+        if request.state is not None and self._parts.conversations.held(borrower, request.order.conversation):
+            return "it has this conversation already"
+        if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
+            return "too many moves are under way"
+        if not (self._direct.reaches(borrower) or (request.asleep and request.order.permit)):
+            return "the swarm that the agent works for cannot be reached from here"
+        return ""
+
+    def _agent_for(self, request: MoveRequest, now: Instant) -> Agent | str:
+        """Return an agent that can go on with the work, or why there is none."""
+        if why := self._refusal(request, now):
+            return why
+        agents = [agent for agent in self._roster.of_type(request.type) if agent.free or request.idle_s]
+        other = f"of another version than {request.version!r}" if agents else "busy"
+        fitting = [agent for agent in agents if agent.version == request.version]
+        return fitting[0] if fitting else f"all agents of type {request.type} are {other}"
+
+    def _refusal(self, request: MoveRequest, now: Instant) -> str:
+        """Apply the borrower's demands, and the rules that hold for any lease here."""
+        borrower, permit = PeerId(request.borrower), self._permit(request)
+        entitlement, availability = self._parts.entitlement, self._parts.availability
+        if why := entitlement.refusal(borrower, request.type, request.budget_milli):
+            return why
+        pool = self._roster.pools[request.type]
+        if permit is not None:
+            cost_milli, at_ms = entitlement.cost_milli(borrower, pool), self._context.chain_ms(now)
+            if why := permit.objection(self._context.me.swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
+                return why
+        if pool.preset != request.preset:
+            return f"its agents of type {pool.type} have another preset"
+        if availability.draining:
+            return DRAINS
+        if not request.idle_s and entitlement.room(borrower) <= 0:
+            return "the borrower has as many agents there as one member may have at once"
+        pause = availability.pause(borrower, pool, now)
+        return "" if pause is None else pause.reason
+
+    def _dependencies_checked(self, checked: DependenciesChecked, now: Instant, out: Outbox) -> None:
+        arrival = self._arrivals.get(checked.check)
+        if arrival is None or arrival.stage is not Stage.RESERVED:
+            return
+        why = f"it lacks what the agent needs: {', '.join(checked.missing)}" if checked.missing else ""
+        if why:
+            self._forget(arrival, why, now, out)
+        self._answer(arrival.source, arrival.request, why, now, out)
+
+    def _answer(self, peer: PeerId, request: MoveRequest, refusal: str, now: Instant, out: Outbox) -> None:
+        loan = None if refusal else self._roster.loans.get(request.lease.id)
+        answer = MoveAnswer(move=request.move, agent="" if loan is None else loan.agent.name, reason=refusal)
         self._direct.send(peer, MessageType.MOVE_ANSWER, answer, now, out)
 
-    def _settle(self, peer: PeerId, lease: bytes, now: Instant, out: Outbox) -> None:
-        """Whoever has an agent that it wants to send here has taken it, if it came from here; and does not speak of
-        an earlier move any more."""
-        self._moves.taken(peer, lease, now, out)
-        for arrival in [one for one in self._arrivals.values() if one.request.lease.id == lease]:
-            if arrival.source == peer and not arrival.ours:
-                self._forget(arrival, now, out)
+    def _expect(self, arrival: Arrival, now: Instant) -> None:
+        """Tell the other services what comes. No source can hold an agent for longer than a lease lasts."""
+        request = arrival.request
+        self._roster.arriving[request.lease.id] = Arriving(
+            arrival.borrower,
+            request.order.conversation,
+            wanted=partial(self._wanted, arrival),
+            ended=partial(self._forget, arrival, "its run has ended"),
+            left=partial(self._remove, arrival),  # the record of the next HANDOFF says so after a restart
+        )
+        longest_s = self._parts.entitlement.longest_s(arrival.source, request.lease.duration_s)
+        self._context.timers.set(("expected", request.move), now + longest_s * SECOND, partial(self._late, arrival))
+
+    # before HANDOFF
 
     def _on_copy(self, peer: PeerId, copy: MoveCopy, now: Instant, out: Outbox) -> None:
-        arrival = self._arrivals.get(copy.move)
-        if arrival is None or arrival.source != peer or arrival.staged is not None:
+        arrival = self._arrivals[copy.move]
+        if arrival.stage is Stage.RESERVED:
+            extras = [] if arrival.has_extras else arrival.request.directories()
+            arrival.root = copy.root
+            self._keep_files()
+            self._fetch(arrival, copy, list(dict.fromkeys([*extras, copy.root])), "", now, out)
+
+    def _fetch(
+        self, arrival: Arrival, copy: MoveCopy, roots: list[bytes], error: str, now: Instant, out: Outbox
+    ) -> None:
+        """Fetch one directory after the other, then answer."""
+        if arrival.stage is not Stage.RESERVED or arrival.root != copy.root:
             return
-        arrival.root = copy.root
-        self._keep_files()
-
-        def here(error: str, then: Instant, late: Outbox) -> None:
-            if self._arrivals.get(copy.move) is not arrival:
-                return
-            if copy.final and not error:
-                self._stage(arrival, Staged(source=peer, request=arrival.request, root=copy.root), late)
-                arrival.fresh_until = then + self._context.config.profile.contact_window
-                self._ask_later(arrival, then)
-            copied = MoveCopied(move=copy.move, root=copy.root, error=error[:512])
-            self._direct.send(peer, MessageType.MOVE_COPIED, copied, then, late)
-
-        self._files.fetch(copy.root, peer, here, now, out)
-
-    def _stage(self, arrival: Arrival, staged: Staged, out: Outbox) -> None:
-        arrival.staged = staged
-        out.persist(RecordKind.ARRIVAL, cbor.encode_struct(staged))
+        if roots and not error:
+            self._parts.files.fetch(
+                roots[0], arrival.source, partial(self._fetch, arrival, copy, roots[1:]), now, out
+            )
+            return
+        arrival.has_extras = not error
+        if copy.final and not error:
+            self._save(arrival, Staged(source=arrival.source, request=arrival.request, root=copy.root), out)
+            self._enter(arrival, Stage.STAGED, out)
+            arrival.fresh_until = now + self._context.config.profile.contact_window
+            self._ask_later(arrival, now)
+        self._direct.send(arrival.source, MessageType.MOVE_COPIED, MoveCopied(copy.move, copy.root, error), now, out)
 
     def _ask(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        staged = arrival.staged
-        if staged is not None and not staged.epoch:
-            copied = MoveCopied(move=arrival.request.move, root=staged.root)
+        if arrival.stage is Stage.STAGED:
+            copied = MoveCopied(move=arrival.request.move, root=arrival.root)
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)
 
     def _ask_later(self, arrival: Arrival, now: Instant) -> None:
@@ -206,95 +356,157 @@ class Arrivals(Service):
         given it up as well, and its task begins anew."""
 
         def ask(then: Instant, out: Outbox) -> None:
-            staged = arrival.staged
-            if self._arrivals.get(arrival.request.move) is not arrival or staged is None or staged.epoch:
-                return
             if self._direct.reaches(arrival.source):
                 self._ask(arrival, then, out)
                 self._ask_later(arrival, then)
             else:
-                self._forget(arrival, then, out)
+                self._late(arrival, then, out)
 
         self._context.timers.set(("arrival", arrival.request.move), now + PATIENCE, ask)
 
+    def _late(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
+        """Free the agent. A staged conversation stays: its source may have handed it over, and deleted its copy."""
+        if arrival.ours:
+            return
+        forget = partial(self._forget, arrival, "it did not come in time")
+        if arrival.stage is Stage.STAGED and arrival.request.state is not None:
+            self._unreserve(arrival, now, out)
+            self._context.timers.set(("arrival", arrival.request.move), now + CONVERSATION_S * SECOND, forget)
+        else:
+            forget(now, out)
+
     def _on_abort(self, peer: PeerId, abort: MoveAbort, now: Instant, out: Outbox) -> None:
-        arrival = self._arrivals.get(abort.move)
-        if arrival is not None and arrival.source == peer and not arrival.ours:
-            self._forget(arrival, now, out)
+        arrival = self._arrivals[abort.move]
+        if not arrival.ours:
+            self._forget(arrival, "its source gave the move up", now, out)
 
     # from HANDOFF on
 
     def _on_handoff(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
         """From now on it is ours. That is durable before the source may forget the agent."""
-        arrival = self._arrivals.get(handoff.move)
-        staged = None if arrival is None or arrival.source != peer else arrival.staged
-        if arrival is not None and staged is not None and not staged.epoch:
-            self._stage(arrival, msgspec.structs.replace(staged, epoch=handoff.epoch), out)
+        arrival = self._arrivals[handoff.move]
+        request, epoch = arrival.request, max(1, handoff.epoch)
+        if arrival.staged is not None and not arrival.ours:
+            self._take_conversation(arrival, epoch, now, out)
+            self._enter(arrival, Stage.TAKEN, out)
             self._context.counters["moves_taken"] += 1
-            self._moves.back(arrival.request.lease.id, out)
-            if arrival.wanted or now < arrival.fresh_until:
-                self._go_on(arrival, now, out)
+            if request.idle_s:
+                self._forget(arrival, "the conversation is here", now, out)
             else:
+                self._save(arrival, msgspec.structs.replace(arrival.staged, epoch=epoch, usage=handoff.usage), out)
+                self._moves.back(request, out)
                 self._give_up_later(arrival, now)
+                if arrival.wanted or (request.order.permit and now < arrival.fresh_until):
+                    self._go_on(arrival, now, out)
+        self._say_active(peer, handoff, now, out)
+
+    def _say_active(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
+
+    def _take_conversation(self, arrival: Arrival, epoch: int, now: Instant, out: Outbox) -> None:
+        """Keep the state of the last whole turn. If a turn that moved with it is lost, it begins anew from there."""
+        request, conversations = arrival.request, self._parts.conversations
+        if request.state is None or conversations.held(arrival.borrower, request.order.conversation):
+            return
+        conversation = Conversation(
+            borrower=arrival.borrower,
+            id=request.order.conversation,
+            type=request.type,
+            version=request.version,
+            preset=request.preset,
+            state=request.state,
+            ends_ms=self._context.wall_ms(now) + min(request.idle_s or CONVERSATION_S, CONVERSATION_S) * 1000,
+            run=request.order.run,
+            permit=request.order.permit,
+            epoch=epoch,
+            dependencies=request.dependencies,
+            confined=request.confined,
+        )
+        conversations.keep(conversation, now, out)
+        if request.idle_s:
+            conversations.announce(conversation, now, out)
 
     def _go_on(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
         """Start the agent from what it left; after a start of this node, as soon as one is ready for it."""
         request, staged = arrival.request, arrival.staged
         if staged is None or self._arrivals.get(request.move) is not arrival:
             return
-        borrower, lease = PeerId(request.borrower), msgspec.structs.replace(request.lease, epoch=staged.epoch)
-        if not self._lending.holds(lease.id):
-            self._lending.reserve(lease, request.type, request.version, borrower, now, out)
-        if self._lending.holds(lease.id):
-            self._context.timers.cancel(("arrival", request.move))
-            self._context.timers.cancel(("go on", request.move))
-            self._lending.go_on(lease, request.order, staged.root, now, out)
-        else:
-            at = now + AGAIN
-            self._context.timers.set(("go on", request.move), at, lambda then, late: self._go_on(arrival, then, late))
+        loan = self._roster.loans.get(request.lease.id)
+        if loan is None:
+            if why := self._refusal(request, now):
+                self._forget(arrival, why, now, out)
+                return
+            if isinstance(found := self._agent_for(request, now), str):
+                self._context.timers.set(("go on", request.move), now + AGAIN, partial(self._go_on, arrival))
+                return
+            loan = self._lending.reserve(found, request.lease, arrival.borrower, now, out)
+        self._cancel_timers(arrival)
+        agent, order = loan.agent, request.order
+        agent.epoch = max(agent.epoch, staged.epoch)
+        loan.lease, loan.budget_milli = msgspec.structs.replace(loan.lease, epoch=agent.epoch), request.budget_milli
+        run = Run(
+            order,
+            loan,
+            agent.pool,
+            request.key or order.key,
+            confined=request.confined,
+            checkpoint=staged.root,
+            moved=TaskMoved(order.permit, agent.epoch, agent.name) if order.permit else None,
+            spent_before=staged.usage,
+        )
+        self._lending.resume(run, now, out)
 
-    def _run_wanted(self, peer: PeerId, lease: bytes, now: Instant, out: Outbox) -> None:
-        """A borrower asks for a run that has not begun here: it may start as soon as it is ours."""
-        for arrival in self._arrivals.values():
-            if arrival.request.lease.id == lease and arrival.request.borrower == peer:
-                arrival.wanted = True
-                if arrival.ours:
-                    self._give_up_later(arrival, now)
-                    self._go_on(arrival, now, out)
+    def _wanted(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
+        """The borrower asks for a run that has not begun here: it may start as soon as it is ours."""
+        arrival.wanted = True
+        if arrival.ours:
+            self._give_up_later(arrival, now)
+            self._go_on(arrival, now, out)
 
     def _give_up_later(self, arrival: Arrival, now: Instant) -> None:
-        """Without a question for so long nobody waits for it."""
-
-        def give_up(then: Instant, out: Outbox) -> None:
-            if self._arrivals.get(arrival.request.move) is arrival:
-                self._forget(arrival, then, out)
-
+        give_up = partial(self._forget, arrival, "its borrower did not ask for it")
         self._context.timers.set(("arrival", arrival.request.move), now + LEASE_TTL + OWNER_GRACE, give_up)
 
-    def _run_finished(self, lease: bytes, now: Instant, out: Outbox) -> None:
-        """A run has ended: one that came from elsewhere needs its checkpoint no more."""
-        for arrival in [one for one in self._arrivals.values() if one.request.lease.id == lease]:
-            self._forget(arrival, now, out)
+    def _has_left(self, arrival: Arrival) -> bool:
+        """Return True if this node handed the agent on after it came."""
+        came = 0 if arrival.staged is None else arrival.staged.epoch
+        return any(0 < came < handoff.epoch for handoff in self._moves.handoffs(arrival.request))
 
-    def _gone(self, lease: bytes, epoch: int) -> None:
-        """An agent that had come here has left, as `epoch`. The record of its HANDOFF says that, too."""
-        for id_, arrival in list(self._arrivals.items()):
-            came = 0 if arrival.staged is None else arrival.staged.epoch
-            if arrival.request.lease.id == lease and 0 < came < epoch:
-                del self._arrivals[id_]
-                self._lending.expected.pop(lease, None)
+    # bookkeeping
 
-    def _forget(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
+    def _enter(self, arrival: Arrival, stage: Stage, out: Outbox, why: str | None = None) -> None:
+        request, source = arrival.request, self._context.name_of_peer(arrival.source)
+        arrival.stage = ARRIVALS.step(
+            request.move.hex(), arrival.stage, stage, out, run=request.order.run, source=source, why=why
+        )
+
+    def _save(self, arrival: Arrival, staged: Staged, out: Outbox) -> None:
+        arrival.staged = staged
+        out.persist(RecordKind.ARRIVAL, cbor.encode_struct(staged))
+
+    def _forget(self, arrival: Arrival, why: str, now: Instant, out: Outbox) -> None:
         """It has done its run, or does not come."""
-        del self._arrivals[arrival.request.move]
-        lease = arrival.request.lease.id
-        self._lending.expected.pop(lease, None)
+        self._remove(arrival)
+        self._enter(arrival, Stage.OVER, out, why)
         if arrival.staged is not None:
-            out.persist(RecordKind.ARRIVAL, cbor.encode_struct(msgspec.structs.replace(arrival.staged, over=True)))
-        if not arrival.ours:
-            self._lending.unreserve(lease, now, out)
+            self._save(arrival, msgspec.structs.replace(arrival.staged, over=True), out)
+        self._unreserve(arrival, now, out)
+
+    def _unreserve(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
+        loan = self._roster.loans.get(arrival.request.lease.id)
+        if loan is not None and loan.state is LoanState.RESERVED:
+            self._lending.end(loan, "", now, out)
+
+    def _remove(self, arrival: Arrival) -> None:
+        del self._arrivals[arrival.request.move]
+        self._roster.arriving.pop(arrival.request.lease.id, None)
+        self._cancel_timers(arrival)
         self._keep_files()
 
+    def _cancel_timers(self, arrival: Arrival) -> None:
+        for timer in ("arrival", "expected", "go on"):
+            self._context.timers.cancel((timer, arrival.request.move))
+
     def _keep_files(self) -> None:
-        self._files.keep(self.name, sorted({arrival.root for arrival in self._arrivals.values() if arrival.root}))
+        copied = [arrival for arrival in self._arrivals.values() if arrival.root]
+        self._parts.files.keep(self.name, [root for one in copied for root in (one.root, *one.request.directories())])

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
-from mesh.protocol.work.messages import MAX_PERMIT, Conversation, Run, TaskOrder
+from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Conversation, Run, TaskOrder
 from wire import cbor, cose
 from wire.errors import RemoteError
 from wire.ids import PeerId, sha256
@@ -44,6 +44,16 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
     def admits(self, swarm: bytes | None) -> bool:
         """Return True if this swarm may have the task."""
         return swarm is not None and (self.swarms is None or swarm in self.swarms)
+
+    def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
+        """Why the work may not move to this swarm; empty if it may. `idle`: it is a conversation between turns."""
+        if not self.admits(swarm):
+            return "the borrower did not name it with --to"
+        if self.budget_milli is not None and cost_milli > self.budget_milli:
+            return (
+                f"it costs {cost_milli / 1000:g} an hour, and the borrower's budget is {self.budget_milli / 1000:g}"
+            )
+        return "the borrower's permit has expired" if at_ms > self.until_ms + idle * CONVERSATION_S * 1000 else ""
 
 
 def with_permit(
@@ -93,4 +103,4 @@ def _keys_of(context: Context, peer: PeerId) -> list[bytes]:
 
 
 def _digest(order: TaskOrder) -> bytes:
-    return sha256(cbor.encode([order.task, order.key, order.input, order.max_tokens, order.calls]))
+    return sha256(cbor.encode([order.task, order.key, order.input, order.input_files, order.max_tokens, order.calls]))

@@ -88,10 +88,11 @@ class Ledger(Service):
         row = self._rows.get(self._account(True, borrower, type_, now))
         return 0 if row is None else row.usage.total
 
-    def lent_today(self, now: Instant) -> Usage:
-        """Tokens that this node's agents used today."""
-        today = self._context.wall_ms(now) // DAY_MS
-        return sum((row.usage for key, row in self._rows.items() if key.lent and key.day == today), NO_USAGE)
+    def workload(self) -> Mapping[str, int]:
+        return {
+            name: sum((row.usage for key, row in self._rows.items() if key.lent is lent), NO_USAGE).total
+            for name, lent in (("tokens_lent", True), ("tokens_borrowed", False))
+        }
 
     def _account(self, lent: bool, peer: PeerId, type_: str, now: Instant) -> Account:
         return Account(self._context.wall_ms(now) // DAY_MS, lent, self._context.swarm_of(peer) or b"", type_)
@@ -102,7 +103,7 @@ class Ledger(Service):
         before = self._rows.get(account)
         if before is None:
             self._rows = {key: row for key, row in self._rows.items() if key.day > account.day - KEEP_DAYS}
-        usage = more if before is None else before.usage + more
+        usage = (NO_USAGE if before is None else before.usage) + more
         row = self._rows[account] = Spent(account, self._context.name_of_peer(peer), usage, quota)
         out.persist(RecordKind.USAGE, cbor.encode_struct(row))
 

@@ -1,0 +1,194 @@
+"""Draining: moving work away, after `zenmesh drain` and at the end of a pool's hours.
+
+A drain is durable, and lasts until `drain --undo`. Runs and conversations that cannot go stay, and the drain says
+why. It tries them again, less and less often: a failed move may have interrupted the agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+import msgspec
+from msgspec import Struct
+
+from mesh.protocol.agent_io import LocalTime, PoolsChanged
+from mesh.protocol.commands import ServiceOperation, Success, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.effects import RecordKind, Reply
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.commands import Drain
+from mesh.protocol.work.lender.departures import Work
+from mesh.protocol.work.lender.offers import LOOK_AT_CLOCK
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.roster import Run
+from mesh.protocol.work.lending import Lending
+from mesh.protocol.work.migration_source import Move, Moves, MoveState
+from wire import cbor
+from wire.time import MILLISECOND, Instant, seconds
+
+LOOK_WHILE_MOVING = seconds(0.25)
+LOOK = seconds(2)
+FIRST_RETRY = seconds(15)
+LAST_RETRY = seconds(900)
+CONVERSATIONS_AT_ONCE = 8
+
+
+@operation("drain/status")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetDrain(ServiceOperation):
+    """How far a drain is: what moves, what stays, and why."""
+
+
+class Drained(Struct, frozen=True, array_like=True):
+    """The body of a DRAIN record."""
+
+    draining: bool
+
+
+@dataclass(slots=True)
+class _Attempts:
+    """What was tried for one run or conversation."""
+
+    move: Move | None = None
+    obstacle: str = ""
+    due: Instant = 0
+    pause: Instant = FIRST_RETRY
+
+    @property
+    def cause(self) -> str:
+        """Why it stays; empty while it moves, or waits for its turn."""
+        return self.obstacle or ("" if self.move is None else self.move.cause)
+
+
+class Draining(Service):
+    """Starts the moves that a drain or a closed pool calls for."""
+
+    name = "draining"
+
+    def __init__(self, context: Context, parts: Parts, lending: Lending, moves: Moves) -> None:
+        self._context = context
+        self._parts = parts
+        self._availability = parts.availability
+        self._lending = lending
+        self._moves = moves
+        self._attempts: dict[Work, _Attempts] = {}
+        self._waiters: list[int] = []
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {Drain: self._drain, GetDrain: self._show}
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {PoolsChanged: self._pools_changed, LocalTime: self._local_time}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.DRAIN:
+            return False
+        self._availability.set_draining(cbor.decode_as(body, Drained).draining)
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.DRAIN, cbor.encode_struct(Drained(True)))] if self._availability.draining else []
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._look(now, out)
+
+    def warnings(self, now: Instant) -> Iterable[str]:
+        if self._availability.draining:
+            yield "this node drains and takes no new work; `zenmesh drain --undo` ends that"
+
+    def _pools_changed(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
+        self._lending.reconfigure(notice, now, out)
+        self._attempts.clear()
+        self._look(now, out)
+
+    def _local_time(self, notice: LocalTime, now: Instant, out: Outbox) -> None:
+        self._availability.set_zone(notice.utc_offset_s)
+        self._look(now, out)
+
+    def _drain(self, request_id: int, operation: Drain, now: Instant, out: Outbox) -> None:
+        self._availability.set_draining(not operation.undo)
+        out.persist(RecordKind.DRAIN, cbor.encode_struct(Drained(not operation.undo)))
+        before = {move.id for move in self._moves.all()}
+        self._attempts.clear()
+        for run in [] if operation.undo else list(self._parts.roster.runs.values()):
+            self._start(run, self._attempts.setdefault(run, _Attempts()), now, out)  # a failed move is listed too
+        if operation.wait:
+            self._waiters.append(request_id)
+        self._look(now, out)
+        if not operation.wait:
+            self._reply(request_id, [move for move in self._moves.all() if move.id not in before], out)
+
+    def _show(self, request_id: int, operation: GetDrain, now: Instant, out: Outbox) -> None:
+        self._look(now, out)
+        self._reply(request_id, self._moves.all(), out)
+
+    def _look(self, now: Instant, out: Outbox) -> None:
+        """Start the moves that are due, and answer those who wait for the end."""
+        self._parts.offers.publish(now, out)
+        everything: list[Work] = [*self._parts.roster.runs.values(), *self._parts.conversations.between_turns()]
+        self._attempts = {
+            work: self._attempts.get(work) or _Attempts() for work in everything if self._must_leave(work, now)
+        }
+        moving = {move.work: move for move in self._moves.all() if move.work is not None}
+        room = CONVERSATIONS_AT_ONCE - len(moving)
+        for work, attempts in self._attempts.items():
+            if work in moving:
+                attempts.move, attempts.obstacle = moving[work], ""
+            elif now >= attempts.due and (room > 0 or isinstance(work, Run)):
+                attempts.obstacle = self._moves.obstacle(work, now)
+                attempts.due = now + (LOOK if isinstance(work, Run) else FIRST_RETRY)
+                if not attempts.obstacle:
+                    self._start(work, attempts, now, out)
+                    room -= 1
+        if not self._availability.draining or not (self._parts.roster.runs or self._moving()):
+            for request_id in self._waiters:
+                self._reply(request_id, self._moves.all(), out)
+            self._waiters.clear()
+        self._look_later(now)
+
+    def _look_later(self, now: Instant) -> None:
+        changes = [self._availability.changes_ms(pool, now) for pool in self._parts.roster.pools.values()]
+        wall_ms = self._context.wall_ms(now)
+        waits = [min(LOOK_AT_CLOCK, (at_ms - wall_ms) * MILLISECOND) for at_ms in changes if at_ms is not None]
+        if self._attempts or self._availability.draining:
+            waits.append(LOOK_WHILE_MOVING if self._moving() else LOOK)
+        if waits:
+            self._context.timers.set("draining", now + min(waits), self._look)
+
+    def _must_leave(self, work: Work, now: Instant) -> bool:
+        pool = self._parts.roster.pools.get(work.pool.type if isinstance(work, Run) else work.type)
+        closed = pool is not None and not self._availability.is_open(work.borrower, pool, now)
+        return closed or self._availability.draining
+
+    def _start(self, work: Work, attempts: _Attempts, now: Instant, out: Outbox) -> None:
+        started = self._moves.start(work, None, now, out)
+        if isinstance(started, Move):
+            attempts.move, attempts.due = started, now + attempts.pause
+            attempts.pause = min(2 * attempts.pause, LAST_RETRY)
+
+    def _moving(self) -> int:
+        """Moves that are under way, or wait for their turn."""
+        queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
+        return queued + sum(move.state is MoveState.MOVING for move in self._moves.all())
+
+    def _reply(self, request_id: int, moves: list[Move], out: Outbox) -> None:
+        staying = [
+            {
+                "agent": work.loan.agent.name if isinstance(work, Run) else None,
+                "conversation": None if isinstance(work, Run) else work.id,
+                "for": self._context.name_of_peer(work.borrower),
+                "cause": attempts.cause,
+            }
+            for work, attempts in self._attempts.items()
+            if attempts.cause
+        ]
+        result = {
+            "draining": self._availability.draining,
+            "migrations": [self._moves.row(move) for move in moves],
+            "working": len(self._parts.roster.runs),
+            "moving": self._moving(),
+            "staying": staying,
+        }
+        out.add(Reply(request_id=request_id, outcome=Success(result=result)))

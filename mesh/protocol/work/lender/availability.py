@@ -1,0 +1,106 @@
+"""When a borrower has to wait although agents are free: a drain, the pool's hours, its quota, or trouble."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from mesh.protocol.agent_io import Pool
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.sendable import clipped
+from mesh.protocol.schedule import DAY_S, parse_schedule
+from mesh.protocol.work.usage import DAY_MS, Ledger
+from wire.ids import PeerId
+from wire.time import Instant
+
+DRAINS = "it drains, and takes no new work"
+
+_WEEKDAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")  # 1970 began on a Thursday
+
+
+class Pause(NamedTuple):
+    """Why a borrower gets no agent of a pool, and until when."""
+
+    reason: str
+    until_ms: int
+
+
+class Availability:
+    """Judges by the wall clock. Hours and quotas do not bind this node's own tasks."""
+
+    def __init__(self, context: Context, ledger: Ledger) -> None:
+        self._context = context
+        self._ledger = ledger
+        self._utc_offset_s = 0
+        self._pauses: dict[tuple[PeerId, str], Pause] = {}  # by borrower: none can cause a pause for others
+        self.draining = False
+
+    def set_draining(self, draining: bool) -> None:
+        """Take no new work, or take work again."""
+        self.draining = draining
+
+    def set_zone(self, utc_offset_s: int) -> None:
+        """Take the machine's time zone."""
+        self._utc_offset_s = utc_offset_s
+
+    def pause(self, peer: PeerId, pool: Pool, now: Instant) -> Pause | None:
+        """Return what `peer` has to wait for, if anything."""
+        wall_ms = self._context.wall_ms(now)
+        if not self.is_open(peer, pool, now):
+            opens_ms = self.changes_ms(pool, now) or 0
+            hours, cost = clipped(pool.available, 200), pool.cost_milli / 1000
+            reason = f"it is lent {hours}; the next window opens {self._clock(opens_ms)}, at {cost:g} an hour"
+            return Pause(reason, opens_ms)
+        if self.tokens_left(peer, pool, now) == 0:
+            return self._quota_pause(pool, now)
+        pause = self._pauses.get((peer, pool.type))
+        return pause if pause is not None and wall_ms < pause.until_ms else None
+
+    def is_open(self, peer: PeerId, pool: Pool, now: Instant) -> bool:
+        """Return True inside the pool's hours."""
+        if not pool.available or peer == self._context.me.peer:
+            return True
+        return parse_schedule(pool.available).is_open(self._context.wall_ms(now) // 1000 + self._utc_offset_s)
+
+    def changes_ms(self, pool: Pool, now: Instant) -> int | None:
+        """When the pool next opens or closes."""
+        if not pool.available:
+            return None
+        wall_s = self._context.wall_ms(now) // 1000
+        wait_s = parse_schedule(pool.available).changes_in_s(wall_s + self._utc_offset_s)
+        return None if wait_s is None else (wall_s + wait_s) * 1000
+
+    def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
+        """What is left of today's quota; None where there is no quota."""
+        if not (pool.model_api and pool.tokens_per_day) or peer == self._context.me.peer:
+            return None
+        return max(0, pool.tokens_per_day - self._ledger.spent_today(peer, pool.type, now))
+
+    def troubled(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
+        """Pause after a run failed through no fault of its task."""
+        pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
+        return pause
+
+    def exhausted(self, peer: PeerId, pool: Pool, now: Instant) -> Pause:
+        """Pause until the next day: the rest of the quota does not pay for one request."""
+        pause = self._pauses[peer, pool.type] = self._quota_pause(pool, now)
+        return pause
+
+    def reconfigured(self) -> None:
+        """End the pauses that runs caused: the lender may have mended the key, or raised the quota."""
+        self._pauses.clear()
+
+    def _quota_pause(self, pool: Pool, now: Instant) -> Pause:
+        renews_ms = (self._context.wall_ms(now) // DAY_MS + 1) * DAY_MS
+        reason = f"the quota of {pool.tokens_per_day:,} tokens a day is used up until {self._clock(renews_ms)}"
+        return Pause(reason, renews_ms)
+
+    def _clock(self, wall_ms: int) -> str:
+        """A time like "Mon 19:00 UTC+02:00"."""
+        offset_s = self._utc_offset_s
+        day, time_s = divmod(wall_ms // 1000 + offset_s, DAY_S)
+        zone = f"{'+' if offset_s > 0 else '-'}{_hours(abs(offset_s))}" if offset_s else ""
+        return f"{_WEEKDAYS[day % 7]} {_hours(time_s)} UTC{zone}"
+
+
+def _hours(seconds: int) -> str:
+    return f"{seconds // 3600:02}:{seconds // 60 % 60:02}"

@@ -1,0 +1,185 @@
+"""Conversations: the state that an agent left after a turn, kept for the borrower's next turn.
+
+A conversation belongs to one borrower. It is durable before the result of its turn leaves. It ends seven days after
+its last turn. When it moves, it leaves a forwarding address for the rest of that time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.service import Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Bytes32, Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.roster import Roster, Run
+from mesh.protocol.work.messages import CONVERSATION_S, TaskMoved
+from wire import cbor
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MessageType
+
+MAX_CONVERSATIONS = 200  # of one borrower with one pool; the one with the oldest last turn ends first
+LOOK_FOR_OLD = seconds(600)
+
+
+class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of a CONVERSATION record. `agent`, `run`, `permit` and `epoch` are those of its last turn."""
+
+    borrower: PeerId
+    id: str
+    type: str
+    version: str
+    preset: str
+    state: Bytes32 | None  # None: it has moved, or ended
+    ends_ms: Natural
+    agent: str = ""  # empty: it has moved here, and had no turn since
+    run: str = ""
+    permit: bytes = b""
+    epoch: Natural = 0
+    dependencies: tuple[str, ...] = ()
+    confined: bool = False  # it may quote a lender's project
+    moved_to: str = ""
+
+
+class Absent(NamedTuple):
+    """Why the next turn cannot start here now."""
+
+    reason: str
+    moved_to: str = ""
+    gone: bool = False
+
+
+class Conversations(Service):
+    """The conversations that this node keeps."""
+
+    name = "conversations"
+
+    def __init__(self, context: Context, direct: Direct, roster: Roster, files: Files) -> None:
+        self._context = context
+        self._direct = direct
+        self._roster = roster
+        self._files = files
+        self._kept: dict[tuple[PeerId, str], Conversation] = {}  # the last one changed is last
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.CONVERSATION:
+            return False
+        self._put(cbor.decode_as(body, Conversation))
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.CONVERSATION, cbor.encode_struct(one)) for one in self._kept.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._expire(now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        for one in self.between_turns():
+            if one.borrower == link.peer and not one.agent:
+                self.announce(one, now, out)
+
+    def held(self, borrower: PeerId, id_: str) -> Conversation | None:
+        """Return a conversation whose state is here."""
+        one = self._kept.get((borrower, id_))
+        return None if one is None or one.state is None else one
+
+    def between_turns(self) -> list[Conversation]:
+        """Conversations that are here, and that no agent works on."""
+        here = [one for one in self._kept.values() if one.state is not None]
+        return [one for one in here if self._roster.turn_of(one.borrower, one.id) is None]
+
+    def absent(self, borrower: PeerId, id_: str, type_: str) -> Absent | None:
+        """Return None if the next turn can start from the kept state."""
+        one, pool, me = self._kept.get((borrower, id_)), self._roster.pools.get(type_), self._context.me.name
+        if self._roster.turn_of(borrower, id_) is not None:
+            return Absent("another turn of the conversation is running")
+        if one is not None and one.state is not None:
+            if one.type == type_ and pool is not None and pool.preset == one.preset:
+                return None
+            return Absent(f"{me} no longer lends the agent that had this conversation", gone=True)
+        if any((work.borrower, work.conversation) == (borrower, id_) for work in self._roster.arriving.values()):
+            return Absent(f"the conversation is on its way to {me}")
+        if one is not None:
+            name = self._context.name_of_peer(PeerId(one.moved_to))
+            return Absent(f"the conversation has moved to {name}", moved_to=one.moved_to)
+        days = CONVERSATION_S // (24 * 3600)
+        rule = f"it keeps your last {MAX_CONVERSATIONS}, each for {days} days after its last turn"
+        return Absent(f"{me} no longer has the conversation: {rule}", gone=True)
+
+    def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox) -> bool:
+        """Keep the new state, or else that of the turn before. Return False if there is neither."""
+        before = self.held(run.borrower, run.order.conversation) if run.order.resumes else None
+        state = state or (None if before is None else before.state)
+        if state is None or not run.order.conversation:
+            return False
+        self.keep(self._after(run, state, now), now, out)
+        return True
+
+    def turn_moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
+        """Leave a forwarding address for a conversation that moved in the middle of a turn."""
+        if run.order.conversation:
+            self.moved(self._after(run, None, now), to, now, out)
+
+    def moved(self, one: Conversation, to: PeerId, now: Instant, out: Outbox) -> None:
+        """Replace a conversation by a forwarding address."""
+        self.keep(replace(one, state=None, permit=b"", moved_to=to), now, out)
+
+    def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
+        """Write a conversation down."""
+        self._save(one, out)
+        alike = [other for other in self._kept.values() if (other.borrower, other.type) == (one.borrower, one.type)]
+        alike.sort(key=lambda other: other.ends_ms)
+        self._end(alike[:-MAX_CONVERSATIONS], out)
+        self._expire(now, out)
+
+    def announce(self, one: Conversation, now: Instant, out: Outbox) -> None:
+        """Tell the borrower that its conversation has moved here."""
+        self._direct.send(one.borrower, MessageType.TASK_MOVED, TaskMoved(one.permit, one.epoch), now, out)
+
+    def _after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
+        agent = run.loan.agent
+        return Conversation(
+            borrower=run.borrower,
+            id=run.order.conversation,
+            type=run.pool.type,
+            version=agent.version,
+            preset=run.pool.preset,
+            state=state,
+            ends_ms=self._context.wall_ms(now) + CONVERSATION_S * 1000,
+            agent=agent.name,
+            run=run.order.run,
+            permit=run.order.permit,
+            epoch=run.loan.lease.epoch,
+            dependencies=agent.dependencies,
+            confined=run.confined,
+        )
+
+    def _expire(self, now: Instant, out: Outbox) -> None:
+        wall_ms = self._context.wall_ms(now)
+        self._end([one for one in self._kept.values() if one.ends_ms <= wall_ms], out)
+        self._files.keep(self.name, [one.state for one in self._kept.values() if one.state is not None])
+        if self._kept:
+            self._context.timers.set("conversations", now + LOOK_FOR_OLD, self._expire)
+
+    def _end(self, old: list[Conversation], out: Outbox) -> None:
+        for one in old:
+            if self._roster.turn_of(one.borrower, one.id) is None:
+                self._save(replace(one, state=None, permit=b"", moved_to=""), out)
+
+    def _save(self, one: Conversation, out: Outbox) -> None:
+        self._put(one)
+        out.persist(RecordKind.CONVERSATION, cbor.encode_struct(one))
+
+    def _put(self, one: Conversation) -> None:
+        self._kept.pop((one.borrower, one.id), None)
+        if one.state is not None or one.moved_to:
+            self._kept[one.borrower, one.id] = one

@@ -1,0 +1,161 @@
+"""What may leave this node, and where to.
+
+MOVE_REQUEST holds the task's input, so the source judges a destination before it asks: by the borrower's permit, the
+lender's `move_to`, and the destination's features.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import Mode
+from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.features import Feature
+from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.conversations import Conversation
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.roster import Run
+from mesh.protocol.work.messages import CONVERSATION_S, Lease, Offer, TaskOrder
+from mesh.protocol.work.migration_messages import MoveRequest
+from mesh.protocol.work.permits import Permit, open_permit
+from wire.ids import PeerId
+from wire.time import Instant
+
+Work = Run | Conversation  # a conversation moves alone only between two turns
+
+REASONS_SHOWN = 4
+NOBODY = "no other node that can be reached has agents of this type"
+
+
+class Departures:
+    """Judges moves at their source; it keeps nothing."""
+
+    def __init__(self, context: Context, direct: Direct, parts: Parts) -> None:
+        self._context = context
+        self._direct = direct
+        self._roster = parts.roster
+        self._entitlement = parts.entitlement
+        self._conversations = parts.conversations
+
+    def find(self, name: str) -> Work | Failure:
+        """What `migrate NAME` means: an agent's run, else its last conversation; or a conversation by its id."""
+        agent, idle = self._roster.agents.get(name), self._conversations.between_turns()
+        found: list[Work]
+        if agent is not None:
+            found = [agent.run] if agent.run is not None else [one for one in idle if one.agent == name][-1:]
+            why = "it has no task"
+        else:
+            runs = [run for run in self._roster.runs.values() if run.order.conversation.startswith(name)]
+            found = [*runs, *(one for one in idle if one.id.startswith(name))] if len(name) >= 4 else []
+            there = ", ".join(one.name for one in self._roster.present()) or "none"
+            why = "several conversations begin so" if found else f"there is no such agent here; there are: {there}"
+        if len(found) != 1:
+            return Failure(kind=FailureKind.REJECTED, message=f"{name} does not move: {why}")
+        return found[0]
+
+    def immobile(self, work: Work) -> str:
+        """Why it can move nowhere; empty if it can move."""
+        if not isinstance(work, Run):
+            return ""
+        if work.pool.mode is Mode.ONCE:
+            return "a plain program cannot go on elsewhere; agents that speak JSON lines can"
+        return "" if work.started else "its task has not started yet"
+
+    def is_current(self, work: Work) -> bool:
+        """Return False once the run has ended, or the conversation has begun another turn."""
+        if isinstance(work, Run):
+            return self._roster.runs.get(work.name) is work
+        unchanged = self._conversations.held(work.borrower, work.id) is work
+        return unchanged and self._roster.turn_of(work.borrower, work.id) is None
+
+    def request(self, move: bytes, work: Work, now: Instant, *, asleep: bool = False) -> MoveRequest:
+        """Describe the work for a destination."""
+        request = self._of_run(move, work, now) if isinstance(work, Run) else self._of_conversation(move, work, now)
+        return replace(request, asleep=asleep)
+
+    def choose(
+        self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
+    ) -> tuple[PeerId | None, str]:
+        """Return the next node to ask, those with free agents first; or None, and why each is out."""
+        reasons = list(tried.values())
+        for peer, offer in sorted(offers, key=lambda row: -row[1].free):
+            if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
+                why = self._lender_objects(request, peer) or self._borrower_objects(request, peer, offer, now)
+                if not why and offer.total:
+                    return peer, ""
+                reasons.append(f"{self._context.name_of_peer(peer)}: {why or DRAINS}")
+        return None, "; ".join(reasons[:REASONS_SHOWN]) or NOBODY
+
+    def _lender_objects(self, request: MoveRequest, peer: PeerId) -> str:
+        pool, swarm = self._roster.pools.get(request.type), self._context.swarm_of(peer)
+        names = None if pool is None else pool.move_to
+        if names is None:
+            return "the agent has read a lender's project; name the swarm in move_to" if request.confined else ""
+        if "*" in names or (swarm is not None and self._entitlement.is_named(swarm, names)):
+            return ""
+        return "move_to does not name it"
+
+    def _borrower_objects(self, request: MoveRequest, peer: PeerId, offer: Offer, now: Instant) -> str:
+        cost_milli = 0 if peer == request.borrower else offer.cost_milli
+        permit = open_permit(self._context, request.order.permit, PeerId(request.borrower))
+        if permit is not None:
+            swarm, at_ms = self._context.swarm_of(peer), self._context.chain_ms(now)
+            if why := permit.objection(swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
+                return why
+        elif request.order.permit:
+            return "the task has no valid permit of its borrower"
+        elif request.budget_milli is not None and cost_milli > request.budget_milli:
+            return "it costs more than the borrower's budget"
+        missing = [feature for feature in _needs(request, permit) if not self._direct.knows(peer, feature)]
+        return f"its zenmesh is too old for this task (it lacks {', '.join(missing)})" if missing else ""
+
+    def _of_run(self, move: bytes, run: Run, now: Instant) -> MoveRequest:
+        loan, order = run.loan, run.order
+        before = self._conversations.held(run.borrower, order.conversation) if order.resumes else None
+        return MoveRequest(
+            move=move,
+            type=run.pool.type,
+            version=loan.agent.version,
+            borrower=run.borrower,
+            lease=replace(loan.lease, duration_s=loan.left_s(now)),
+            order=replace(order, files=None),
+            key=run.key,
+            preset=run.pool.preset,
+            dependencies=loan.agent.dependencies,
+            state=None if before is None else before.state,
+            confined=run.confined,
+            budget_milli=None if order.permit else loan.budget_milli,
+        )
+
+    def _of_conversation(self, move: bytes, one: Conversation, now: Instant) -> MoveRequest:
+        """It has no lease and no task, so the id of the move stands for both."""
+        left_s = max(1, min(CONVERSATION_S, (one.ends_ms - self._context.wall_ms(now)) // 1000))
+        order = TaskOrder(move, one.run, move.hex(), move.hex(), b"", left_s)
+        return MoveRequest(
+            move=move,
+            type=one.type,
+            version=one.version,
+            borrower=one.borrower,
+            lease=Lease(move, one.agent or one.type, one.epoch, 0, 0, left_s),
+            order=replace(order, permit=one.permit, conversation=one.id, resumes=True),
+            preset=one.preset,
+            dependencies=one.dependencies,
+            state=one.state,
+            idle_s=left_s,
+            confined=one.confined,
+        )
+
+
+def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
+    """An old node drops the permit, and could pass the task on at any cost: only `--to` accepts that risk."""
+    only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
+    used = {
+        Feature.PERMITS: only_a_budget or request.confined or request.key not in ("", request.order.key),
+        Feature.CONVERSATIONS: bool(request.preset),
+        Feature.DEPENDENCIES: bool(request.dependencies),
+    }
+    return list(dict.fromkeys([*request.order.needs(), *(feature for feature, needed in used.items() if needed)]))

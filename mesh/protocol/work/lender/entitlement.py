@@ -1,0 +1,127 @@
+"""What a swarm may borrow here, for how long, and who comes first.
+
+The pools in the configuration say to whom they are lent at all, the policy of the federation how much one swarm may
+have, and a decision of the queens gives agents beyond that. Among those who wait, the decided priority counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from consensus.governance.actions import AllocateAgents, read_directive
+from mesh.protocol.agent_io import Pool
+from mesh.protocol.core.context import Context
+from mesh.protocol.work.commands import PRIORITIES
+from mesh.protocol.work.lender.roster import Loan, Roster
+from mesh.protocol.work.messages import LeaseRequest
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant
+
+DEFAULT_AGENTS = 5  # that one member may have at once, unless `set_policy` decided otherwise
+DEFAULT_DURATION_S = 2 * 3600
+
+
+class Allocation(NamedTuple):
+    """What is left of a decision on agents."""
+
+    agents: int
+    left_s: int
+
+
+class Entitlement:
+    """Judges the requests of borrowers; it keeps nothing."""
+
+    def __init__(self, context: Context, roster: Roster) -> None:
+        self._context = context
+        self._roster = roster
+
+    def may_borrow(self, peer: PeerId, pool: Pool) -> bool:
+        """Whether the pool is lent to the swarm of `peer` at all."""
+        if peer == self._context.me.peer:
+            return True
+        swarm = self._context.swarm_of(peer)
+        if swarm is None:
+            return False
+        types = self._context.chain.standing.policy_of(swarm).allowed_types
+        if types is not None and pool.type not in types:
+            return False
+        return ("*" in pool.lend_to and not pool.runs_code) or self.is_named(swarm, pool.lend_to)
+
+    def may_keep(self, loan: Loan) -> bool:
+        """Return True while the configuration allows new tasks on this lease."""
+        return not loan.agent.retired and self.may_borrow(loan.borrower, loan.agent.pool)
+
+    def is_named(self, swarm: SwarmId, names: Sequence[str]) -> bool:
+        """Return True if a list of the configuration has the swarm's id, or a name that only this swarm ever had."""
+        name = self._context.name_of(swarm)
+        return swarm.hex() in names or (name in names and not self._is_reused(name))
+
+    def warnings(self) -> Iterator[str]:
+        """Names in the configuration that admit nobody, because they have changed hands."""
+        for pool in self._roster.pools.values():
+            for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
+                member = self._context.chain.state.membership.by_name(name)
+                if member is not None and self._is_reused(name):
+                    yield (
+                        f"the pool {pool.type} names {name}, but another swarm had that name before: if you trust "
+                        f"today's {name}, replace the name in config.toml by its id {member.swarm.hex()}"
+                    )
+
+    def _is_reused(self, name: str) -> bool:
+        return sum(member.name == name for member in self._context.chain.state.membership.everyone.values()) > 1
+
+    def cost_milli(self, peer: PeerId, pool: Pool) -> int:
+        """What an agent costs `peer` for an hour."""
+        return 0 if peer == self._context.me.peer else pool.cost_milli
+
+    def priority(self, peer: PeerId) -> int:
+        """The priority that the queens decided for a swarm."""
+        swarm = self._context.swarm_of(peer)
+        names = ("", "") if swarm is None else (self._context.name_of(swarm), swarm.hex())
+        priorities = self._context.chain.standing.priorities
+        found = [priorities[key] for name in names if (key := ("swarm", name)) in priorities]
+        return PRIORITIES.index(found[0] if found else "normal")
+
+    def refusal(self, peer: PeerId, type_: str, budget_milli: int | None) -> str:
+        """Why `peer` cannot have such an agent even if one is free; empty if it can."""
+        pool, name = self._roster.pools.get(type_), self._context.name_of_peer(peer)
+        if pool is None or not self.may_borrow(peer, pool):
+            return f"{self._context.me.name} lends no agents of type {type_} to {name}"
+        if budget_milli is not None and self.cost_milli(peer, pool) > budget_milli:
+            return f"an agent of type {type_} costs {pool.cost_milli / 1000:g} an hour here"
+        return ""
+
+    def room(self, peer: PeerId) -> int:
+        """How many more agents `peer` may have."""
+        if peer == self._context.me.peer:
+            return len(self._roster.agents)
+        swarm = self._context.swarm_of(peer)
+        if swarm is None:
+            return 0
+        most = self._context.chain.standing.policy_of(swarm).max_agents
+        lent = sum(self._context.swarm_of(loan.borrower) == swarm for loan in self._roster.loans.values())
+        return (DEFAULT_AGENTS if most is None else most) - lent
+
+    def longest_s(self, peer: PeerId, wanted_s: int) -> int:
+        """For how long `peer` may have an agent."""
+        swarm = self._context.swarm_of(peer)
+        if swarm is None or peer == self._context.me.peer:
+            return wanted_s
+        decided_ms = self._context.chain.standing.policy_of(swarm).max_duration_ms
+        return min(wanted_s, DEFAULT_DURATION_S if decided_ms is None else max(1, decided_ms // 1000))
+
+    def decided(self, peer: PeerId, request: LeaseRequest, now: Instant) -> Allocation | None:
+        """What is left of the agents that the queens gave to `peer`. Only `lend_to` overrules such a decision."""
+        directive = self._context.chain.standing.directives.get(request.decision or b"")
+        if directive is None or self.refusal(peer, request.type, None):
+            return None
+        lent = sum(loan.decision == request.decision for loan in self._roster.loans.values())
+        details = read_directive(directive)
+        if not isinstance(details, AllocateAgents) or details.agent_type != request.type:
+            return None
+        parties = self._context.me.swarm.hex(), (self._context.swarm_of(peer) or b"").hex()
+        left_ms = directive.time_ms + details.duration_ms - self._context.chain_ms(now)
+        if (details.lender, details.borrower) != parties or left_ms < 1000 or lent >= details.count:
+            return None
+        return Allocation(details.count - lent, left_ms // 1000)

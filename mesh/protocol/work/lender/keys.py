@@ -1,0 +1,88 @@
+"""Task keys as agents see them: two borrowers never share one.
+
+Agents save their progress under a task's key, and two borrowers may both say `--key nightly`. The first swarm to use
+a key with a pool keeps it as it is. Any other swarm gets the key with a suffix of its own, the same each time.
+
+A Bloom filter for each swarm remembers the keys that it owns. It has a fixed size and never forgets a key. Its only
+mistake is harmless: a suffix on a key that needed none.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Natural
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+from wire.ids import PeerId, sha256
+from wire.time import Instant, seconds
+
+FILTER_BYTES = 64 * 1024  # one needless suffix in 35,000 after 10,000 keys of another swarm
+HASHES = 4
+WRITE_AFTER = seconds(0.1)  # so that no task waits for the disk
+
+_SUFFIXED = re.compile(r"--[0-9a-f]{32}\Z")
+
+
+class OwnedKeys(Struct, frozen=True, array_like=True):
+    """The body of a KEYS record: new bits of a swarm's filter, or all of it in a snapshot."""
+
+    swarm: bytes
+    bits: tuple[Natural, ...] = ()
+    whole: bytes = b""
+
+
+class Keys(Service):
+    """Which swarm owns which key."""
+
+    name = "keys"
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._filters: dict[bytes, bytearray] = {}
+        self._unsaved: dict[bytes, list[int]] = {}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.KEYS:
+            return False
+        owned = cbor.decode_as(body, OwnedKeys)
+        if owned.whole:
+            self._filters[owned.swarm] = bytearray(owned.whole)
+        self._set(owned.swarm, owned.bits)
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        for swarm, whole in self._filters.items():
+            yield RecordKind.KEYS, cbor.encode_struct(OwnedKeys(swarm, whole=bytes(whole)))
+
+    def for_agent(self, borrower: PeerId, type_: str, key: str, now: Instant) -> str:
+        """Return the key that the agent gets."""
+        swarm, folded = self._context.swarm_of(borrower) or b"", key.casefold()  # as some file systems do
+        digest = sha256(cbor.encode([type_, folded]))
+        bits = [int.from_bytes(digest[4 * n : 4 * n + 4]) % (8 * FILTER_BYTES) for n in range(HASHES)]
+        owners = [one for one, held in self._filters.items() if all(held[bit // 8] >> bit % 8 & 1 for bit in bits)]
+        if any(owner != swarm for owner in owners) or _SUFFIXED.search(folded):
+            return f"{key[:94]}--{sha256(swarm, key.encode()).hex()[:32]}"
+        if not owners:
+            if not self._unsaved:
+                self._context.timers.set("keys", now + WRITE_AFTER, self._save)
+            self._set(swarm, bits)
+            self._unsaved.setdefault(swarm, []).extend(bits)
+        return key
+
+    def _set(self, swarm: bytes, bits: Iterable[int]) -> None:
+        if swarm not in self._filters:
+            self._filters[swarm] = bytearray(FILTER_BYTES)
+        for bit in bits:
+            self._filters[swarm][bit // 8] |= 1 << bit % 8
+
+    def _save(self, now: Instant, out: Outbox) -> None:
+        for swarm, bits in self._unsaved.items():
+            out.persist(RecordKind.KEYS, cbor.encode_struct(OwnedKeys(swarm, tuple(bits))))
+        self._unsaved.clear()

@@ -1,0 +1,118 @@
+"""AGENT_OFFERS: telling each member what it can have, and who hears of a free agent first.
+
+Among borrowers that wait, the priority that the queens decided for a swarm counts first, then that of its request. A
+request gains one level whenever another borrower is served before it, so urgent tasks starve nobody.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+
+from mesh.protocol.agent_io import Pool
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.commands import PRIORITIES
+from mesh.protocol.work.lender.availability import Availability
+from mesh.protocol.work.lender.entitlement import Entitlement
+from mesh.protocol.work.lender.roster import Roster
+from mesh.protocol.work.messages import AgentOffers, LeaseRequest, Offer
+from wire.ids import PeerId
+from wire.time import MILLISECOND, Instant, seconds
+from wire.types import MessageType
+
+HEAD_START = seconds(0.05)  # of a borrower over the next in rank
+OFFERS_PAUSE = seconds(2)  # between two AGENT_OFFERS to a member that does not wait
+LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
+
+
+class Offers:
+    """What each member was told, and who waits."""
+
+    def __init__(
+        self, context: Context, direct: Direct, roster: Roster, entitlement: Entitlement, availability: Availability
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._roster = roster
+        self._entitlement = entitlement
+        self._availability = availability
+        self._told: dict[PeerId, tuple[Instant, AgentOffers]] = {}
+        self._waiting: dict[PeerId, dict[str, int]] = {}  # the priority of its request for each type
+        self._passed_over: Counter[tuple[PeerId, str]] = Counter()
+
+    def of(self, peer: PeerId, now: Instant) -> AgentOffers:
+        """The pools that `peer` may borrow from."""
+        pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_borrow(peer, pool)]
+        return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
+
+    def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Tell a member anew."""
+        self._told.pop(peer, None)
+        self._tell(peer, now, out)
+
+    def unlinked(self, peer: PeerId) -> None:
+        """A member without a link waits no more."""
+        self._waiting.pop(peer, None)
+
+    def waits(self, peer: PeerId, request: LeaseRequest) -> None:
+        """Note a request that found all agents busy."""
+        self._waiting.setdefault(peer, {})[request.type] = min(request.priority, len(PRIORITIES) - 1)
+
+    def served(self, peer: PeerId, type_: str) -> None:
+        """Note a grant."""
+        self._passed_over.update((other, type_) for other in self._waiters(type_))
+        self._passed_over.pop((peer, type_), None)
+
+    def others_wait(self, peer: PeerId, type_: str) -> bool:
+        """Return True if another borrower waits for an agent of this type."""
+        return any(other != peer for other in self._waiters(type_))
+
+    def publish(self, now: Instant, out: Outbox) -> None:
+        """Tell everybody what has changed: those who wait by rank, the others now and then."""
+        for peer in [self._context.me.peer, *(link.peer for link in self._context.links.members())]:
+            if behind := min((self._behind(peer, type_) for type_ in self._waiting.get(peer, ())), default=0):
+                self._context.timers.set(("offers", peer), now + behind * HEAD_START, partial(self._tell, peer))
+            else:
+                self._tell(peer, now, out)
+
+    def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
+        agents = [] if self._availability.draining else self._roster.of_type(pool.type)
+        paused, resumes_ms = self._availability.pause(peer, pool, now) or ("", 0)
+        return Offer(
+            type=pool.type,
+            total=len(agents),
+            free=0 if paused else sum(agent.free for agent in agents),
+            cost_milli=self._entitlement.cost_milli(peer, pool),
+            max_duration_s=pool.max_duration_s,
+            tags=pool.tags,
+            paused=paused,
+            resumes_ms=resumes_ms,
+        )
+
+    def _waiters(self, type_: str) -> list[PeerId]:
+        return [peer for peer, types in self._waiting.items() if type_ in types]
+
+    def _behind(self, peer: PeerId, type_: str) -> int:
+        """How many ranks are ahead of this borrower."""
+        ranks = {
+            one: (self._entitlement.priority(one), self._waiting[one][type_] + self._passed_over[one, type_])
+            for one in self._waiters(type_)
+        }
+        return len({rank for rank in ranks.values() if rank > ranks[peer]})
+
+    def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        offers, again = self.of(peer, now), partial(self._tell, peer)
+        if resumes := [offer.resumes_ms for offer in offers.offers if offer.paused]:
+            wait = min(LOOK_AT_CLOCK, (min(resumes) - self._context.wall_ms(now)) * MILLISECOND)
+            self._context.timers.set(("offers resume", peer), now + wait, again)
+        at, last = self._told.get(peer, (0, AgentOffers(offers=())))
+        awaited = any(offer.free and offer.type in self._waiting.get(peer, ()) for offer in offers.offers)
+        if offers == last and not awaited:
+            return
+        if not awaited and peer != self._context.me.peer and peer in self._told and now < at + OFFERS_PAUSE:
+            self._context.timers.set(("offers", peer), at + OFFERS_PAUSE, again)
+        elif self._direct.send(peer, MessageType.AGENT_OFFERS, offers, now, out):
+            self._told[peer] = now, offers
+            self._waiting.pop(peer, None)

@@ -1,0 +1,115 @@
+"""Live output on its way to the borrower: numbered, bounded, and repeated until it is acknowledged.
+
+One TASK_OUTPUT for each run is in flight. Lines that come meanwhile travel together in the next one, so a talkative
+agent cannot flood the link. When the borrower falls too far behind, the oldest lines are dropped.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.sendable import clipped
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.roster import Run, run_name
+from mesh.protocol.work.messages import MAX_LINE, MAX_LINES, OutputAck, OutputLine, TaskOutput
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import KIB, MessageType
+
+MAX_BUFFERED = 512 * KIB  # of text for one run
+MAX_ENDED = 32  # runs that are over here, and whose last lines are not acknowledged
+AGAIN = seconds(10)
+
+
+@dataclass(slots=True, eq=False)
+class _Stream:
+    """The lines of one run that are not acknowledged."""
+
+    borrower: PeerId
+    run: str
+    id: int
+    lines: deque[OutputLine] = field(default_factory=deque)
+    first: int = 0  # the number of lines[0]
+    size: int = 0
+    awaited: int = 0  # the acknowledgement of the message in flight; 0: there is none
+
+    def append(self, line: OutputLine) -> None:
+        self.lines.append(line)
+        self.size += len(line.text.encode())
+        while self.size > MAX_BUFFERED or len(self.lines) > MAX_LINES:
+            self.drop_before(self.first + 1)
+
+    def drop_before(self, number: int) -> None:
+        while self.lines and self.first < number:
+            self.size -= len(self.lines.popleft().text.encode())
+            self.first += 1
+
+
+class LiveOutput:
+    """The streams of all runs."""
+
+    def __init__(self, context: Context, direct: Direct) -> None:
+        self._context = context
+        self._direct = direct
+        self._open: dict[str, _Stream] = {}
+        self._ended: list[_Stream] = []
+
+    def write(self, run: Run, lines: Iterable[tuple[str, str]], now: Instant, out: Outbox) -> None:
+        """Take what an agent wrote."""
+        if self._direct.reaches(run.borrower) and not self._direct.knows(run.borrower, Feature.LIVE_OUTPUT):
+            return
+        if run.name not in self._open:
+            self._open[run.name] = _Stream(run.borrower, run.order.run, self._context.rng.randbelow(1 << 48))
+        stream = self._open[run.name]
+        for kind, text in lines:
+            for start in range(0, len(text) or 1, MAX_LINE):
+                stream.append(OutputLine(clipped(kind, 16), clipped(text[start : start + MAX_LINE], 4 * MAX_LINE)))
+        if not stream.awaited:
+            self._send(stream, now, out)
+
+    def close(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Send the last lines at once: they precede the result."""
+        stream = self._open.pop(run.name, None)
+        if stream is None or not stream.lines:
+            return
+        self._ended.append(stream)
+        if len(self._ended) > MAX_ENDED:
+            self._ended.pop(0).lines.clear()
+        if stream.awaited < stream.first + len(stream.lines):
+            self._send(stream, now, out)
+
+    def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Repeat what the last link may have lost."""
+        for stream in (*self._ended, *self._open.values()):
+            if stream.borrower == peer:
+                self._send(stream, now, out)
+
+    def has(self, name: str) -> bool:
+        """Return True while a run has a stream."""
+        return bool(self._streams_of(name))
+
+    def on_ack(self, peer: PeerId, ack: OutputAck, now: Instant, out: Outbox) -> None:
+        """Forget what the borrower has, and send what came since."""
+        for stream in self._streams_of(run_name(peer, ack.run)):
+            if stream.id == ack.stream:
+                stream.drop_before(ack.next)
+                if ack.next >= stream.awaited:
+                    self._send(stream, now, out)
+        self._ended = [stream for stream in self._ended if stream.lines]
+
+    def _streams_of(self, name: str) -> list[_Stream]:
+        return [one for one in (*self._ended, *self._open.values()) if run_name(one.borrower, one.run) == name]
+
+    def _send(self, stream: _Stream, now: Instant, out: Outbox) -> None:
+        self._context.timers.cancel(("output", stream.id))
+        stream.awaited = stream.first + len(stream.lines) if stream.lines else 0
+        if stream.lines:
+            message = TaskOutput(stream.run, stream.id, stream.first, tuple(stream.lines))
+            if self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, message, now, out):
+                self._context.timers.set(("output", stream.id), now + AGAIN, partial(self._send, stream))

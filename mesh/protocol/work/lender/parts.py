@@ -1,0 +1,29 @@
+"""What the lender's services share: leases, runs, moves and the drain all read and use these parts."""
+
+from __future__ import annotations
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.availability import Availability
+from mesh.protocol.work.lender.conversations import Conversations
+from mesh.protocol.work.lender.entitlement import Entitlement
+from mesh.protocol.work.lender.keys import Keys
+from mesh.protocol.work.lender.metering import Metering
+from mesh.protocol.work.lender.offers import Offers
+from mesh.protocol.work.lender.roster import Roster
+from mesh.protocol.work.usage import Ledger
+
+
+class Parts:
+    """Each part knows only those before it."""
+
+    def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:
+        self.files = files
+        self.roster = Roster(context)
+        self.entitlement = Entitlement(context, self.roster)
+        self.availability = Availability(context, ledger)
+        self.offers = Offers(context, direct, self.roster, self.entitlement, self.availability)
+        self.metering = Metering(context, ledger, self.availability)
+        self.keys = Keys(context)
+        self.conversations = Conversations(context, direct, self.roster, files)

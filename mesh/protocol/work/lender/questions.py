@@ -1,0 +1,119 @@
+"""What an agent asks of its borrower's node: once-only effects, and calls on its task socket.
+
+The lender only relays. It repeats each question until the answer comes; while the borrower is away, the agent waits.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NamedTuple
+
+from mesh.protocol.agent_io import AnswerCall, AnswerEffect, RunCall
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.effects import Instruct
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
+from mesh.protocol.work.messages import CallAnswer, EffectAnswer, EffectRequest, TaskCall
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import KIB, MessageType
+
+AGAIN = seconds(2)  # and as much more for each 64 KiB of a question
+MAX_OPEN_CALLS = 64  # of one run
+
+
+class _Question(NamedTuple):
+    kind: MessageType
+    body: EffectRequest | TaskCall
+    call: int = 0  # the runtime's number for it
+
+
+class Questions:
+    """The open questions of all runs."""
+
+    def __init__(self, context: Context, direct: Direct) -> None:
+        self._context = context
+        self._direct = direct
+        self._open: dict[str, dict[int, _Question]] = {}  # by run and number
+
+    def ask_effect(self, run: Run, key: str, now: Instant, out: Outbox) -> None:
+        """Ask whether the agent may do `key`. Raises Unsendable if the answer could not travel."""
+        request = EffectRequest(run.order.run, key, self._number())
+        sendable(MessageType.EFFECT_ANSWER, EffectAnswer(request.run, key, request.number, False, "unknown"))
+        self._ask(run, _Question(MessageType.EFFECT, request), now, out)
+
+    def effect_done(self, run: Run, key: str, now: Instant, out: Outbox) -> None:
+        """Report that it did."""
+        self._direct.send(run.borrower, MessageType.EFFECT, EffectRequest(run.order.run, key, 0, done=True), now, out)
+
+    def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
+        """Pass a call on, or refuse it at once."""
+        call = TaskCall(run.order.run, self._number(), notice.operation, notice.body)
+        if why := self._refusal(run, call):
+            failure = FailureKind.REJECTED.name.lower()
+            out.add(Instruct(order=AnswerCall(run=run.name, call=notice.call, failure=failure, message=why)))
+        else:
+            self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
+
+    def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
+        """Hand the answer to the agent, once."""
+        name = run_name(peer, answer.run)
+        if self._settle(name, answer.number, MessageType.EFFECT) is not None:
+            order = AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=answer.before)
+            out.add(Instruct(order=order))
+
+    def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
+        """Hand the answer to the agent, once."""
+        name = run_name(peer, answer.run)
+        if (question := self._settle(name, answer.number, MessageType.TASK_CALL)) is not None:
+            order = AnswerCall(
+                run=name, call=question.call, result=answer.result, failure=answer.failure, message=answer.message
+            )
+            out.add(Instruct(order=order))
+
+    def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Repeat what the last link may have lost."""
+        for name, questions in self._open.items():
+            for question in questions.values() if borrower_of(name) == peer else ():
+                self._send(peer, question, now, out)
+
+    def close(self, run: Run) -> None:
+        """Ask no more for a run that is over here."""
+        for number in self._open.pop(run.name, ()):
+            self._context.timers.cancel(("question", number))
+
+    def _number(self) -> int:
+        """Random, so that no question looks like a repetition after a move or a restart."""
+        return 1 + self._context.rng.randbelow(1 << 62)
+
+    def _refusal(self, run: Run, call: TaskCall) -> str:
+        if not run.order.calls:
+            return "the borrower allows this task no calls"
+        if len(self._open.get(run.name, ())) >= MAX_OPEN_CALLS:
+            return f"a task may wait for {MAX_OPEN_CALLS} calls at once"
+        try:
+            sendable(MessageType.TASK_CALL, call)
+        except Unsendable as error:
+            return f"the call cannot be sent: {error}"
+        return ""
+
+    def _ask(self, run: Run, question: _Question, now: Instant, out: Outbox) -> None:
+        self._open.setdefault(run.name, {})[question.body.number] = question
+        self._send(run.borrower, question, now, out)
+
+    def _send(self, peer: PeerId, question: _Question, now: Instant, out: Outbox) -> None:
+        body = question.body
+        if self._direct.send(peer, question.kind, body, now, out):
+            size = len(body.body) if isinstance(body, TaskCall) else 0
+            at = now + AGAIN * (1 + size // (64 * KIB))
+            self._context.timers.set(("question", body.number), at, partial(self._send, peer, question))
+
+    def _settle(self, name: str, number: int, kind: MessageType) -> _Question | None:
+        question = self._open.get(name, {}).get(number)
+        if question is None or question.kind is not kind:
+            return None
+        self._context.timers.cancel(("question", number))
+        return self._open[name].pop(number)

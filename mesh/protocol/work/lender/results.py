@@ -1,0 +1,124 @@
+"""Results of other swarms' tasks, kept until their borrowers have them.
+
+A result is sent again on each new link until the borrower acknowledges it; one that is not acknowledged at once is
+written to disk for that. A result that nobody fetches is deleted after seven days, with its files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.roster import Run, run_name
+from mesh.protocol.work.messages import TaskAck, TaskMoved, TaskResult
+from wire import cbor
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MessageType
+
+WRITE_AFTER = seconds(0.1)  # a result that is not acknowledged by then
+LOOK_FOR_OLD = seconds(3600)
+KEEP_MS = 7 * 24 * 3600 * 1000
+MAX_RESULTS = 1000  # of one borrower
+
+
+class KeptResult(Struct, frozen=True, array_like=True):
+    """A result that its borrower has not acknowledged yet; the body of a RUN_RESULT record."""
+
+    peer: PeerId
+    at_ms: Natural
+    result: TaskResult
+    moved: TaskMoved | None = None  # the run came from another lender
+
+    @property
+    def roots(self) -> list[bytes]:
+        return [root for root in (self.result.files, self.result.output_files) if root is not None]
+
+
+class Results:
+    """By the name of the run, which no other borrower can take."""
+
+    def __init__(self, context: Context, direct: Direct, files: Files) -> None:
+        self._context = context
+        self._direct = direct
+        self._files = files
+        self._kept: dict[str, KeptResult] = {}
+
+    def restore(self, body: bytes) -> None:
+        """Take one from disk."""
+        kept = cbor.decode_as(body, KeptResult)
+        self._kept[run_name(kept.peer, kept.result.run)] = kept
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        """All of them, for the disk."""
+        return [(RecordKind.RUN_RESULT, cbor.encode_struct(kept)) for kept in self._kept.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        """The node starts: borrowers may fetch the directories again."""
+        for kept in self._kept.values():
+            for root in kept.roots:
+                self._files.offer(root, kept.peer)
+        self._keep_files()
+        self._expire(now, out)
+
+    def has(self, name: str) -> bool:
+        """Return True while the result of a run is kept."""
+        return name in self._kept
+
+    def of(self, peer: PeerId) -> dict[str, KeptResult]:
+        """The results of one borrower, the oldest first."""
+        return {name: kept for name, kept in self._kept.items() if kept.peer == peer}
+
+    def keep(self, run: Run, result: TaskResult, now: Instant, out: Outbox) -> None:
+        """Keep a result and send it."""
+        kept = self._kept[run.name] = KeptResult(run.borrower, self._context.wall_ms(now), result, run.moved)
+        for name in list(self.of(run.borrower))[:-MAX_RESULTS]:
+            self._forget(name)
+        for root in kept.roots:
+            self._files.offer(root, run.borrower)
+        self._keep_files()
+
+        def write(then: Instant, late: Outbox) -> None:
+            late.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
+
+        if result.conversation_s:  # the history has this turn now: it must not run again after a crash
+            write(now, out)
+        else:
+            self._context.timers.set(("write", run.name), now + WRITE_AFTER, write)
+        self.repeat(run.name, now, out)
+
+    def repeat(self, name: str, now: Instant, out: Outbox) -> bool:
+        """Send one result once more; False when there is none."""
+        kept = self._kept.get(name)
+        if kept is not None:
+            self._direct.send(kept.peer, MessageType.TASK_RESULT, kept.result, now, out)
+        return kept is not None
+
+    def on_ack(self, peer: PeerId, ack: TaskAck, now: Instant, out: Outbox) -> None:
+        """The borrower has the result."""
+        if (name := run_name(peer, ack.run)) in self._kept:
+            self._forget(name)
+
+    def _expire(self, now: Instant, out: Outbox) -> None:
+        oldest_ms = self._context.wall_ms(now) - KEEP_MS
+        for name in [name for name, kept in self._kept.items() if kept.at_ms < oldest_ms]:
+            self._forget(name)
+        self._context.timers.set("old results", now + LOOK_FOR_OLD, self._expire)
+
+    def _forget(self, name: str) -> None:
+        kept = self._kept.pop(name)
+        self._context.timers.cancel(("write", name))
+        for root in kept.roots:
+            self._files.withdraw(root, kept.peer)
+        if kept.roots:
+            self._keep_files()
+
+    def _keep_files(self) -> None:
+        self._files.keep("results", [root for kept in self._kept.values() for root in kept.roots])

@@ -1,0 +1,224 @@
+"""The lender's own table: its pools and agents, who has each agent, and what runs on it.
+
+All parts of the lender share this one value. Leases begin, change and end through its methods alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import NamedTuple
+
+from mesh.protocol.agent_io import Pool
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.timers import Call
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.messages import NO_USAGE, Lease, TaskMoved, TaskOrder, Usage
+from mesh.protocol.work.transitions import Transitions
+from wire.ids import PeerId
+from wire.time import SECOND, Instant
+
+
+class LoanState(StrEnum):
+    """The states of a lease at its lender."""
+
+    RESERVED = "RESERVED"  # for a run that moves here
+    IDLE = "IDLE"
+    BUSY = "BUSY"
+    MOVED = "MOVED"
+    ENDED = "ENDED"
+
+
+LOANS: Transitions[LoanState] = Transitions(
+    TraceKind.LEASE,
+    {
+        None: (LoanState.IDLE, LoanState.RESERVED),
+        LoanState.RESERVED: (LoanState.BUSY, LoanState.ENDED),
+        LoanState.IDLE: (LoanState.BUSY, LoanState.ENDED),
+        LoanState.BUSY: (LoanState.IDLE, LoanState.MOVED, LoanState.ENDED),
+    },
+)
+
+
+@dataclass(slots=True, eq=False)
+class Agent:
+    """One place to work."""
+
+    name: str
+    pool: Pool
+    version: str = ""
+    dependencies: tuple[str, ...] = ()
+    epoch: int = 1  # rises when a run comes from elsewhere: the runtime refuses orders of a lower one
+    ready: bool = False
+    worked: bool = False  # since it was ready
+    retired: bool = False  # the configuration has it no more
+    problem: str = ""  # why it cannot work
+    loan: Loan | None = None
+    counter: int = 0  # of its leases
+
+    @property
+    def free(self) -> bool:
+        return self.ready and self.loan is None
+
+    @property
+    def run(self) -> Run | None:
+        return None if self.loan is None else self.loan.run
+
+    @property
+    def state(self) -> str:
+        """What it does, in a word for people."""
+        if self.loan is not None:
+            return "leased" if self.loan.run is None else "busy"
+        if self.ready:
+            return "free"
+        return "busy" if self.worked and not self.problem else "starting"  # busy: it stops a cancelled run
+
+
+@dataclass(slots=True, eq=False)
+class Loan:
+    """A lease, as its lender sees it."""
+
+    lease: Lease
+    agent: Agent
+    borrower: PeerId
+    ends: Instant
+    state: LoanState | None = None
+    run: Run | None = None
+    decision: bytes | None = None  # of the queens, that the borrower gets it
+    budget_milli: int | None = None  # of the request: an old borrower sends no permit
+
+    def left_s(self, now: Instant) -> int:
+        """Seconds until it ends, at least one."""
+        return max(1, (self.ends - now) // SECOND)
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """One attempt at a task, on one agent."""
+
+    order: TaskOrder
+    loan: Loan
+    pool: Pool  # as it was configured when the run came
+    key: str  # as the agent sees it
+    confined: bool = False  # it has seen a lender's project
+    awaited: int = 0  # directories that have not arrived
+    started: bool = False
+    checkpoint: bytes | None = None  # it goes on from what it left at another node
+    moved: TaskMoved | None = None  # tells the borrower so
+    spent_before: Usage = NO_USAGE  # at other nodes
+    spent: Usage = NO_USAGE  # here
+    permille: int = 0
+    note: str = ""
+    row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs
+
+    @property
+    def borrower(self) -> PeerId:
+        return self.loan.borrower
+
+    @property
+    def name(self) -> str:
+        return run_name(self.borrower, self.order.run)
+
+    @property
+    def usage(self) -> Usage:
+        return self.spent_before + self.spent
+
+
+class Arriving(NamedTuple):
+    """Work that moves here, from MOVE_REQUEST until its run is over; and whom to tell what becomes of it."""
+
+    borrower: PeerId
+    conversation: str
+    wanted: Call  # the borrower asks for it here
+    ended: Call
+    left: Callable[[], None]  # it has moved on
+
+
+class Roster:
+    """Pools, agents, leases and runs."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.pools: dict[str, Pool] = {}  # by type
+        self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
+        self.loans: dict[bytes, Loan] = {}
+        self.runs: dict[str, Run] = {}
+        self.arriving: dict[bytes, Arriving] = {}  # by lease
+        self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
+        self.configure(context.config.agents)
+
+    def configure(self, pools: Iterable[Pool]) -> None:
+        """Take the pools of the configuration."""
+        self.pools = {pool.type: pool for pool in pools}
+        wanted = {name: pool for pool in self.pools.values() for name in pool.agents()}
+        for name, pool in wanted.items():
+            self.agents.setdefault(name, Agent(name, pool)).pool = pool
+        for agent in self.agents.values():
+            agent.retired = agent.name not in wanted
+            agent.ready &= not agent.retired
+
+    def present(self) -> list[Agent]:
+        """Configured agents, and retired ones that finish a run."""
+        return [agent for agent in self.agents.values() if not agent.retired or agent.run is not None]
+
+    def of_type(self, type_: str) -> list[Agent]:
+        """The configured agents of a pool."""
+        return [agent for agent in self.agents.values() if agent.pool.type == type_ and not agent.retired]
+
+    def is_borrower(self, peer: PeerId, lease: bytes) -> bool:
+        """Return True if `peer` holds this lease. A reserved agent is not its borrower's yet."""
+        loan = self.loans.get(lease)
+        return loan is not None and loan.borrower == peer and loan.state is not LoanState.RESERVED
+
+    def turn_of(self, borrower: PeerId, conversation: str) -> Run | None:
+        """The run that works on a conversation now."""
+        runs = (run for run in self.runs.values() if run.order.conversation == conversation)
+        return next((run for run in runs if run.borrower == borrower), None)
+
+    def open(self, loan: Loan, state: LoanState, out: Outbox) -> None:
+        """Begin a lease."""
+        loan.agent.loan = self.loans[loan.lease.id] = loan
+        self._step(loan, state, "", out)
+
+    def occupy(self, run: Run, out: Outbox) -> None:
+        """Put a run on its lease."""
+        run.loan.run = self.runs[run.name] = run
+        self._step(run.loan, LoanState.BUSY, "", out)
+
+    def vacate(self, run: Run, why: str, out: Outbox) -> None:
+        """Take an ended run off its lease."""
+        self._step(run.loan, LoanState.IDLE, why, out)
+        del self.runs[run.name]
+        run.loan.run = None
+
+    def close(self, loan: Loan, state: LoanState, why: str, out: Outbox) -> None:
+        """End a lease here, with its run."""
+        self._step(loan, state, why, out)
+        del self.loans[loan.lease.id]
+        if loan.run is not None:
+            del self.runs[loan.run.name]
+        loan.run = loan.agent.loan = None
+
+    def _step(self, loan: Loan, state: LoanState, why: str, out: Outbox) -> None:
+        loan.state = LOANS.step(
+            loan.lease.id.hex(),
+            loan.state,
+            state,
+            out,
+            agent=loan.agent.name,
+            borrower=self._context.name_of_peer(loan.borrower),
+            task=None if loan.run is None else loan.run.order.task,
+            why=why or None,
+        )
+
+
+def run_name(borrower: PeerId, run: str) -> str:
+    """The name of a run here and in the runtime. No other borrower can take it."""
+    return f"{run}@{borrower}"
+
+
+def borrower_of(name: str) -> PeerId:
+    """The borrower in a name that `run_name` made."""
+    return PeerId(name.rpartition("@")[2])

@@ -1,0 +1,402 @@
+"""Runs: the tasks of borrowers on this node's agents, from TASK to TASK_RESULT.
+
+    TASK ──its directories are here, its agent is ready──► RunTask ──RunEnded──► TASK_RESULT, kept until TASK_ACK
+
+Meanwhile this service relays between agent and borrower: progress, live output, tokens, effects and calls.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import (
+    EffectAsked,
+    EffectDone,
+    RunCall,
+    RunEnded,
+    RunOutput,
+    RunProgress,
+    RunTask,
+    RunUsage,
+    StopRun,
+)
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.work.lender.output import LiveOutput
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.questions import Questions
+from mesh.protocol.work.lender.results import Results
+from mesh.protocol.work.lender.roster import Loan, Run, run_name
+from mesh.protocol.work.messages import (
+    CONVERSATION_S,
+    MAX_VALUE,
+    CallAnswer,
+    EffectAnswer,
+    OutputAck,
+    TaskAck,
+    TaskCancel,
+    TaskOrder,
+    TaskProgress,
+    TaskResult,
+)
+from mesh.protocol.work.senders import Sender, guarded
+from wire.ids import PeerId
+from wire.time import SECOND, Instant
+from wire.types import MessageType
+
+TROUBLE_PAUSE_S = 15  # unless the model's server names a time
+MAX_RETRY_AFTER_S = 24 * 3600
+RECENT = 200  # runs that `agents` lists
+LEASE_ENDED = "the lease for this task has ended"
+
+
+class Runs(Service):
+    """What this node's agents work on."""
+
+    name = "runs"
+
+    def __init__(self, context: Context, direct: Direct, parts: Parts) -> None:
+        self._context = context
+        self._direct = direct
+        self._parts = parts
+        self._roster = parts.roster
+        self._results = Results(context, direct, parts.files)
+        self._output = LiveOutput(context, direct)
+        self._questions = Questions(context, direct)
+        self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
+
+    # tables
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {
+            MessageType.TASK: Heard(TaskOrder, self._on_task),
+            MessageType.TASK_ACK: Heard(TaskAck, self._results.on_ack),
+            MessageType.TASK_CANCEL: Heard(TaskCancel, self._on_cancel),
+            MessageType.EFFECT_ANSWER: Heard(EffectAnswer, self._questions.on_effect_answer),
+            MessageType.CALL_ANSWER: Heard(CallAnswer, self._questions.on_call_answer),
+            MessageType.OUTPUT_ACK: Heard(OutputAck, self._output.on_ack),
+        }
+        parties = {Sender.LEASE_BORROWER: self._has_lease, Sender.RUN_BORROWER: self._has_run}
+        return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._without_lease}))
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {
+            RunProgress: self._of_run(self._run_progress),
+            RunOutput: self._of_run(self._run_output),
+            RunCall: self._of_run(self._questions.call),
+            EffectAsked: self._of_run(self._effect_asked),
+            EffectDone: self._of_run(self._effect_done),
+            RunUsage: self._run_usage,
+            RunEnded: self._run_ended,
+        }
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.RUN_RESULT:
+            return False
+        self._results.restore(body)
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return self._results.records()
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._results.begin(now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        """Repeat what a borrower may have missed. It believes nothing about a moved run before TASK_MOVED."""
+        peer, results = link.peer, self._results.of(link.peer)
+        runs = [run for run in self._roster.runs.values() if run.borrower == peer]
+        for moved in [*(run.moved for run in runs), *(kept.moved for kept in results.values())]:
+            if moved is not None:
+                self._direct.send(peer, MessageType.TASK_MOVED, moved, now, out)
+        self._output.linked(peer, now, out)
+        self._questions.linked(peer, now, out)
+        for run in runs:
+            self._tell_progress(run, now, out)
+        for name in results:
+            self._results.repeat(name, now, out)
+
+    # for leases and moves
+
+    def recent(self) -> list[dict[str, object]]:
+        """The last runs, for people."""
+        return [dict(row) for row in self._recent]
+
+    def knows(self, name: str) -> bool:
+        """Return True while a run works here, stops, or has a result that is not acknowledged."""
+        return name in self._roster.runs or self._results.has(name) or self._parts.metering.has(name)
+
+    def has_result(self, peer: PeerId, run: str) -> bool:
+        """Return True while a result waits for its borrower."""
+        return self._results.has(run_name(peer, run))
+
+    def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
+        """Repeat the result of a run, or say that the run is lost. Nothing is said while it works."""
+        name = run_name(peer, run)
+        if not self._results.repeat(name, now, out) and name not in self._roster.runs:
+            self._direct.send(peer, MessageType.TASK_RESULT, TaskResult(run, None, why_unknown, lost=True), now, out)
+
+    def admit(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Put a run on its lease, and start it as soon as possible."""
+        self._roster.occupy(run, out)
+        self._keep_files()
+        run.row = {
+            "agent": run.loan.agent.name,
+            "type": run.pool.type,
+            "borrower": self._context.name_of_peer(run.borrower),
+            "task": run.order.task,
+            "started_ms": self._context.wall_ms(now),
+            "ended_ms": None,
+            "outcome": None,
+        }
+        self._recent.append(run.row)
+        if run.moved is not None:
+            self._direct.send(run.borrower, MessageType.TASK_MOVED, run.moved, now, out)
+        self.start(run, now, out)
+
+    def start(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Begin, once both the directories and the agent are ready: it may still tidy up after the task before."""
+        order, loan, agent = run.order, run.loan, run.loan.agent
+        if run.started or run.awaited or not agent.ready:
+            return
+        run.started, agent.ready, agent.worked = True, False, True
+        before = self._parts.conversations.held(run.borrower, order.conversation) if order.resumes else None
+        run.confined |= bool(run.pool.knows or agent.pool.knows) or (before is not None and before.confined)
+        task = RunTask(
+            agent=agent.name,
+            run=run.name,
+            task=order.task,
+            key=run.key,
+            input=order.input,
+            files=order.files,
+            want_files=order.want_files,
+            epoch=loan.lease.epoch,
+            checkpoint=run.checkpoint,
+            duration_s=min(order.duration_s, run.pool.max_duration_s, loan.left_s(now)),
+            borrower=(self._context.swarm_of(run.borrower) or b"").hex(),
+            raw=order.raw,
+            input_files=order.input_files,
+            repo=order.repo,
+            conversation=order.conversation,
+            state=None if before is None or run.checkpoint is not None else before.state,
+            max_tokens=self._parts.metering.open(run, now, out),
+            exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
+            calls=order.calls,
+        )
+        out.add(Instruct(order=task))
+
+    def lose(self, run: Run, why: str, now: Instant, out: Outbox) -> None:
+        """End a run that could not start."""
+        self._finish(run, RunEnded(run=run.name, error=why, lost=True), now, out)
+
+    def abandon(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Stop a run whose lease has ended. Its conversation stays as it was before this turn."""
+        if run.started:
+            out.add(Instruct(order=StopRun(run=run.name)))
+        self._parts.conversations.turn_ended(run, None, now, out)
+        self._over(run, "stopped", now, out)
+
+    def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
+        """Forget a run that goes on at another node."""
+        if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
+            arrived.left()
+        self._parts.metering.close(run.name, now, out)
+        self._parts.conversations.turn_moved(run, to, now, out)
+        self._over(run, "moved", now, out)
+
+    # what borrowers say
+
+    def _has_lease(self, peer: PeerId, order: Any) -> bool:
+        return self._roster.is_borrower(peer, order.lease)
+
+    def _has_run(self, peer: PeerId, body: Any) -> bool:
+        name = run_name(peer, body.run)
+        return self.knows(name) or self._output.has(name)
+
+    def _without_lease(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        self.report(peer, order.run, LEASE_ENDED, now, out)
+
+    def _on_task(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        loan = self._roster.loans[order.lease]
+        if self.knows(run_name(peer, order.run)) or loan.run is not None or now >= loan.ends:
+            self.report(peer, order.run, LEASE_ENDED, now, out)
+            return
+        if (refusal := self._refusal(loan, order, now)) is not None:
+            self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
+            return
+        pool, roots = loan.agent.pool, _directories(order)
+        run = Run(order, loan, pool, self._parts.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
+        self._context.counters["runs_started"] += 1
+        self.admit(run, now, out)
+        for root in roots:
+            self._parts.files.fetch(root, peer, partial(self._fetched, run), now, out)
+        if roots:  # most are here within a second
+            slow = RunProgress(run=run.name, permille=0, note="its directory is on the way")
+            self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
+
+    def _refusal(self, loan: Loan, order: TaskOrder, now: Instant) -> TaskResult | None:
+        """Check again what was checked for the lease: a borrower may hold one for hours."""
+        peer, pool = loan.borrower, loan.agent.pool
+        later = partial(TaskResult, order.run, None, lost=True, trouble=True)
+        if not self._parts.entitlement.may_keep(loan):
+            return later("this agent is no longer lent to you")
+        absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if order.resumes else None
+        if absent is not None:
+            return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
+        if (pause := self._parts.availability.pause(peer, pool, now)) is not None:
+            return later(pause.reason, retry_after_s=TROUBLE_PAUSE_S)
+        return None
+
+    def _fetched(self, run: Run, error: str, now: Instant, out: Outbox) -> None:
+        if self._roster.runs.get(run.name) is not run:
+            return  # cancelled meanwhile
+        run.awaited -= 1
+        if error:
+            self.lose(run, f"its directory did not come: {error}", now, out)
+        elif not run.awaited:
+            self._context.timers.cancel(("on its way", run.name))
+            if run.note:
+                self._run_progress(run, RunProgress(run=run.name, permille=0), now, out)
+            self.start(run, now, out)
+
+    def _on_cancel(self, peer: PeerId, cancel: TaskCancel, now: Instant, out: Outbox) -> None:
+        run = self._roster.runs.get(run_name(peer, cancel.run))
+        if run is not None and run.started:
+            out.add(Instruct(order=StopRun(run=run.name)))
+        elif run is not None:
+            self._finish(run, RunEnded(run=run.name, error="cancelled"), now, out)
+
+    # what agents say
+
+    def _of_run(self, handle: Callable[[Run, Any, Instant, Outbox], None]) -> OnNotice:
+        """Drop reports about runs that are over."""
+
+        def on_notice(notice: Any, now: Instant, out: Outbox) -> None:
+            if (run := self._roster.runs.get(notice.run)) is not None:
+                handle(run, notice, now, out)
+
+        return on_notice
+
+    def _run_progress(self, run: Run, notice: RunProgress, now: Instant, out: Outbox) -> None:
+        run.permille, run.note = max(0, min(1000, notice.permille)), notice.note
+        self._tell_progress(run, now, out)
+
+    def _tell_progress(self, run: Run, now: Instant, out: Outbox) -> None:
+        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage)
+        self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
+
+    def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
+        self._output.write(run, notice.lines, now, out)
+
+    def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
+        self._parts.metering.book(notice, now, out)
+        if (run := self._roster.runs.get(notice.run)) is not None:
+            self._tell_progress(run, now, out)
+
+    def _effect_asked(self, run: Run, notice: EffectAsked, now: Instant, out: Outbox) -> None:
+        try:
+            self._questions.ask_effect(run, notice.key, now, out)
+        except Unsendable as error:
+            out.add(Instruct(order=StopRun(run=run.name)))
+            self._finish(run, RunEnded(run=run.name, error=f"the key of an effect cannot be sent: {error}"), now, out)
+
+    def _effect_done(self, run: Run, notice: EffectDone, now: Instant, out: Outbox) -> None:
+        self._questions.effect_done(run, notice.key, now, out)
+
+    def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
+        if (run := self._roster.runs.get(notice.run)) is not None:
+            self._finish(run, notice, now, out)
+        self._parts.metering.close(notice.run, now, out)
+
+    # the end of a run
+
+    def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
+        """Keep the result until the borrower has it."""
+        result = _fitting(self._result(run, ended, now))
+        outcome = "lost" if result.lost else "failed" if result.error else "done"
+        self._roster.vacate(run, outcome, out)
+        if self._parts.conversations.turn_ended(run, None if result.lost else ended.state, now, out):
+            result = replace(result, conversation_s=CONVERSATION_S)
+        self._context.counters["runs_ended"] += 1
+        self._over(run, outcome, now, out)
+        self._results.keep(run, result, now, out)
+
+    def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:
+        availability = self._parts.availability
+        wait_s = math.ceil(min(ended.retry_after_s, MAX_RETRY_AFTER_S)) if ended.retry_after_s > 0 else 0
+        error, pause = ended.error, None
+        if ended.out_of_tokens:
+            error, pause = (
+                "the task reached its limit of tokens (--max-tokens)",
+                self._parts.metering.ran_out(run, now),
+            )
+        elif ended.trouble:
+            pause = availability.troubled(run.borrower, run.pool, error, wait_s or TROUBLE_PAUSE_S, now)
+        result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
+        if pause is not None:
+            return replace(result, error=pause.reason, lost=True, trouble=True)
+        return replace(
+            result,
+            value=ended.value,
+            error=error,
+            lost=ended.lost and not ended.out_of_tokens,
+            files=ended.files,
+            others_wait=self._wanted_back(run.loan, now),
+            exit_status=ended.exit_status,
+            output=ended.output,
+            output_files=ended.output_files,
+        )
+
+    def _wanted_back(self, loan: Loan, now: Instant) -> bool:
+        """Return True if the borrower should not send its next task on this lease."""
+        parts, pool = self._parts, loan.agent.pool
+        return (
+            parts.offers.others_wait(loan.borrower, pool.type)
+            or parts.availability.draining
+            or parts.availability.pause(loan.borrower, pool, now) is not None
+            or not parts.entitlement.may_keep(loan)
+        )
+
+    def _over(self, run: Run, outcome: str, now: Instant, out: Outbox) -> None:
+        """Release all that a run holds, however it left this node."""
+        run.row.update(ended_ms=self._context.wall_ms(now), outcome=outcome)
+        self._context.timers.cancel(("on its way", run.name))
+        self._output.close(run, now, out)
+        self._questions.close(run)
+        self._keep_files()
+        if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
+            arrived.ended(now, out)
+
+    def _keep_files(self) -> None:
+        roots = [root for run in self._roster.runs.values() for root in _directories(run.order)]
+        self._parts.files.keep(self.name, roots)
+
+
+def _directories(order: TaskOrder) -> list[bytes]:
+    return [root for root in (order.files, order.input_files) if root is not None]
+
+
+def _fitting(result: TaskResult) -> TaskResult:
+    """Return the result, or a failure that says why it cannot travel."""
+    size = len(result.value or b"") + len(result.output or b"")
+    why = f"it has {size:,} bytes as JSON, and the limit is {MAX_VALUE:,}; send large results as files"
+    if size <= MAX_VALUE:
+        try:
+            return sendable(MessageType.TASK_RESULT, result)[0]
+        except Unsendable as error:
+            why = str(error)
+    failed = replace(result, value=None, output=None, exit_status=None, error=f"the result cannot be sent: {why}")
+    return sendable(MessageType.TASK_RESULT, failed)[0]
