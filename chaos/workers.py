@@ -22,11 +22,14 @@ from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
     AnswerEffect,
+    CheckDependencies,
     CopyRun,
+    DependenciesChecked,
     DropRun,
     EffectAsked,
     EffectDone,
     FreezeRun,
+    LimitRun,
     Mode,
     Pool,
     ReportAgents,
@@ -184,6 +187,12 @@ class Workers:
             case DropRun(run=name):
                 for run in self._of(name):
                     self._end(run, pause=load)
+            case LimitRun(run=name, max_tokens=max_tokens):
+                for run in self._of(name):
+                    run.order = msgspec.structs.replace(run.order, max_tokens=max_tokens)
+            case CheckDependencies(check=check, type=type_, dependencies=needed):
+                here = [f"variable:{name}" for pool in self._pools if pool.type == type_ for name in pool.environment]
+                site.tell(DependenciesChecked(check=check, missing=tuple(one for one in needed if one not in here)))
             case _:
                 site.later(_DISK, lambda: self._carry_out(order))
 

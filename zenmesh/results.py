@@ -220,6 +220,7 @@ class Move(_From):
     ]
     bytes: Annotated[int, _doc("bytes that have arrived")]
     total: int
+    conversation: NotRequired[Annotated[str | None, _doc("if it moves between two turns")]]
     pause_ms: Annotated[int | None, _doc("how long the agent did not work")]
     cause: Annotated[str | None, _doc("why it ended so")]
 
@@ -230,11 +231,40 @@ class Moves(TypedDict):
     migrations: list[Move]
 
 
+class Staying(TypedDict):
+    """Work that a drain cannot move."""
+
+    agent: Annotated[str | None, _doc("null for a conversation between two turns")]
+    conversation: str | None
+    borrower: str
+    cause: Annotated[str, _doc("why it cannot move")]
+
+
 class Drain(Moves):
     """How far this node is in handing over its work."""
 
     draining: bool
     working: Annotated[int, _doc("agents that still work here")]
+    moving: NotRequired[Annotated[int, _doc("moves that have not ended")]]
+    staying: NotRequired[list[Staying]]
+
+
+class Spent(TypedDict):
+    """The tokens of one day, swarm and type of agent."""
+
+    day_ms: Annotated[int, _doc("the start of the day in UTC")]
+    swarm: Annotated[str, _doc("the borrower in `lent`, the lender in `borrowed`")]
+    type: str
+    input_tokens: int
+    output_tokens: int
+    tokens_per_day: Annotated[int | None, _doc("the borrower's quota; in `lent` only")]
+
+
+class Spending(TypedDict):
+    """Tokens spent on this node's agents, and by this node's tasks."""
+
+    lent: list[Spent]
+    borrowed: list[Spent]
 
 
 # memory
@@ -706,6 +736,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "migration/cancel": (Move,),
     "migration/reclaim": (Move,),
     "drain": (Drain,),
+    "drain/status": (Drain,),
+    "usage": (Spending,),
     "memory/put": (Written,),
     "memory/get": (Values, Value),
     "memory/list": (Keys,),

@@ -89,6 +89,7 @@ COMMANDS = _Commands(
         "migration cancel": "migrations.cancel",
         "migration reclaim": "migrations.reclaim",
         "drain": "migrations.drain",
+        "usage": "usage.usage",
         "members": "members.members",
         "propose": "governing.propose",
         "proposals": "governing.proposals",

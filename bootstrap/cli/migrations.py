@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Annotated, Any
 
@@ -13,19 +14,21 @@ from mesh.protocol.commands import FailureKind
 from wire.errors import UsageError
 
 LOOK_S = 0.5  # between two questions to the node, while it moves agents
-AGAIN_S = 30.0  # between two attempts to move what could not go
+_VERBS = {"MOVING": "moves to", "DONE": "has moved to", "UNCERTAIN": "is not confirmed by"}
 
 MigrationArgument = Annotated[str, typer.Argument(metavar="ID", help="The migration, or the beginning of its id.")]
 
 
 def migrate(
-    agent: Annotated[str, typer.Argument(metavar="AGENT", help="An agent of this node that works: see `agents`.")],
+    agent: Annotated[
+        str, typer.Argument(metavar="AGENT", help="An agent of this node, or the id of a conversation.")
+    ],
     to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="To this swarm only.")] = None,
     wait: Annotated[bool, typer.Option("--wait", help="Return at the end: exit 0 if it moved, 6 if not.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Have an agent go on at another swarm, where it stopped."""
+    """Move an agent's task, or its last conversation, to another swarm."""
     result = ask(home, "migrate", {"agent": agent} | ({} if to is None else {"swarm": to}))
     while wait and result["state"] == "MOVING":  # for hours, if there is much to copy
         time.sleep(LOOK_S)
@@ -35,7 +38,7 @@ def migrate(
 
 
 def list_(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """List the agents that move away from this node, or did."""
+    """List the moves away from this node."""
     hand_over(ask(home, "migrations"), as_json, _show_list)
 
 
@@ -72,17 +75,16 @@ def drain(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take no new work, and have all agents go on elsewhere. Before you stop a node."""
+    """Take no new work, and move agents and conversations away. It lasts until --undo."""
     result = ask(home, "drain", {"undo": undo})
-    asked = time.monotonic()
-    while wait and result["draining"] and result["working"]:  # for hours, if a task cannot move
+    told: list[str] = []
+    while wait and result["draining"] and (result["working"] or result["moving"]):  # for hours, if a task stays
+        for line in [_stays(row) for row in result["staying"] if row["agent"]]:
+            if line not in told and not as_json:
+                told.append(line)
+                _tell_waiting(line)
         time.sleep(LOOK_S)
-        work = ask(home, "status")["work"]
-        if work["draining"] and work["agents_busy"] and time.monotonic() > asked + AGAIN_S:
-            ask(home, "drain")  # there may be room elsewhere by now
-            asked = time.monotonic()
-        moves = ask(home, "migrations")["migrations"]
-        result = {"draining": work["draining"], "migrations": moves, "working": work["agents_busy"]}
+        result = ask(home, "drain/status")
     hand_over(result, as_json, _show_drained)
 
 
@@ -90,7 +92,7 @@ def _show_started(row: Result) -> None:
     from bootstrap.cli.console import say
 
     if row["state"] == "MOVING":
-        say(f"{row['agent']} moves to {row['to']}: `zenmesh migration show {row['id'][:8]}`")
+        say(f"{_subject(row)} moves to {row['to']}: `zenmesh migration show {row['id'][:8]}`")
     else:
         _show_one(row)
 
@@ -101,7 +103,7 @@ def _show_one(row: Result) -> None:
     facts(
         {
             "migration": row["id"],
-            "agent": f"{row['agent']}, from {row['from']} to {row['to']}" if row["to"] else row["agent"],
+            "agent": f"{_subject(row)}, from {row['from']} to {row['to']}" if row["to"] else _subject(row),
             "state": row["state"] if row["state"] == "DONE" else f"{row['state']} at {row['step']}",
             "sent": f"{row['bytes']:,} of {row['total']:,} bytes" if row["total"] else None,
             "pause": None if row["pause_ms"] is None else f"{row['pause_ms']} ms",
@@ -119,7 +121,7 @@ def _show_list(result: Result) -> None:
         return
     table(
         ["migration", "agent", "to", "state", "step", "cause"],
-        [[row["id"][:8], row["agent"], row["to"], row["state"], row["step"], row["cause"]] for row in rows],
+        [[row["id"][:8], _subject(row), row["to"], row["state"], row["step"], row["cause"]] for row in rows],
     )
 
 
@@ -131,3 +133,22 @@ def _show_drained(result: Result) -> None:
         return
     left = result["working"]
     say(f"no new work; {left} agent(s) still work here" if left else "no new work, and no agent works here")
+    for row in result["migrations"]:
+        if row["state"] in _VERBS:
+            say(f"{_subject(row)} {_VERBS[row['state']]} {row['to']}")
+    for row in result.get("staying", ()):
+        say(_stays(row))
+
+
+def _tell_waiting(line: str) -> None:
+    from bootstrap.cli.console import clean
+
+    sys.stderr.write(clean(f"{line}. Waiting until its task ends.") + "\n")
+
+
+def _stays(row: Result) -> str:
+    return f"{_subject(row)} stays: {row['cause']}"
+
+
+def _subject(row: Result) -> str:
+    return f"conversation {row['conversation'][:8]}" if row.get("conversation") else str(row["agent"])

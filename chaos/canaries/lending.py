@@ -21,7 +21,7 @@ class Generous(Rules):
         ask = lending._on_request
 
         def forgetful(*asked: Any) -> None:
-            for agent in lending._agents.values():
+            for agent in lending._roster.agents.values():
                 agent.loan, agent.ready = None, True
             ask(*asked)
 

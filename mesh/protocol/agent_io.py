@@ -143,7 +143,7 @@ class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `RunCall`: a result (JSON text), or the value of a `FailureKind` and a sentence."""
+    """The answer to `RunCall`: a result (JSON text), or the name of a `FailureKind` and a sentence."""
 
     run: str
     call: int

@@ -89,6 +89,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("migrate", "migration show", "migration cancel", "migration reclaim"), (results.Move,)),
     "migration list": (results.Moves,),
     "drain": (results.Drain,),
+    "usage": (results.Spending,),
     **dict.fromkeys(("memory put", "memory add", "memory discard", "memory rm"), (results.Written,)),
     "memory incr": (results.Counted,),
     "memory ls": (results.Keys,),

@@ -40,6 +40,9 @@ from mesh.protocol.replication.shared import SharedMemory
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Writer
 from mesh.protocol.work.borrowing import Borrowing
+from mesh.protocol.work.draining import Draining
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.migration_source import Moves
 from mesh.protocol.work.migration_target import Arrivals
@@ -99,9 +102,13 @@ def _work_services(context: Context, writer: Writer) -> tuple[Service, ...]:
     """Tasks, agents, and the memory that they share."""
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
-    lending = Lending(context, direct, files)
+    parts = Parts(context, direct, files, ledger)
+    runs = Runs(context, direct, parts)
+    lending = Lending(context, direct, parts, runs)
     borrowing = Borrowing(context, direct, lending)
-    moves = Moves(context, direct, lending, borrowing, files)
-    arrivals = Arrivals(context, direct, lending, files, moves)
+    moves = Moves(context, direct, parts, lending, borrowing)
+    arrivals = Arrivals(context, direct, parts, lending, moves)
+    draining = Draining(context, parts, lending, moves)
     tasks, shared = Tasks(context, direct, borrowing, files), SharedMemory(context, writer)
-    return files, ledger, lending, borrowing, tasks, moves, arrivals, shared
+    lender = parts.keys, parts.conversations, runs, lending
+    return files, ledger, *lender, borrowing, tasks, moves, arrivals, draining, shared

@@ -18,7 +18,6 @@ from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.failover.health import HealthBook, HealthOf
 from mesh.protocol.node.member_report import membership, quorum
 from mesh.protocol.peers.relaying import carrier_of
-from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.tasks import Tasks, TaskState
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
@@ -52,8 +51,6 @@ class Status(Service):
             if isinstance(one, Tasks):
                 states = Counter(task.state for task in one.all())
                 counts |= {f"tasks_{state.lower()}": states[state] for state in TaskState}
-            if isinstance(one, Lending):
-                counts |= {"agents": len(one.rows()), "agents_busy": len(one.at_work()), "draining": one.draining}
         return counts | {name: count for service in self._services for name, count in service.workload().items()}
 
     def _whole(self, now: Instant) -> dict[str, object]:

@@ -75,6 +75,7 @@ class Draining(Service):
         self._moves = moves
         self._attempts: dict[Work, _Attempts] = {}
         self._waiters: list[int] = []
+        self._earlier: set[bytes] = set()  # moves that had ended before the last `drain`
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {Drain: self._drain, GetDrain: self._show}
@@ -110,7 +111,7 @@ class Draining(Service):
     def _drain(self, request_id: int, operation: Drain, now: Instant, out: Outbox) -> None:
         self._availability.set_draining(not operation.undo)
         out.persist(RecordKind.DRAIN, cbor.encode_struct(Drained(not operation.undo)))
-        before = {move.id for move in self._moves.all()}
+        self._earlier = {move.id for move in self._moves.all() if move.state in (MoveState.DONE, MoveState.ABORTED)}
         self._attempts.clear()
         for run in [] if operation.undo else list(self._parts.roster.runs.values()):
             self._start(run, self._attempts.setdefault(run, _Attempts()), now, out)  # a failed move is listed too
@@ -118,11 +119,11 @@ class Draining(Service):
             self._waiters.append(request_id)
         self._look(now, out)
         if not operation.wait:
-            self._reply(request_id, [move for move in self._moves.all() if move.id not in before], out)
+            self._reply(request_id, out)
 
     def _show(self, request_id: int, operation: GetDrain, now: Instant, out: Outbox) -> None:
         self._look(now, out)
-        self._reply(request_id, self._moves.all(), out)
+        self._reply(request_id, out)
 
     def _look(self, now: Instant, out: Outbox) -> None:
         """Start the moves that are due, and answer those who wait for the end."""
@@ -144,7 +145,7 @@ class Draining(Service):
                     room -= 1
         if not self._availability.draining or not (self._parts.roster.runs or self._moving()):
             for request_id in self._waiters:
-                self._reply(request_id, self._moves.all(), out)
+                self._reply(request_id, out)
             self._waiters.clear()
         self._look_later(now)
 
@@ -173,12 +174,12 @@ class Draining(Service):
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
         return queued + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
-    def _reply(self, request_id: int, moves: list[Move], out: Outbox) -> None:
+    def _reply(self, request_id: int, out: Outbox) -> None:
         staying = [
             {
                 "agent": work.loan.agent.name if isinstance(work, Run) else None,
                 "conversation": None if isinstance(work, Run) else work.id,
-                "for": self._context.name_of_peer(work.borrower),
+                "borrower": self._context.name_of_peer(work.borrower),
                 "cause": attempts.cause,
             }
             for work, attempts in self._attempts.items()
@@ -186,7 +187,7 @@ class Draining(Service):
         ]
         result = {
             "draining": self._availability.draining,
-            "migrations": [self._moves.row(move) for move in moves],
+            "migrations": [self._moves.row(move) for move in self._moves.all() if move.id not in self._earlier],
             "working": len(self._parts.roster.runs),
             "moving": self._moving(),
             "staying": staying,

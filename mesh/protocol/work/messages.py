@@ -279,7 +279,7 @@ class TaskCall(Struct, frozen=True, array_like=True):
 
 
 class CallAnswer(Struct, frozen=True, array_like=True):
-    """The result of a call (JSON text), or the value of a `FailureKind` and a sentence."""
+    """The result of a call (JSON text), or the name of a `FailureKind` and a sentence."""
 
     run: Run
     number: Natural

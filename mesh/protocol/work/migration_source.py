@@ -174,6 +174,7 @@ class Moves(Service):
         self._borrowing = borrowing
         self._departures = Departures(context, direct, parts)
         self._moves: dict[bytes, Move] = {}
+        parts.files.keep_found(self.name, self._needed)
 
     # tables
 
@@ -384,7 +385,6 @@ class Moves(Service):
         if root not in move.offered:
             self._files.offer(root, move.destination)
             move.offered.append(root)
-            self._keep_files()
 
     def _on_copied(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
         move = self._moves[copied.move]
@@ -489,7 +489,6 @@ class Moves(Service):
             handoff = self._moves.pop(id_).handoff
             if handoff is not None:
                 self._stop_forwarding(handoff)
-        self._keep_files()
 
     def _send(self, move: Move, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> None:
         assert move.destination is not None, "somebody was asked"
@@ -518,8 +517,8 @@ class Moves(Service):
         to = move.destination
         return 0 if to is None else sum(self._files.served(root, to) for root in move.offered)
 
-    def _keep_files(self) -> None:
-        self._files.keep(self.name, [root for move in self._moves.values() for root in move.offered])
+    def _needed(self, now: Instant) -> list[bytes]:
+        return [root for move in self._moves.values() for root in move.offered]
 
     def _stop_forwarding(self, handoff: Handoff) -> None:
         self._roster.forwarding.pop((borrower_of(handoff.run), handoff.lease), None)

@@ -125,6 +125,7 @@ class Arrivals(Service):
         self._lending = lending
         self._moves = moves
         self._arrivals: dict[bytes, Arrival] = {}
+        parts.files.keep_found(self.name, self._needed)
 
     # tables
 
@@ -172,7 +173,6 @@ class Arrivals(Service):
                 self._give_up_later(arrival, now)
             else:
                 self._ask_later(arrival, now)
-        self._keep_files()
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Ask what became of agents that are staged here: the answer is HANDOFF, or that they do not come."""
@@ -324,7 +324,6 @@ class Arrivals(Service):
         if arrival.stage is Stage.RESERVED:
             extras = [] if arrival.has_extras else arrival.request.directories()
             arrival.root = copy.root
-            self._keep_files()
             self._fetch(arrival, copy, list(dict.fromkeys([*extras, copy.root])), "", now, out)
 
     def _fetch(
@@ -334,9 +333,11 @@ class Arrivals(Service):
         if arrival.stage is not Stage.RESERVED or arrival.root != copy.root:
             return
         if roots and not error:
-            self._parts.files.fetch(
-                roots[0], arrival.source, partial(self._fetch, arrival, copy, roots[1:]), now, out
+            then, limit = (
+                partial(self._fetch, arrival, copy, roots[1:]),
+                self._roster.disk_limit(arrival.request.type),
             )
+            self._parts.files.fetch(roots[0], arrival.source, then, now, out, limit)
             return
         arrival.has_extras = not error
         if copy.final and not error:
@@ -501,12 +502,10 @@ class Arrivals(Service):
         del self._arrivals[arrival.request.move]
         self._roster.arriving.pop(arrival.request.lease.id, None)
         self._cancel_timers(arrival)
-        self._keep_files()
 
     def _cancel_timers(self, arrival: Arrival) -> None:
         for timer in ("arrival", "expected", "go on"):
             self._context.timers.cancel((timer, arrival.request.move))
 
-    def _keep_files(self) -> None:
-        copied = [arrival for arrival in self._arrivals.values() if arrival.root]
-        self._parts.files.keep(self.name, [root for one in copied for root in (one.root, *one.request.directories())])
+    def _needed(self, now: Instant) -> list[bytes]:
+        return [root for one in self._arrivals.values() for root in (one.root, *one.request.directories()) if root]

@@ -67,8 +67,8 @@ class Conversations(Service):
         self._context = context
         self._direct = direct
         self._roster = roster
-        self._files = files
         self._kept: dict[tuple[PeerId, str], Conversation] = {}  # the last one changed is last
+        files.keep_found(self.name, lambda now: [one.state for one in self._kept.values() if one.state is not None])
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is not RecordKind.CONVERSATION:
@@ -166,7 +166,6 @@ class Conversations(Service):
     def _expire(self, now: Instant, out: Outbox) -> None:
         wall_ms = self._context.wall_ms(now)
         self._end([one for one in self._kept.values() if one.ends_ms <= wall_ms], out)
-        self._files.keep(self.name, [one.state for one in self._kept.values() if one.state is not None])
         if self._kept:
             self._context.timers.set("conversations", now + LOOK_FOR_OLD, self._expire)
 

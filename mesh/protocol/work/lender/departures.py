@@ -46,7 +46,8 @@ class Departures:
         agent, idle = self._roster.agents.get(name), self._conversations.between_turns()
         found: list[Work]
         if agent is not None:
-            found = [agent.run] if agent.run is not None else [one for one in idle if one.agent == name][-1:]
+            last = [one for one in idle if one.agent == name][-1:]
+            found = [agent.run] if agent.run is not None else [*last]
             why = "it has no task"
         else:
             runs = [run for run in self._roster.runs.values() if run.order.conversation.startswith(name)]

@@ -50,6 +50,7 @@ class Results:
         self._direct = direct
         self._files = files
         self._kept: dict[str, KeptResult] = {}
+        files.keep_found("results", self._needed)
 
     def restore(self, body: bytes) -> None:
         """Take one from disk."""
@@ -65,7 +66,6 @@ class Results:
         for kept in self._kept.values():
             for root in kept.roots:
                 self._files.offer(root, kept.peer)
-        self._keep_files()
         self._expire(now, out)
 
     def has(self, name: str) -> bool:
@@ -83,7 +83,6 @@ class Results:
             self._forget(name)
         for root in kept.roots:
             self._files.offer(root, run.borrower)
-        self._keep_files()
 
         def write(then: Instant, late: Outbox) -> None:
             late.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
@@ -117,8 +116,6 @@ class Results:
         self._context.timers.cancel(("write", name))
         for root in kept.roots:
             self._files.withdraw(root, kept.peer)
-        if kept.roots:
-            self._keep_files()
 
-    def _keep_files(self) -> None:
-        self._files.keep("results", [root for kept in self._kept.values() for root in kept.roots])
+    def _needed(self, now: Instant) -> list[bytes]:
+        return [root for kept in self._kept.values() for root in kept.roots]

@@ -18,7 +18,9 @@ from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.messages import NO_USAGE, Lease, TaskMoved, TaskOrder, Usage
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import PeerId
+from wire.manifest import MAX_SIZE
 from wire.time import SECOND, Instant
+from wire.types import MIB
 
 
 class LoanState(StrEnum):
@@ -166,6 +168,11 @@ class Roster:
     def of_type(self, type_: str) -> list[Agent]:
         """The configured agents of a pool."""
         return [agent for agent in self.agents.values() if agent.pool.type == type_ and not agent.retired]
+
+    def disk_limit(self, type_: str) -> int:
+        """The bytes of the largest directory that a pool takes."""
+        pool = self.pools.get(type_)
+        return pool.disk_mib * MIB if pool is not None and pool.disk_mib else MAX_SIZE
 
     def is_borrower(self, peer: PeerId, lease: bytes) -> bool:
         """Return True if `peer` holds this lease. A reserved agent is not its borrower's yet."""

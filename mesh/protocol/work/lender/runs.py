@@ -77,6 +77,7 @@ class Runs(Service):
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
+        parts.files.keep_found(self.name, self._needed)
 
     # tables
 
@@ -152,7 +153,6 @@ class Runs(Service):
     def admit(self, run: Run, now: Instant, out: Outbox) -> None:
         """Put a run on its lease, and start it as soon as possible."""
         self._roster.occupy(run, out)
-        self._keep_files()
         run.row = {
             "agent": run.loan.agent.name,
             "type": run.pool.type,
@@ -242,7 +242,9 @@ class Runs(Service):
         self._context.counters["runs_started"] += 1
         self.admit(run, now, out)
         for root in roots:
-            self._parts.files.fetch(root, peer, partial(self._fetched, run), now, out)
+            self._parts.files.fetch(
+                root, peer, partial(self._fetched, run), now, out, self._roster.disk_limit(pool.type)
+            )
         if roots:  # most are here within a second
             slow = RunProgress(run=run.name, permille=0, note="its directory is on the way")
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
@@ -376,13 +378,11 @@ class Runs(Service):
         self._context.timers.cancel(("on its way", run.name))
         self._output.close(run, now, out)
         self._questions.close(run)
-        self._keep_files()
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.ended(now, out)
 
-    def _keep_files(self) -> None:
-        roots = [root for run in self._roster.runs.values() for root in _directories(run.order)]
-        self._parts.files.keep(self.name, roots)
+    def _needed(self, now: Instant) -> list[bytes]:
+        return [root for run in self._roster.runs.values() for root in _directories(run.order)]
 
 
 def _directories(order: TaskOrder) -> list[bytes]:
