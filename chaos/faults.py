@@ -38,7 +38,7 @@ from chaos.workers import POOL
 from chaos.world import World
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.work.commands import MoveAgent, TaskSubmit
-from mesh.protocol.work.lending import Lending, Working
+from mesh.protocol.work.migration_source import Moves
 
 _USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *AFFAIRS)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # of an operator who waits for an agent to work
@@ -208,8 +208,7 @@ def _move(world: World, action: Move) -> None:
     host, other = world.hosts.get(action.host), world.hosts.get(action.other or "")
     if host is None or (other is None and action.other is not None):
         return
-    lending = None if host.process is None else host.process.node.services.find(Lending)
-    working = [] if lending is None else [a for a in lending.at_work() if isinstance(lending.working(a), Working)]
+    working = [] if host.process is None else host.process.node.services.find(Moves).movable()
     if working:
         swarm = None if other is None else other.home.owner or other.name
         world.ask(host, MoveAgent(agent=working[0], swarm=swarm))
