@@ -31,6 +31,7 @@ SCOPES: Mapping[str, Scope] = {
     "agents": Scope.READ,
     "leases": Scope.READ,
     "migrations": Scope.READ,
+    "drain/status": Scope.READ,
     "proposals": Scope.READ,
     "decisions": Scope.READ,
     "task/list": Scope.READ,

@@ -1,0 +1,142 @@
+// Everything that the page can change. Each export returns a button, or false if the login's scope is too narrow.
+
+import { call, may, parse } from "./api.js";
+import { h, render } from "./dom.js";
+import { distinct, shortId } from "./format.js";
+import { button, notice, select } from "./widgets.js";
+
+const TOAST_MS = 5000;
+let toastTimer;
+
+export const submitButton = () => may("tasks") && button("New task", newTask, "primary");
+
+export function cancelButton(task) {
+    const text = h("p", {}, "Its agent stops, and the task ends without a result.");
+    const cancel = () => call("task/cancel", { task: task.id });
+    return (
+        may("tasks") &&
+        button("Cancel task", () => ask(`Cancel task ${shortId(task.id)}?`, text, "Cancel task", cancel))
+    );
+}
+
+export function moveButton(agent, swarms) {
+    const form = () => [
+        h("p", {}, "The agent saves its state, and its task goes on at the other swarm."),
+        field("Destination", select({ name: "swarm" }, [["", "Any swarm"], ...swarms])),
+    ];
+    const move = async ({ swarm }) => {
+        const started = await call("migrate", { agent, swarm: swarm || null });
+        if (started.state === "ABORTED") throw new Error(started.cause);
+        toast(`${agent} is moving.`);
+    };
+    return may("admin") && button("Move", () => ask(`Move ${agent}`, form(), "Move", move));
+}
+
+export function drainButton(draining) {
+    const [verb, text] = draining
+        ? ["Resume", "This swarm takes new work again."]
+        : ["Drain", "This swarm takes no new work, and its busy agents move to other swarms."];
+    const drain = () => call("drain", { undo: draining });
+    return may("admin") && button(verb, () => ask(`${verb} this swarm?`, h("p", {}, text), verb, drain));
+}
+
+export function voteButton(proposal, verb) {
+    const form = () => [
+        h("p", {}, "You vote for your whole swarm, and a vote cannot be changed."),
+        field("Reason (optional)", h("input", { name: "reason" })),
+    ];
+    const vote = async ({ reason }) => {
+        await call("vote", { proposal: proposal.proposal, choice: verb.toLowerCase(), reason });
+        toast("Your vote is cast.");
+    };
+    return may("admin") && button(verb, () => ask(`${verb}: ${proposal.action}`, form(), verb, vote));
+}
+
+async function newTask() {
+    const pools = await call("agents").then(
+        ({ agents, offers }) => [...offers, ...agents],
+        (error) => toast(error.message),
+    );
+    if (!pools) return;
+    const types = distinct(pools.map((pool) => pool.type));
+    const swarms = distinct(pools.map((pool) => pool.swarm));
+    const form = [
+        field("Input", h("textarea", { name: "input", rows: 6, placeholder: "What should the agent do?" })),
+        h(
+            "div.pair",
+            {},
+            field(
+                "Agent type",
+                h("input", { name: "type", list: "types", required: true, value: types.length === 1 && types[0] }),
+            ),
+            field("Send as", select({ name: "format" }, ["Text", "JSON"])),
+            field("Swarm", select({ name: "swarm" }, [["", "Any swarm"], ...swarms])),
+            field("Priority", select({ name: "priority" }, ["low", "normal", "high", "critical"], "normal")),
+        ),
+        h(
+            "datalist",
+            { id: "types" },
+            types.map((value) => h("option", { value })),
+        ),
+        h(
+            "p.muted",
+            {},
+            "To send a repository, use ",
+            h("code", {}, "zenmesh task submit --repo ."),
+            " in a terminal.",
+        ),
+    ];
+    const key = crypto.randomUUID(); // a second try after a lost answer makes no second task
+    ask("New task", form, "Submit", async ({ input, format, type, swarm, priority }) => {
+        const content = format === "JSON" ? { input: parse(input) } : { data: base64(input) };
+        const task = await call("task/submit", {
+            ...content,
+            type: type.trim(),
+            swarm: swarm || null,
+            priority,
+            key,
+        });
+        location.hash = `#/tasks/${task.id}`;
+    });
+}
+
+const field = (label, control) => h("label", {}, h("span", {}, label), control);
+const base64 = (text) =>
+    btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
+
+/** Opens a form in a dialog, and calls `act` with its values. If that throws, the form stays and says why. */
+function ask(title, content, verb, act) {
+    const problem = h("div", { role: "alert" });
+    const confirm = h("button.primary", {}, verb);
+    const onsubmit = async (event) => {
+        event.preventDefault();
+        confirm.disabled = true;
+        try {
+            await act(Object.fromEntries(new FormData(event.target)));
+            dialog.close();
+            dispatchEvent(new Event("acted"));
+        } catch (error) {
+            render(problem, notice("bad", "That did not work.", error.message));
+        } finally {
+            confirm.disabled = false;
+        }
+    };
+    const footer = h(
+        "footer.row",
+        {},
+        button("Close", () => dialog.close()),
+        confirm,
+    );
+    const form = h("form", { onsubmit }, h("h2", {}, title), content, problem, footer);
+    const dialog = h("dialog", { "aria-label": title }, form);
+    dialog.addEventListener("close", () => dialog.remove());
+    document.body.append(dialog);
+    dialog.showModal();
+}
+
+function toast(text) {
+    const element = document.getElementById("toast");
+    element.textContent = text;
+    clearTimeout(toastTimer);
+    toastTimer = setTimeout(() => (element.textContent = ""), TOAST_MS);
+}

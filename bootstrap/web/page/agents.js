@@ -1,0 +1,74 @@
+// Agents: what each did over time, this swarm's own, their moves, and what other swarms offer.
+
+import { drainButton, moveButton } from "./actions.js";
+import { call } from "./api.js";
+import { h } from "./dom.js";
+import { distinct, duration } from "./format.js";
+import { lanes } from "./lanes.js";
+import { badge, card, empty, heading, meter, notice, table } from "./widgets.js";
+
+export async function agents({ status, query }) {
+    const [pools, { tasks }, { migrations }] = await Promise.all([
+        call("agents"),
+        call("task/list", { limit: 200, results: false }),
+        call("migrations"),
+    ]);
+    return [
+        heading(
+            "Agents",
+            `Those of ${status.swarm}, and those that work for it`,
+            (pools.draining || pools.agents.length > 0) && drainButton(pools.draining),
+        ),
+        pools.draining && notice("warn", "Draining.", "This swarm takes no new work."),
+        lanes(status.swarm, pools, tasks, query.window),
+        card("Your agents", null, own(pools, status)),
+        migrations.length > 0 && card("Moves", null, moves(migrations)),
+        card("Offered to you", null, offers(pools.offers)),
+    ];
+}
+
+function own({ agents }, status) {
+    if (!agents.length)
+        return empty("This swarm lends no agents yet.", "zenmesh lend coder --preset claude --key-file FILE");
+    const others = distinct(
+        status.members.filter((row) => row.connected && row.swarm !== status.swarm).map((row) => row.swarm),
+    );
+    return table(agents, (row) => row.agent, [
+        ["Agent", (row) => [h("strong", {}, row.agent), row.problem && h("p.problem", {}, row.problem)], "grow"],
+        ["State", (row) => badge(row.state)],
+        ["Works for", (row) => row.for, "wide"],
+        ["Sandbox", (row) => row.isolation, "wide"],
+        ["Cost", (row) => row.cost, "wide right"],
+        ["", (row) => row.state === "busy" && moveButton(row.agent, others), "action"],
+    ]);
+}
+
+function moves(migrations) {
+    return table(migrations.slice(-10).reverse(), (row) => row.id, [
+        ["Agent", (row) => [row.agent, row.cause && h("p.problem", {}, row.cause)], "grow"],
+        ["To", (row) => row.to],
+        ["State", (row) => badge(row.state)],
+        [
+            "Sent",
+            (row) => h("span.load", {}, meter([row.state === "DONE" ? 1 : row.bytes / row.total, "busy"])),
+            "wide",
+        ],
+        ["Paused for", (row) => row.pause_ms && duration(row.pause_ms), "wide right"],
+    ]);
+}
+
+function offers(rows) {
+    if (!rows.length) return empty("No other swarm offers you an agent.");
+    const key = (row) => `${row.type} ${row.swarm}`;
+    return table(
+        rows.toSorted((a, b) => key(a).localeCompare(key(b))),
+        key,
+        [
+            ["Type", (row) => h("strong", {}, row.type), "grow"],
+            ["Swarm", (row) => row.swarm],
+            ["Tags", (row) => row.tags.join(", ") || null, "wide"],
+            ["Free", (row) => `${row.free} of ${row.total}`, "right"],
+            ["Cost", (row) => row.cost, "wide right"],
+        ],
+    );
+}

@@ -1,0 +1,66 @@
+// Calls operations of the node, and gets a new token whenever the server refuses the old one.
+
+const SCOPES = ["read", "tasks", "admin"];
+const TIMEOUT_MS = 30_000;
+
+/** `kind` is one of the node's, or "no_server" or "logged_out". */
+export class ApiError extends Error {
+    constructor(kind, message) {
+        super(message);
+        this.kind = kind;
+    }
+}
+
+let token = null;
+let renewal = null;
+
+/** Moves the key of a login link from the address bar into this origin's storage. */
+export function finishLogin() {
+    if (!location.hash.startsWith("#key=")) return;
+    localStorage.setItem("key", location.hash.slice("#key=".length));
+    history.replaceState(null, "", "/");
+}
+
+/** Whether the login allows what needs `scope`. */
+export const may = (scope) => SCOPES.indexOf(token?.scope) >= SCOPES.indexOf(scope);
+
+/** Returns the result of an operation. Throws ApiError. */
+export async function call(operation, fields = {}) {
+    let answer = token && (await post(operation, token.access_token, fields));
+    if (!answer || answer.status === 401) {
+        await (renewal ??= renew().finally(() => (renewal = null)));
+        answer = await post(operation, token.access_token, fields);
+    }
+    if (!answer.body.ok) throw new ApiError(answer.body.error.kind, answer.body.error.message);
+    return answer.body.result;
+}
+
+/** Parses JSON. An integer that a double cannot hold keeps its digits, where the browser can do that. */
+export function parse(text) {
+    if (!JSON.rawJSON || !/[:[,\s-]\d{16}|^\d{16}/.test(text)) return JSON.parse(text);
+    const inexact = (value) => typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER;
+    return JSON.parse(text, (_, value, { source }) => (inexact(value) ? JSON.rawJSON(source) : value));
+}
+
+async function renew() {
+    const { status, body } = await post("token", localStorage.getItem("key") ?? "");
+    if (status !== 200) throw new ApiError("logged_out", body.error.message);
+    token = body;
+}
+
+async function post(operation, bearer, fields) {
+    try {
+        const response = await fetch(`/v1/${operation}`, {
+            method: "POST",
+            headers: { Authorization: `Bearer ${bearer}`, "Content-Type": "application/json" },
+            body: JSON.stringify(fields),
+            signal: AbortSignal.timeout(TIMEOUT_MS),
+        });
+        const text = await response.text();
+        // Other answers hold no user's values, and the page computes with their numbers.
+        const exact = ["task/show", "shared/get", "memory/get"].includes(operation);
+        return { status: response.status, body: exact ? parse(text) : JSON.parse(text) };
+    } catch {
+        throw new ApiError("no_server", "The web server does not answer.");
+    }
+}

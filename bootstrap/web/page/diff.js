@@ -1,0 +1,64 @@
+// Shows a patch in git's format: one block for each file, with line numbers and colours.
+
+import { h } from "./dom.js";
+import { plural, shortId, visible } from "./format.js";
+import { card, empty, muted } from "./widgets.js";
+
+const MAX_LINES = 3000;
+
+export function diffCard(task, { diff, truncated, problem }) {
+    if (!diff) return card("Changes", null, empty(problem ?? "The agent changed no file."));
+    const lines = diff.split("\n");
+    const cut = truncated || lines.length > MAX_LINES;
+    const files = parse(lines.slice(0, MAX_LINES));
+    const apply = task.repo && h("code", {}, `zenmesh task apply ${shortId(task.id)}`);
+    return card(
+        "Changes",
+        h("span.row", {}, muted(cut && "the first ", plural(files.length, "file")), apply),
+        files.map(fileBlock),
+        cut && empty("This is only the beginning. To read all of it:", `zenmesh task diff ${shortId(task.id)}`),
+    );
+}
+
+function parse(lines) {
+    const files = [];
+    let file, before, after;
+    for (const text of lines) {
+        const hunk = /^@@ -(\d+)(?:,\d+)? \+(\d+)/.exec(text);
+        if (text.startsWith("diff --git ")) {
+            files.push((file = { name: nameOf(text.slice("diff --git ".length)), notes: [], rows: [] }));
+        } else if (hunk) {
+            [before, after] = [Number(hunk[1]), Number(hunk[2])];
+            file.rows.push({ kind: "hunk", text });
+        } else if (file.rows.length === 0) {
+            if (/^(new|old|deleted) /.test(text)) file.notes.push(text.replace("file mode 100644", "file"));
+            if (/^(GIT binary|Binary files) /.test(text)) file.notes.push("binary");
+        } else if (text[0] === "+") file.rows.push({ kind: "added", after: after++, text });
+        else if (text[0] === "-") file.rows.push({ kind: "removed", before: before++, text });
+        else if (text[0] === " ") file.rows.push({ before: before++, after: after++, text });
+        else if (text) file.rows.push({ kind: "hunk", text });
+    }
+    return files;
+}
+
+function nameOf(paths) {
+    const [, from, to = from] = /^"?a\/(.*?)"? "?b\/\1"?$/s.exec(paths) ?? /^"?a\/(.*?)"? "?b\/(.*?)"?$/s.exec(paths);
+    const decode = (octals) =>
+        new TextDecoder().decode(Uint8Array.from(octals.match(/\d+/g), (one) => parseInt(one, 8)));
+    return (from === to ? from : `${from} → ${to}`).replace(/(\\[0-7]{3})+/g, decode);
+}
+
+function fileBlock({ name, notes, rows }) {
+    const count = (kind) => rows.filter((row) => row.kind === kind).length;
+    const line = ({ kind, before, after, text }) =>
+        h("div", { class: kind }, h("i", {}, before), h("i", {}, after), h("span", {}, visible(text)));
+    const counts = h(
+        "span.counts",
+        {},
+        h("b.good", {}, `+${count("added")}`),
+        " ",
+        h("b.bad", {}, `−${count("removed")}`),
+    );
+    const summary = h("summary", {}, counts, h("strong", {}, visible(name)), " ", muted(notes.join(", ")));
+    return h("details.diff", { open: true }, summary, rows.map(line));
+}

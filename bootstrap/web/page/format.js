@@ -1,0 +1,33 @@
+// Numbers, times and values as people read them.
+
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
+
+export const number = (value) => (value < 10_000 ? value.toLocaleString("en") : COMPACT.format(value));
+export const plural = (count, word) => `${number(count)} ${word}${count === 1 ? "" : "s"}`;
+export const percent = (share) => `${(100 * Math.max(0, Math.min(1, share || 0))).toFixed(2)}%`;
+export const clock = (ms) => new Date(ms).toTimeString().slice(0, 8);
+export const ago = (ms) => (Date.now() - ms < 2000 ? "just now" : `${duration(Date.now() - ms)} ago`);
+export const shortId = (id) => id.slice(0, 8);
+export const shorten = (text, length) => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
+export const pretty = (value) => (typeof value === "string" ? value : JSON.stringify(value, null, 2));
+export const sum = (rows, value) => rows.reduce((total, row) => total + value(row), 0);
+export const distinct = (values) => [...new Set(values)].sort();
+export const tokens = (usage) => usage.input_tokens + usage.output_tokens;
+export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
+
+export function duration(ms) {
+    const seconds = Math.max(0, ms) / 1000;
+    if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
+    if (seconds < 100) return `${Math.round(seconds)} s`;
+    if (seconds < 6000) return `${Math.round(seconds / 60)} min`;
+    return seconds < 2 * 86_400 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} days`;
+}
+
+/** Spells out the characters that make code read differently from how it runs. */
+export function visible(text) {
+    const spelled = (character) => `‹U+${character.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0")}›`;
+    return text.replace(/[\u202a-\u202e\u2066-\u2069\x00-\x08\x0e-\x1f]|\r(?!$)/gm, spelled);
+}
+
+/** Drops the colour codes that programs print for terminals. */
+export const plain = (text) => text.replace(/\x1b\[[0-9;]*[A-Za-z]/g, "");

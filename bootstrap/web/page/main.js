@@ -1,0 +1,118 @@
+// The frame of the page: it picks the view for the address, and draws it again every few seconds while it is visible.
+//
+// A view is an async function. It gets the node's status, the parts of the address, and an object `memo` that lasts
+// as long as the reader stays on it. It returns elements.
+
+import { submitButton } from "./actions.js";
+import { agents } from "./agents.js";
+import { ApiError, call, finishLogin } from "./api.js";
+import { h, render } from "./dom.js";
+import { memory } from "./memory.js";
+import { overview } from "./overview.js";
+import { proposals } from "./proposals.js";
+import { task } from "./task.js";
+import { tasks } from "./tasks.js";
+import { usage } from "./usage.js";
+import { badge, card, empty, notice } from "./widgets.js";
+
+const SECTIONS = [
+    { path: "", title: "Overview", view: overview },
+    { path: "tasks", title: "Tasks", view: tasks, detail: task },
+    { path: "agents", title: "Agents", view: agents },
+    { path: "tokens", title: "Tokens", view: usage },
+    { path: "proposals", title: "Proposals", view: proposals },
+    { path: "memory", title: "Memory", view: memory },
+];
+const REFRESH_MS = 2000;
+const LIVE_MS = 500; // while a view sets `memo.live`
+const OUTAGES = new Map([
+    ["not_running", ["The node is not running.", "This page comes back by itself once you start it:", "zenmesh up"]],
+    ["busy", ["The node does not answer.", "This page keeps trying. To see why:", "zenmesh status"]],
+    ["no_server", ["The web server does not answer.", "This page keeps trying. If it has stopped:", "zenmesh web"]],
+    ["logged_out", ["You are logged out.", "Open the link that this command prints:", "zenmesh web"]],
+]);
+
+const part = (id) => document.getElementById(id);
+let status = null;
+let statusAt = -Infinity;
+let visit = { path: null };
+let newestTurn = 0;
+let timer;
+
+async function refresh() {
+    clearTimeout(timer);
+    const turn = ++newestTurn;
+    const [path, search] = location.hash.slice(2).split("?");
+    const [name, id] = path.split("/");
+    const section = SECTIONS.find((one) => one.path === name) ?? SECTIONS[0];
+    if (visit.path !== path) visit = { path, memo: {}, drawn: false };
+    const request = { id, query: Object.fromEntries(new URLSearchParams(search)), memo: visit.memo };
+    const { content, outage } = await load((id && section.detail) || section.view, request);
+    if (turn !== newestTurn) return;
+    drawFrame(section, outage);
+    if (content || !visit.drawn) render(part("view"), h("div.stack", { key: path }, content));
+    if (!visit.drawn && turn > 1) {
+        scrollTo(0, 0);
+        if (document.activeElement === document.body) part("view").focus({ preventScroll: true });
+    }
+    visit.drawn = true;
+    if (!document.hidden) timer = setTimeout(refresh, visit.memo.live && !outage ? LIVE_MS : REFRESH_MS);
+}
+
+async function load(view, request) {
+    try {
+        if (performance.now() - statusAt >= REFRESH_MS) {
+            status = await call("status");
+            statusAt = performance.now();
+        }
+        if (status.role === "applicant") return { content: notMember() };
+        return { content: await view({ ...request, status }) };
+    } catch (error) {
+        if (!(error instanceof ApiError)) reportError(error);
+        const outage = OUTAGES.get(error.kind);
+        return outage ? { outage } : { content: notice("bad", "This cannot be shown.", error.message) };
+    }
+}
+
+function notMember() {
+    const advice = status.pending_join
+        ? empty(`This swarm has asked to join: ${status.pending_join.reason}`)
+        : empty("Ask a member for a ticket, and paste it into this command.", "zenmesh join -");
+    return card("Not in a federation yet", null, advice);
+}
+
+function drawFrame(current, outage) {
+    const open = status?.consensus?.open_proposals;
+    const link = (section) =>
+        h(
+            "a",
+            { href: `#/${section.path}`, "aria-current": section === current && "page" },
+            section.title,
+            section.view === proposals && open > 0 && h("span.count", {}, open),
+        );
+    const state = outage || !status ? badge("offline") : badge(status.lifecycle, status.swarm);
+    const theme = h("button.theme", { key: "theme", "aria-label": "Switch light and dark", onclick: switchTheme });
+    render(part("nav"), SECTIONS.map(link));
+    render(part("tools"), state, theme, !outage && submitButton());
+    render(part("banner"), outage && notice("bad", outage[0], [outage[1], " ", h("code", {}, outage[2])]));
+    part("view").classList.toggle("stale", Boolean(outage));
+    document.title = [current.title, status?.swarm, "zenmesh"].filter(Boolean).join(" · ");
+}
+
+function switchTheme() {
+    const { style } = document.documentElement;
+    const dark = style.colorScheme
+        ? style.colorScheme === "dark"
+        : matchMedia("(prefers-color-scheme: dark)").matches;
+    localStorage.setItem("theme", (style.colorScheme = dark ? "light" : "dark"));
+}
+
+document.documentElement.style.colorScheme = localStorage.getItem("theme") ?? "";
+finishLogin();
+addEventListener("hashchange", refresh);
+addEventListener("visibilitychange", refresh);
+addEventListener("acted", () => {
+    statusAt = -Infinity;
+    refresh();
+});
+refresh();

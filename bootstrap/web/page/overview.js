@@ -1,0 +1,171 @@
+// The first view: the federation in numbers, its map, the newest tasks, and one row for each swarm.
+
+import { call } from "./api.js";
+import { h } from "./dom.js";
+import { ago, number, shorten, sum, title } from "./format.js";
+import { map } from "./map.js";
+import { badge, card, empty, heading, meter, muted, notice, table } from "./widgets.js";
+
+const RECENT_MOVE_MS = 10_000;
+
+export async function overview({ status, memo }) {
+    const [federation, pools, { tasks }, { leases, lent }, { migrations }] = await Promise.all([
+        call("federation/status"),
+        call("agents"),
+        call("task/list", { limit: 20, results: false }),
+        call("leases"),
+        call("migrations"),
+    ]);
+    const running = status.work?.tasks_running
+        ? await call("task/list", { state: "RUNNING", limit: 100, results: false })
+        : { tasks: [] };
+    const reports = new Map(federation.members.map((report) => [report.swarm, report]));
+    const swarms = status.members
+        .map((member) => describe(member, reports.get(member.swarm), status, pools))
+        .sort((a, b) => b.own - a.own || a.name.localeCompare(b.name));
+    const borrowed = [...running.tasks, ...leases.filter((lease) => !lease.task)];
+    const moves = [...ownMoves(migrations, memo), ...[...tasks, ...running.tasks].flatMap(recentMoves)];
+    const { quorum } = status;
+    return [
+        heading(status.federation_name, `The federation as ${status.swarm} sees it`),
+        quorum.state !== "QUORATE" &&
+            notice("warn", "No quorum.", [quorum.reason, quorum.remedy].filter(Boolean).join("; ")),
+        status.warnings.map((warning) => notice("warn", "Warning.", warning)),
+        tasks.length + (pools.runs?.length ?? 0) === 0 && firstSteps(swarms),
+        figures(swarms, federation.totals),
+        h("div.split", {}, map(swarms, loans(swarms, borrowed, lent), moves), newest(tasks)),
+        card("Swarms", null, swarmTable(swarms)),
+    ];
+}
+
+/** One swarm. What this node knows first-hand goes before the swarm's own report, which may be 30 s old. */
+function describe(member, report, status, pools) {
+    const own = member.swarm === status.swarm;
+    const offers = pools.offers.filter((offer) => offer.swarm === member.swarm);
+    const offered = sum(offers, (offer) => offer.total);
+    const agents = Math.max(offered, report?.status?.agents ?? 0);
+    let state = member.health.state;
+    // In a very large federation, a node keeps links to some members only, and does not dial the others.
+    const peer = status.peers.find((row) => row.peer_id === member.peer_id);
+    if (state === "active" && peer && !member.connected) state = "unreachable";
+    if (state === "active" && report?.status?.draining) state = "draining";
+    const busy =
+        offered === agents && state === "active"
+            ? agents - sum(offers, (offer) => offer.free)
+            : report?.status?.agents_busy;
+    return {
+        name: member.swarm,
+        project: member.project,
+        own,
+        state,
+        connected: member.connected || state === "active",
+        link: peer?.state === "established" && peer,
+        types: [...new Set((own ? pools.agents : (report?.availability?.pools ?? offers)).map((pool) => pool.type))],
+        agents,
+        busy: member.connected ? (busy ?? 0) : 0,
+        answer: report?.answer,
+        report: report?.status,
+        metrics: report?.metrics,
+    };
+}
+
+function loans([own, ...others], borrowed, lent) {
+    const reported = (swarm) =>
+        Object.entries(swarm.report?.lent ?? {}).map(([to, count]) => ({ from: swarm.name, to, count }));
+    return [
+        ...borrowed.map(({ swarm }) => ({ from: swarm, to: own.name, count: 1 })),
+        ...lent.map(({ swarm }) => ({ from: own.name, to: swarm, count: 1 })),
+        ...others
+            .filter((swarm) => swarm.busy)
+            .flatMap(reported)
+            .filter(({ to }) => to !== own.name),
+    ];
+}
+
+/** Moves of this node's agents. Most end between two looks, so each stays for a while after it first shows up. */
+function ownMoves(migrations, memo) {
+    memo.seen ??= new Map(migrations.map(({ id }) => [id, 0]));
+    for (const { id, state } of migrations)
+        if (state === "MOVING" || !memo.seen.has(id)) memo.seen.set(id, Date.now());
+    return migrations.filter(
+        ({ id, state }) => state !== "ABORTED" && Date.now() - memo.seen.get(id) < RECENT_MOVE_MS,
+    );
+}
+
+function recentMoves({ attempts = [] }) {
+    return attempts
+        .slice(1)
+        .map((attempt, index) => ({ ...attempts[index], from: attempts[index].swarm, to: attempt.swarm }))
+        .filter(({ cause, ended_ms }) => /\bmoved\b/.test(cause) && Date.now() - ended_ms < RECENT_MOVE_MS);
+}
+
+function firstSteps(swarms) {
+    const type = swarms.flatMap((swarm) => swarm.types).find((name) => /^\w[\w.-]*$/.test(name));
+    const step = (done, text, command) =>
+        h("li", {}, h("p.row", {}, text, done && badge("done")), h("code", {}, command));
+    const steps = [
+        step(swarms.length > 1, "1. Invite a teammate", "zenmesh invite"),
+        step(Boolean(type), "2. Lend an agent", "zenmesh lend coder --preset claude --key-file FILE"),
+        step(
+            false,
+            "3. Submit a task",
+            `zenmesh task submit --type ${type ?? "coder"} --repo . --text "fix the test"`,
+        ),
+    ];
+    return card("First steps", null, h("ol.steps", {}, steps));
+}
+
+function figures(swarms, totals) {
+    const figure = (label, value, rest) =>
+        h("div.card", {}, muted(label), h("p", {}, h("strong", {}, number(value)), " ", muted(rest)));
+    return h(
+        "div.figures",
+        { key: "figures" },
+        figure("Swarms online", swarms.filter((swarm) => swarm.connected).length, `of ${swarms.length}`),
+        figure(
+            "Agents busy",
+            sum(swarms, (swarm) => swarm.busy),
+            `of ${number(sum(swarms, (swarm) => swarm.agents))}`,
+        ),
+        figure("Tasks running", totals.tasks_running, `${number(totals.tasks_queued)} queued`),
+        figure("Tasks done", totals.tasks_done, `${number(totals.tasks_failed)} failed`),
+    );
+}
+
+function newest(tasks) {
+    const item = (task) =>
+        h(
+            "a",
+            { key: task.id, href: `#/tasks/${task.id}` },
+            h("span.clip", {}, title(task)),
+            badge(task.state),
+            h("small.clip.muted", {}, task.type, task.swarm && ` at ${task.swarm}`, ` · ${ago(task.submitted_ms)}`),
+            task.state === "RUNNING" && meter([task.progress, "busy"]),
+        );
+    const list = tasks.length
+        ? h("div.list", {}, tasks.slice(-7).reverse().map(item))
+        : empty("This swarm has not submitted a task yet.");
+    return card("Newest tasks", h("a", { href: "#/tasks" }, "All tasks"), list);
+}
+
+function swarmTable(swarms) {
+    const link = ({ own, link }) => {
+        if (!link) return own ? muted("this node") : null;
+        const rtt = link.rtt_ms !== null && muted(` ${link.rtt_ms.toFixed(1)} ms`);
+        return [link.carried_by ? `through ${link.carried_by}` : "direct", rtt];
+    };
+    const load = ({ agents, busy }) =>
+        agents ? h("span.load", {}, meter([busy / agents, "busy"]), `${busy}/${agents}`) : null;
+    const age = (part) => ago(Date.now() - part.age_s * 1000);
+    const done = ({ metrics }) =>
+        metrics && h("span", { title: `Reported ${age(metrics)}` }, number(metrics.tasks_done));
+    return table(swarms, (swarm) => swarm.name, [
+        ["Swarm", (swarm) => [h("strong", {}, swarm.name), " ", muted(swarm.project)], "grow"],
+        ["Health", (swarm) => badge(swarm.state)],
+        ["Agents", (swarm) => shorten(swarm.types.join(", "), 40) || null, "wide"],
+        ["Load", load],
+        ["Link", link, "wide"],
+        ["Tasks done", done, "wide right"],
+        ["Reported", ({ report, answer }) => muted(report ? age(report) : answer), "wide right"],
+    ]);
+}
