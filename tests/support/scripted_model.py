@@ -187,6 +187,8 @@ class _Handler(BaseHTTPRequestHandler):
 def _shell_call(request: Request, command: str) -> Call:
     if "exec_command" in request.tools:
         return Call("exec_command", {"cmd": command, "yield_time_ms": 30_000})
+    if "exec" in request.tools:  # the default model of Codex calls its tools from JavaScript
+        return Call("exec", {"input": f"text(await tools.exec_command({json.dumps({'cmd': command})}))"})
     [tool] = [name for name in request.tools if re.fullmatch("bash|(run_)?shell_command", name, re.IGNORECASE)]
     return Call(tool, {"command": command, "description": "scripted"})
 
@@ -266,6 +268,8 @@ def _responses(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]
         item = {**begun, "content": [{"type": "output_text", "text": step.text}]}
         events.append({"type": "response.output_item.added", "item": begun})
         events.append({"type": "response.output_text.delta", "item_id": item["id"], "delta": step.text})
+    elif step.tool == "exec":
+        item = {"type": "custom_tool_call", "call_id": name, "name": step.tool, **step.arguments}
     else:
         item = {"type": "function_call", "call_id": name, "name": step.tool, "arguments": json.dumps(step.arguments)}
     usage = {

@@ -43,7 +43,7 @@ class Transcript:
             case schema.AgentThoughtChunk(content=schema.TextContentBlock(text=text)):
                 self._write("thought", text)
             case schema.SessionUpdateNotice(severity=severity, title=title):
-                self._show("log", f"{severity}: {title[:MAX_LINE]}")
+                self._show("stderr", f"{severity}: {title[:MAX_LINE]}")
             case schema.SessionInfoUpdate(field_meta={"codex": {"threadStatus": {"type": "systemError"}}}):
                 self.failed = True  # Codex ends such a turn like any other
             case schema.ToolCallStart() | schema.ToolCallProgress():

@@ -26,8 +26,10 @@ from mesh.agents.acp.transcript import Transcript
 
 RECORD = ".zenmesh-conversation.json"
 START_S = 120.0  # until the agent has a session
-CANCEL_S = 2.5  # for it to end a turn. With EXIT_S, this is less than the node waits
+CANCEL_S = 2.5  # for it to end a turn
+LINGER_S = 0.3  # for it to exit when its input ends
 EXIT_S = 2.0  # for it to save its history and exit
+_POLL_S = 0.01
 LOG_BYTES = 2000
 MAX_MESSAGE = 64 * 1024 * 1024
 
@@ -109,12 +111,19 @@ async def _connected(
         raise TurnFailed("the agent does not answer in the Agent Client Protocol") from None
     finally:
         process.stdin.close()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), EXIT_S)
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+        await _end_group(process.pid)
         with suppress(ConnectionError):
             await connection.close()
+
+
+async def _end_group(group: int) -> None:
+    """Wait for all processes of the agent, because a child may still write the history. Insist if they stay."""
+    with suppress(ProcessLookupError):
+        for patience, insisting in ((LINGER_S, signal.SIGTERM), (EXIT_S, signal.SIGKILL)):
+            for _ in range(round(patience / _POLL_S)):
+                os.killpg(group, 0)
+                await asyncio.sleep(_POLL_S)
+            os.killpg(group, insisting)
 
 
 async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: str, work: str, home: str) -> str:
@@ -126,9 +135,6 @@ async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: 
             can = (hello.agent_capabilities or schema.AgentCapabilities()).session_capabilities
             can = can or schema.SessionCapabilities()
             record.session = await _open_session(connection, can, record, work)
-            if can.title is not None:  # or the agent spends tokens on a title
-                with suppress(acp.RequestError):
-                    await connection.set_session_title(session_id=record.session, title="zenmesh")
             if agent.mode:
                 await connection.set_session_mode(session_id=record.session, mode_id=agent.mode)
         text = "\n\n".join([*_notes(agent, record, task), prompt])
