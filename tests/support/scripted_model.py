@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import re
 import socketserver
+import ssl
 import tempfile
 import threading
 import uuid
@@ -113,21 +114,26 @@ def _objects(value: object) -> Iterator[Json]:
 class ScriptedModel(ExitStack):
     """Listens at `url` and at the Unix socket `socket`. With a `key`, it refuses requests that lack it."""
 
-    def __init__(self, key: str = "") -> None:
+    def __init__(self, key: str = "", tls: ssl.SSLContext | None = None) -> None:
         super().__init__()
         self.key = key
         self.requests: list[Request] = []
         self.queue: deque[Step] = deque()
-        self._scripts: list[deque[Step]] = []
+        self._scripts: list[tuple[str, deque[Step]]] = []
         self.socket = Path(self.enter_context(tempfile.TemporaryDirectory()), "model")
-        self.port = self._serve(socketserver.ThreadingTCPServer, ("127.0.0.1", 0))[1]
+        self.port = self._serve(socketserver.ThreadingTCPServer, ("127.0.0.1", 0), tls)[1]
         self.url = f"http://127.0.0.1:{self.port}"
         self._serve(socketserver.ThreadingUnixStreamServer, str(self.socket))
 
     def prompt(self, text: str, *steps: Step) -> str:
         """Return `text` with a mark that makes the model take these steps."""
-        self._scripts.append(deque(steps))
-        return f"{text} (script {len(self._scripts) - 1})"
+        mark = f"(script {len(self._scripts)})"
+        self.on(mark, *steps)
+        return f"{text} {mark}"
+
+    def on(self, mark: str, *steps: Step) -> None:
+        """Take these steps in a conversation that has the words `mark`."""
+        self._scripts.append((mark, deque(steps)))
 
     def answer(self, request: Request) -> Raw:
         """Take the next step."""
@@ -136,18 +142,21 @@ class ScriptedModel(ExitStack):
         if re.search("count_tokens|countTokens|input_tokens", request.path):
             return Raw(200, [json.dumps({"input_tokens": INPUT_TOKENS, "totalTokens": INPUT_TOKENS}).encode()])
         self.requests.append(request)
-        marks = [int(mark) for mark in re.findall(r"\(script (\d+)\)", request.text)]
-        steps = self.queue or (self._scripts[max(marks)] if marks and request.tools else None)
+        marked = [steps for mark, steps in self._scripts if mark in request.text]
+        works = request.tools and "format" not in request.body.get("text", {})  # Codex asks for titles with tools
+        steps = self.queue or (marked[-1] if marked and works else None)
         step = steps.popleft() if steps else Say("ok")
         step = step(request) if callable(step) else step
         if isinstance(step, Raw):
             return step
         return _encoded(request, _shell_call(request, step.command) if isinstance(step, Shell) else step)
 
-    def _serve(self, kind: type, address: object) -> Any:
+    def _serve(self, kind: type, address: object, tls: ssl.SSLContext | None = None) -> Any:
         handler = type("Handler", (_Handler,), {"model": self, "disable_nagle_algorithm": isinstance(address, tuple)})
         settings = {"daemon_threads": True, "request_queue_size": 128}
         server = self.enter_context(type("Server", (kind,), settings)(address, handler))
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         self.callback(server.shutdown)
         return server.server_address

@@ -145,7 +145,8 @@ def _check_content(body: Json, access: Access) -> bool:
     """Refuse what makes the server fetch something, and remove its tools. Return True if the prompt has media."""
     media = False
     for fields in _objects(body):
-        if fields.get("fileid") or fields.get("type") == "item_reference" or fields.keys() == {"id"}:
+        only_id = [name for name in fields if fields[name] is not None] == ["id"]
+        if fields.get("fileid") or fields.get("type") == "item_reference" or only_id:
             raise Refused("files and items that the lender's account stores are not lent")
         media = media or not fields.keys().isdisjoint(_MEDIA)
         if access.vendor_tools:

@@ -1,0 +1,47 @@
+"""A real gateway process without a node, for tests and benchmarks that are not async."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import httpx
+from anyio.from_thread import BlockingPortal, start_blocking_portal
+
+from mesh.agents.gateway.control import Gateway
+from mesh.agents.gateway.messages import SOCKET, Trouble
+from mesh.protocol.agent_io import Pool
+
+
+class Run:
+    """An open run. `http` speaks to the gateway as an agent would."""
+
+    def __init__(self, portal: BlockingPortal, gateway: Gateway, directory: Path, **options: Any) -> None:
+        self.usage = (0, 0)
+        self.ended_by: list[Trouble] = []
+        self.socket = str(directory / SOCKET)
+        transport = httpx.HTTPTransport(uds=self.socket, verify=False)
+        self.http = httpx.Client(transport=transport, base_url="http://gateway", timeout=30, trust_env=False)
+        self.close = partial(portal.call, gateway.close, directory.name)
+        self.limit = partial(portal.call, gateway.limit, directory.name)
+        options |= {"on_usage": self._on_usage, "on_trouble": self.ended_by.append}
+        portal.call(partial(gateway.open, directory.name, directory, **options))
+
+    def _on_usage(self, input_tokens: int, output_tokens: int) -> None:
+        self.usage = input_tokens, output_tokens
+
+
+@contextmanager
+def gateway(**fields: Any) -> Iterator[Any]:
+    """Yield a function that opens a `Run` at the gateway of a pool with these fields."""
+    with start_blocking_portal("trio") as portal, tempfile.TemporaryDirectory() as scratch:
+        made = Gateway(Pool(type="test", command=("true",), **fields))
+        serving = portal.start_task_soon(made.serve)
+        try:
+            yield lambda **options: Run(portal, made, Path(tempfile.mkdtemp(dir=scratch)), **options)
+        finally:
+            serving.cancel()

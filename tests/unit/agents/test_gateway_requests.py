@@ -1,0 +1,162 @@
+"""What the gateway lets through to a model server, and how it counts what comes back. Nothing here connects."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+import h11
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from mesh.agents.gateway.connection import Refused
+from mesh.agents.gateway.failures import error_in, trouble_of
+from mesh.agents.gateway.messages import Access
+from mesh.agents.gateway.meter import Meter
+from mesh.agents.gateway.requests import LONGEST_PROMPT, check_request
+
+LINK = "https://elsewhere.test/secret"
+FUNCTION = {"type": "function", "name": "read", "parameters": {"properties": {"file_id": {"type": "string"}}}}
+
+
+def checked(body, path="/v1/responses", method="POST", **access):
+    request = h11.Request(method=method, target=path, headers=[("host", "gateway")])
+    content = body if isinstance(body, bytes) else json.dumps(body).encode()
+    return check_request(request, content, Access(**{"api": "openai", "url": "http://model.test", **access}))
+
+
+@pytest.mark.parametrize(
+    ("api", "method", "path"),
+    [
+        ("openai", "GET", "/v1/responses"),
+        ("openai", "POST", "/v1/files"),
+        ("openai", "POST", "/api/pull"),
+        ("openai", "POST", "/v1/responses/../files"),
+        ("openai", "POST", "/v1/messages"),
+        ("anthropic", "POST", "/v1/messages/batches"),
+        ("gemini", "POST", "/v1beta/models/..%2Ffiles:generateContent"),
+        ("", "POST", "/v1/responses"),
+    ],
+)
+def test_only_inference_is_lent(api, method, path):
+    with pytest.raises(Refused):
+        checked({}, path, method, api=api)
+
+
+def test_only_the_lenders_models_are_lent():
+    assert checked({"model": "small"}, models=("small",))
+    for body in ({}, {"model": "big"}, {"model": "small", "MODEL": "big"}, {"model": "small", "models": ["big"]}):
+        with pytest.raises(Refused):
+            checked(body, models=("small",))
+    with pytest.raises(Refused, match="use small"):
+        checked({"model": "small"}, "/v1beta/models/big:generateContent", api="gemini", models=("small",))
+    assert b"big" not in checked(b'{"model": "big", "model": "small"}', models=("small",)).body
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"tools": [{"type": "web_search_20250305", "name": "web_search"}]},
+        {"tools": [{"google_search": {}, "functionDeclarations": []}]},
+        {"tools": {"urlContext": {}}},
+        {"input": [{"type": "additional_tools", "tools": [{"type": "mcp"}]}]},
+        {"messages": [{"tool": {"type": "tool_definition", "definition": {"type": "web_fetch_20250910"}}}]},
+        {"mcp_servers": [{"name": "x"}]},
+        {"web_search_options": {}},
+        {"messages": [{"content": [{"type": "image", "source": {"type": "url", "url": LINK}}]}]},
+        {"input": [{"content": [{"type": "input_file", "file_url": LINK}]}]},
+        {"contents": [{"parts": [{"file_data": {"file_uri": LINK}}]}]},
+    ],
+)
+def test_the_vendor_fetches_and_runs_nothing_unless_the_lender_allows_it(body):
+    with pytest.raises(Refused):
+        checked(body)
+    assert json.loads(checked(body, vendor_tools=True).body) == {**body, "store": False}
+
+
+def test_the_agents_own_tools_stay():
+    call = {"type": "tool_use", "input": {"url": LINK}}
+    sent = json.loads(checked({"tools": [FUNCTION, {"type": "web_search"}], "messages": [call], "store": True}).body)
+    assert sent == {"tools": [FUNCTION], "messages": [call], "store": False}
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"previous_response_id": "resp_1"},
+        {"cachedContent": "cachedContents/1"},
+        {"input": [{"type": "item_reference", "id": "msg_1"}]},
+        {"input": [{"type": None, "id": "msg_1"}]},
+        {"messages": [{"content": [{"source": {"file_id": "file_1"}}]}]},
+    ],
+)
+def test_what_the_lenders_account_stores_is_not_lent(body):
+    with pytest.raises(Refused):
+        checked(body, vendor_tools=True)
+
+
+@pytest.mark.parametrize("body", [{"background": True}, {"n": 99}, {"generation_config": {"candidateCount": "8"}}])
+def test_no_request_escapes_its_reservation(body):
+    with pytest.raises(Refused):
+        checked(body)
+
+
+def test_a_reservation_grows_with_the_request():
+    assert checked({"max_output_tokens": 500_000, "input": "x" * 100_000}).most_tokens > 600_000
+    assert checked({"input": [{"image_url": "data:image/png;base64,AA"}]}).most_tokens > LONGEST_PROMPT
+
+
+@pytest.mark.parametrize("content", [b"", b"[]", b'{"a": "\xff"}', b'{"a":' * 99_999, b"[" * 1_000_001], ids=len)
+def test_a_body_is_one_json_object(content):
+    with pytest.raises(Refused):
+        checked(content)
+
+
+@pytest.mark.parametrize(
+    ("base", "path"), [("", "/v1"), ("/", "/v1"), ("/v1/", "/v1"), ("/api", "/api/v1"), ("/v1beta/x", "/v1beta/x")]
+)
+def test_an_address_works_with_and_without_its_version(base, path):
+    assert checked({}, "/v1/responses?key=mine", url=f"http://v2{base}").url == f"http://v2{path}/responses"
+
+
+NAMES = (
+    "type tools model n url input usage iterations input_tokens error code details message response stream choices"
+)
+WORDS = st.sampled_from(NAMES.split())
+VALUES = st.recursive(
+    st.none() | st.integers() | WORDS, lambda inner: st.lists(inner) | st.dictionaries(WORDS, inner), max_leaves=12
+)
+
+
+@given(st.dictionaries(WORDS, VALUES, max_size=4))
+def test_any_json_is_handled_as_a_request_and_as_an_answer(body):
+    with suppress(Refused):
+        assert checked(body, "/v1/chat/completions").most_tokens > 0
+    meter = Meter(10)
+    meter.feed(encoded := json.dumps(body).encode())
+    meter.finish()
+    assert min(meter.tokens()) >= 0
+    assert trouble_of(500, error_in(encoded), {}) is not None
+
+
+@given(st.integers(1, 80), st.sampled_from(["\n", "\r\n"]))
+def test_a_stream_passes_unchanged_however_it_is_split(size, end):
+    events = [
+        {"message": {"usage": {"input_tokens": 5, "cache_read_input_tokens": 90, "output_tokens": 1}}},
+        {"delta": {"text": 'data: {"usage": {"output_tokens": 999}}\n\n'}},
+        {"usage": {"input_tokens": None, "output_tokens": 20}},
+        {"usage": {"output_tokens": 30, "iterations": [{"output_tokens": 7}, {"output_tokens": 30}]}},
+    ]
+    stream = "".join(f": hello{end}data:{json.dumps(event)}{end}{end}" for event in events).rstrip().encode()
+    meter = Meter(1000)
+    meter.streamed = True
+    passed = b"".join(meter.feed(stream[at : at + size]) for at in range(0, len(stream), size)) + meter.finish()
+    assert (passed, meter.tokens()) == (stream, (95, 37))
+
+
+def test_an_answer_without_usage_is_estimated():
+    meter = Meter(300)
+    meter.feed(json.dumps({"choices": [{"message": {"content": "x" * 30}}]}).encode())
+    meter.finish()
+    assert meter.tokens() == (100, 10)
