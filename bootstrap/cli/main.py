@@ -81,6 +81,8 @@ COMMANDS = _Commands(
         "task map": "task_batches.map_",
         "task rm": "tasks.rm",
         "agents": "agents.agents",
+        "lend": "lend.lend",
+        "reload": "lend.reload",
         "leases": "agents.leases",
         "request": "agents.request",
         "release": "agents.release",

@@ -1,0 +1,150 @@
+"""What `zenmesh lend` does: change a pool, check and try it, save it, and tell the running node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, TypedDict
+
+from bootstrap.cli.asking import ask
+from bootstrap.cli.lend_program import find_command, find_preset
+from bootstrap.cli.lend_trial import try_pool
+from bootstrap.daemon.pools import pools_of, sandbox_of
+from bootstrap.home.config import ANY_SWARM, Config
+from bootstrap.home.config_edit import ConfigFile, editing
+from bootstrap.home.home import Home
+from mesh.agents.gateway.control import key_problem
+from mesh.agents.knows import known_files
+from mesh.agents.presets import PRESETS
+from mesh.agents.sandbox import Sandbox, wants_closed
+from mesh.protocol.agent_io import Pool
+from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+
+_PROGRAM = ("preset", "command", "mode", "readable")
+_KEY = ("key_file", "key_env")
+_MODEL = ("model_api", "model_url", "models")
+_OPTIONS = {  # of the fields whose option has another name
+    "type": "TYPE",
+    "command": "COMMAND",
+    "lend_to": "--to",
+    "models": "--model",
+    "allow_hosts": "--allow-host",
+    "readable": "--read",
+    "environment": "--env",
+    "closed": "--open",
+    "tags": "--tag",
+    "max_duration_s": "--max-duration",
+}
+
+
+class Lent(TypedDict):
+    """The pool as config.toml has it now, null after --stop. `running`: a running node has taken the change."""
+
+    type: str
+    pool: dict[str, Any] | None
+    running: bool
+    warnings: list[str]
+
+
+def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool, Lent]:
+    """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
+    with editing(home.config_file) as file:
+        table = _merged(file.pool(type_) or {"type": type_, "closed": True}, given)
+        _, pool = _checked(file, table)
+        if "command" in given or "preset" in given:
+            if "command" in given:
+                found = find_command(pool.command, scripts=None if pool.runs_code else home.agents)
+            else:
+                found = find_preset(PRESETS[pool.preset])
+            table["command"] = found.command
+            if found.readable:
+                table["readable"] = list(dict.fromkeys([*found.readable, *pool.readable]))
+        config, pool = _checked(file, table)
+        if pool.key_file and (problem := key_problem(pool)):
+            raise UsageError(problem)
+        for path in given.get("readable", ()):
+            if not os.path.exists(path):
+                raise UsageError(f"--read {path}: there is no such file or directory")
+        sandbox = sandbox_of(home, config)
+        pools_of(home, config, sandbox)  # the node will start with it
+        warnings = [*_warnings(pool, sandbox), *try_pool(home, config, pool)]
+        running = _save(home, file)
+    warnings += _strangers(home, pool) if running else []
+    return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings}
+
+
+def remove_pool(home: Home, type_: str) -> Lent:
+    """Remove the pool. Its running tasks finish."""
+    with editing(home.config_file) as file:
+        if not file.pool(type_):
+            raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+        file.set_pool(type_, {})
+        return {"type": type_, "pool": None, "running": _save(home, file), "warnings": []}
+
+
+def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """A key stays only while its server does: it must never reach another vendor by accident."""
+    if not {"command", "preset"} & {*old, *given}:
+        raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
+    changed = {name for name in given if given[name] != old.get(name)}
+    dropped = {name for name in given if given[name] in ("", [""])}
+    if "preset" in changed or ("command" in given and "preset" in old and "preset" not in given):
+        dropped |= {*_PROGRAM, *_MODEL, *_KEY} - given.keys()
+    if changed & {"model_api", "model_url", *_KEY}:
+        dropped |= {*_KEY} - given.keys()
+    table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
+    if "readable" in given and "preset" not in changed:
+        table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))
+    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # their default is everybody
+    if given.get("closed") is False and table.get("runs_code"):
+        raise UsageError("--open: an agent that executes what borrowers send is always closed")
+    return table
+
+
+def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
+    """Errors name the option, not its field."""
+    file.set_pool(table["type"], table)
+    try:
+        config = file.checked()
+    except ConfigError as error:
+        place, _, name = error.field.rpartition(".")
+        if place != f"agents[{table['type']}]" or error.rule.startswith("no such field"):
+            raise
+        raise UsageError(f"{_OPTIONS.get(name, '--' + name.replace('_', '-'))}: {error.rule}") from None
+    return config, next(pool for pool in config.agents if pool.type == table["type"])
+
+
+def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
+    if not wants_closed(pool):
+        yield "an open agent can use the network, and read and write all your files outside of the node's home"
+    if sandbox.problem:
+        yield f"without a sandbox it can read the node's keys, too ({sandbox.problem}): {sandbox.remedy}"
+    if pool.knows:
+        count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
+        yield f"borrowers can read every file in {pool.knows} that git does not ignore (now {count:,})"
+    if pool.key_env:
+        unset = "; it is not set in this shell" if key_problem(pool) else ""
+        yield f"the node must have been started with {pool.key_env} in its environment{unset}"
+    if pool.vendor_tools:
+        yield "the vendor's tools can reach the internet, and their fees are not counted as tokens"
+
+
+def _save(home: Home, file: ConfigFile) -> bool:
+    """Return True if a running node has taken the change."""
+    file.save()
+    try:
+        ask(str(home.path), "agents/reload")
+    except NotRunning:
+        return False
+    except ZenmeshError:
+        file.restore()
+        raise
+    return True
+
+
+def _strangers(home: Home, pool: Pool) -> list[str]:
+    """A name with a typo would lend to nobody, or to whoever takes that name."""
+    members = {row["swarm"] for row in ask(str(home.path), "status").get("members", ())}
+    unknown = {*pool.lend_to, *(pool.move_to or ())} - {ANY_SWARM, *members}
+    return [f"no member of the federation is called {name} yet" for name in sorted(unknown)]

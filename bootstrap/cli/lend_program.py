@@ -1,0 +1,136 @@
+"""Find the program that a person wants to lend, and what it must read in a closed sandbox.
+
+The node may run with another PATH and in another directory than the person's shell, so all paths become absolute.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from mesh.agents.presets import Preset
+from mesh.agents.processes import obstacle, script_of
+from mesh.agents.sandbox import SYSTEM, is_below
+from wire.errors import UsageError
+
+ASK_S = 30.0
+_PYTHON = re.compile(r"(python|pypy)[\d.]*")
+_FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]+)?)?([^\r\n\0]+)")
+# Interpreters are asked where they are, because the PATH may lead to a shim of pyenv, asdf or Volta.
+_ASK_PYTHON = """
+import site, sys
+venv = [sys.prefix + name for name in ("/bin", "/pyvenv.cfg") if sys.prefix != sys.base_prefix]
+print(sys.executable, *venv, sys.base_prefix + "/lib", *site.getsitepackages(), sep="\\n")
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """A command that works from anywhere, and the paths that it needs beyond the system's."""
+
+    command: list[str]
+    readable: list[str]
+
+
+def find_preset(preset: Preset) -> Found:
+    """Find a vendor's agent. Raises UsageError, with the command that installs what is missing."""
+    program = shutil.which(preset.command[0])
+    if program is None or _interpreter(program)[:1] == ["node"]:
+        version = _ask("node", "--version")[0] if shutil.which("node") else ""
+        if int(re.sub(r"\D", "", version.partition(".")[0]) or 0) < preset.node:
+            have = f"this is {version}" if version else "it is not installed"
+            raise UsageError(
+                f"{preset.command[0]} needs Node.js {preset.node} or newer, and {have}. Install it "
+                f"(with nvm: `nvm install --lts`), then run {_install(preset)}"
+            )
+    if program is None:
+        raise UsageError(f"{preset.command[0]} is not installed, or not on the PATH: run {_install(preset)}")
+    return find_command(preset.command)
+
+
+def _install(preset: Preset) -> str:
+    return f"`npm install -g {preset.package}@{preset.version}`"
+
+
+def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
+    """Find a program. Its script is looked for here and in `scripts`; without that, the borrower sends it.
+
+    Raises UsageError.
+    """
+    command = list(given)
+    if scripts and (place := script_of(command)) is not None:
+        kept = scripts / command[place]
+        command[place] = os.path.abspath(kept if kept.exists() and not os.path.exists(given[place]) else given[place])
+        if not os.path.exists(command[place]):
+            raise UsageError(f"there is no file {given[place]}. If the borrower sends it, add --runs-code")
+    if problem := obstacle(*command):
+        raise UsageError(problem)
+    command[0] = os.path.abspath(shutil.which(command[0]) or command[0])
+    needs = []
+    if not _is_runtime(command[0]) and (interpreter := _interpreter(command[0])):
+        command[0] = os.path.realpath(command[0])
+        needs += _package_of(command[0])
+        command = [shutil.which(interpreter[0]) or interpreter[0], *interpreter[1:], *command]
+    elif (place := script_of(command)) and os.path.isabs(command[place]):
+        needs += _package_of(command[place])
+    command[0], *installed = _installation(command[0])
+    known = (*SYSTEM, *([scripts] if scripts else []))
+    paths = sorted({Path(path) for path in (*needs, *installed) if os.path.exists(path)})
+    return Found(
+        command, [str(path) for path in paths if not (is_below(path, known) or is_below(path.parent, paths))]
+    )
+
+
+def _is_runtime(program: str) -> bool:
+    return os.path.basename(program) == "node" or _PYTHON.fullmatch(os.path.basename(program)) is not None
+
+
+def _interpreter(program: str) -> list[str]:
+    """The words of a script's first line."""
+    try:
+        with open(program, "rb") as file:
+            line = _FIRST_LINE.match(file.read(256))
+    except OSError:
+        return []
+    return os.fsdecode(line[1]).split() if line else []
+
+
+def _package_of(script: str) -> list[str]:
+    """A script and the packages of npm that it can import. Its other neighbours may be private."""
+    path = Path(script)
+    around = [folder for folder in path.parents if folder.name == "node_modules"]
+    beside = [folder / "node_modules" for folder in path.parents if path.suffix in (".js", ".mjs", ".cjs", ".ts")]
+    return [script, *map(str, around or beside)]
+
+
+def _installation(program: str) -> list[str]:
+    """The program to run, followed by the paths that belong to it."""
+    name, needs = os.path.basename(program), []
+    if _PYTHON.fullmatch(name):
+        program, *needs = _ask(program, "-I", "-c", _ASK_PYTHON)
+    elif name == "node":
+        program = _ask(program, "-p", "process.execPath")[0]
+        needs = [os.path.dirname(program), os.path.normpath(f"{program}/../../lib")]  # with npm and npx
+    real = Path(os.path.realpath(program))
+    if os.path.islink(program) and not is_below(Path(program), (*SYSTEM, *needs)):
+        program = str(real)
+    link = program
+    while os.path.islink(link):  # each step of a chain of links must exist in the sandbox
+        link = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
+        needs.append(link)
+    return [program, str(real), *needs]
+
+
+def _ask(*command: str) -> list[str]:
+    try:
+        ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
+    except subprocess.TimeoutExpired:
+        raise UsageError(f"{command[0]} does not answer") from None
+    if ran.returncode or not ran.stdout.strip():
+        raise UsageError(f"{command[0]} does not run: {ran.stderr.decode(errors='replace').strip()[-300:]}")
+    return os.fsdecode(ran.stdout).splitlines()

@@ -1,0 +1,83 @@
+"""Try a pool's program in its sandbox before it is lent. The trial has no gateway, so it spends no tokens."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import tempfile
+from contextlib import suppress
+from dataclasses import dataclass
+
+from bootstrap.daemon.pools import trial
+from bootstrap.home.config import Config
+from bootstrap.home.home import Home
+from mesh.agents.sandbox import wants_closed
+from mesh.protocol.agent_io import Mode, Pool
+from wire.errors import UsageError
+
+PATIENCE_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}
+MAX_OUTPUT = 64 * 1024
+_READY = re.compile(r'"op"\s*:\s*"ready"')
+_MISSING = re.compile(
+    r"^bwrap: .*|.*(ModuleNotFoundError|No module named|ImportError|Cannot find (module|package)|shared libraries"
+    r"|cannot start in the sandbox|Fatal Python error).*",
+    re.MULTILINE,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Ran:
+    status: int | None  # None: it still ran
+    output: str
+    errors: str
+
+    @property
+    def complaint(self) -> str:
+        missing = _MISSING.search(self.errors)
+        return (missing[0] if missing else self.errors.strip().rpartition("\n")[2])[:300] or "it printed no error"
+
+
+def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
+    """Return warnings for the lender. Raises UsageError or ConfigError if the agent cannot work."""
+    if not wants_closed(pool):  # it sees what the person sees, and a trial could change their files
+        return []
+    ran = _run(home, config, pool)
+    if pool.mode is Mode.ACP:
+        answer = json.loads(ran.output.splitlines()[-1]) if ran.output else {}
+        if answer.get("op") != "result":
+            raise _failed(f"{answer.get('message', 'the agent did not start')} ({ran.complaint})")
+    elif pool.mode is Mode.LINES and not _READY.search(ran.output):
+        if ran.status is None:
+            return [f"the agent was not ready after {PATIENCE_S[pool.mode]:.0f} s; watch it with `zenmesh agents`"]
+        raise _failed(f'it exited before it wrote {{"op": "ready"}} ({ran.complaint})')
+    elif pool.mode is Mode.ONCE and _READY.search(ran.output):
+        raise UsageError("this program speaks JSON lines: add --mode lines")
+    elif pool.mode is Mode.ONCE and ran.status:
+        if not pool.runs_code and (ran.status in (126, 127) or _MISSING.search(ran.errors)):
+            raise _failed(ran.complaint)
+        return [f"a trial without input, files and model ended with exit status {ran.status}: {ran.complaint}"]
+    return []
+
+
+def _failed(why: str) -> UsageError:
+    return UsageError(f"the program does not work in its sandbox: {why}. If it needs more files, add --read PATH")
+
+
+def _run(home: Home, config: Config, pool: Pool) -> _Ran:
+    orders = b'{"op": "check"}\n' if pool.mode is Mode.ACP else b""
+    status = None
+    with trial(home, config, pool.type) as (command, environment):
+        with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+            with suppress(subprocess.TimeoutExpired):
+                status = subprocess.run(
+                    command,
+                    env=environment,
+                    input=orders,
+                    stdout=output,
+                    stderr=errors,
+                    timeout=PATIENCE_S[pool.mode],
+                ).returncode
+            output.seek(0)
+            errors.seek(0)
+            return _Ran(status, *(file.read(MAX_OUTPUT).decode(errors="replace") for file in (output, errors)))

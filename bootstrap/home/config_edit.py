@@ -1,0 +1,91 @@
+"""Change one `[[agents]]` table of config.toml, and keep the rest of the file as the person wrote it."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import tomllib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import tomlkit
+from tomlkit.items import Table
+
+from bootstrap.home.config import Config, check_config, load_config
+from mesh.storage.files import replace_file
+from wire.text import saved_text
+
+_REMOVED = "zenmesh removes this line"
+
+
+class ConfigFile:
+    """The text of a config.toml. Changes stay in memory until `save`."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        try:
+            self._original = path.read_bytes()
+            self._text = saved_text(self._original).replace("\r\n", "\n")
+            self._tables()
+        except (OSError, ValueError, TypeError):
+            load_config(path)  # it explains what is wrong
+            raise
+
+    def pool(self, type_: str) -> dict[str, Any]:
+        """The fields of the pool of this type; empty if there is none."""
+        return next((table for table in self._tables() if table.get("type") == type_), {})
+
+    def set_pool(self, type_: str, fields: Mapping[str, object]) -> None:
+        """Give the pool exactly these fields. Without fields, remove it."""
+        document = tomlkit.parse(self._text)
+        tables = document.get("agents", [])
+        table = next((table for table in tables if table.get("type") == type_), None)
+        if table is None and not tables:
+            document.pop("agents", None)
+            document.append("agents", tomlkit.item([dict(fields)]))
+        elif table is None:
+            tables.append(dict(fields))
+        elif not fields and not isinstance(table, Table):
+            tables.remove(table)
+        else:
+            for name in table.keys() - fields.keys():
+                del table[name]
+            table.update({name: value for name, value in fields.items() if table.get(name) != value})
+            if not fields:  # tomlkit would remove the comments above the next table with this one
+                table.comment(_REMOVED)
+        self._text = "".join(line for line in document.as_string().splitlines(True) if _REMOVED not in line)
+
+    def checked(self) -> Config:
+        """What the text means now. Raises ConfigError."""
+        return check_config(tomllib.loads(self._text))
+
+    def save(self) -> None:
+        """Replace the file atomically."""
+        self._write(self._text.replace("\n", "\r\n" if b"\r\n" in self._original else "\n").encode())
+
+    def restore(self) -> None:
+        """Put back the file as it was."""
+        self._write(self._original)
+
+    def _tables(self) -> list[dict[str, Any]]:
+        return [{**table} for table in tomllib.loads(self._text).get("agents", [])]
+
+    def _write(self, content: bytes) -> None:
+        before = self._path.stat()
+        replace_file(self._path, [content])
+        self._path.chmod(before.st_mode)
+        if os.geteuid() == 0:  # the node may run as another user
+            os.chown(self._path, before.st_uid, before.st_gid)
+
+
+@contextmanager
+def editing(path: Path) -> Iterator[ConfigFile]:
+    """Open the file for one command at a time. If it is a link, its target is changed."""
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        yield ConfigFile(path.resolve())
+    finally:
+        os.close(directory)
