@@ -156,6 +156,8 @@ class Offer(TypedDict):
     free: int
     cost: Cost
     tags: list[str]
+    paused: NotRequired[Annotated[str | None, _doc("why it lends none for now: its hours, a quota")]]
+    resumes_ms: NotRequired[int | None]
 
 
 class PoolStatus(TypedDict):
@@ -724,6 +726,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/logs": (TaskLog,),
     "task/events": (TaskEvents,),
     "task/output": (TaskOutput,),
+    "task/submit-many": (TaskList,),
     "task/wait-many": (TaskList,),
     "task/rm": (Removed,),
     "agents": (Agents,),

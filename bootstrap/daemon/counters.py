@@ -38,6 +38,7 @@ _NODE = [
     "moves_done",
     "moves_started",
     "moves_taken",
+    "results_evicted",
     "runs_ended",
     "runs_started",
     "seeks_too_often",

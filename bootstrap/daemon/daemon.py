@@ -29,6 +29,7 @@ from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pools import Pools
 from bootstrap.daemon.renewal import renew_ended
 from bootstrap.daemon.systemd import notify
+from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
 from bootstrap.home.config import Config, override
 from bootstrap.home.home import Home
@@ -61,6 +62,7 @@ from mesh.runtime.mdns.service import Mdns, open_mdns
 from mesh.runtime.reporting import LOGGER, Reporting, Show, configure_logging
 from mesh.storage.chunks import ChunkStore
 from mesh.storage.store import Recovered, Store
+from mesh.storage.task_archive import SqliteArchive
 from wire.errors import ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng
@@ -143,6 +145,8 @@ class Daemon:
         self._hook = hook_of(home, config, self.execute)
         self._chunks = ChunkStore(home.chunks, spare=SPARE_DISK)
         self._chunk_worker = ChunkWorker(self._chunks, self._notice)
+        self._archive = SqliteArchive.open(home.task_archive)
+        self._task_worker = TaskWorker(self._archive, self.execute, self._notice)
         self._pools = Pools(home, config, self._notice, self._chunks)
         self._agents = self._pools.agents
 
@@ -152,6 +156,7 @@ class Daemon:
         """Open everything, run, close everything."""
         birth = self._birth()
         async with AsyncExitStack() as stack:
+            stack.callback(self._archive.close)
             network = self._network = await stack.enter_async_context(self._open_network())
             outside = network if self._between is None else self._between(network)
             loop = self._loop = NodeLoop(
@@ -161,7 +166,7 @@ class Daemon:
                 self._reporting,
                 self._upgrade,
                 self._hook,
-                {**self._agents.workers, **self._chunk_worker.workers},
+                {**self._agents.workers, **self._chunk_worker.workers, **self._task_worker.workers},
             )
             if self._config.mdns:
                 mdns = open_mdns(self._advertisement, loop.post, self._rng.split("mdns"))
@@ -178,6 +183,7 @@ class Daemon:
                 nursery.start_soon(renew_ended, self._home, self.execute)
                 nursery.start_soon(self._agents.run)
                 nursery.start_soon(self._chunk_worker.run)
+                nursery.start_soon(self._task_worker.run)
                 if self._hook is not None:
                     nursery.start_soon(self._hook.run)
                 for address in network.addresses:
@@ -241,6 +247,7 @@ class Daemon:
     def _member(self, member: Member) -> _Birth:
         now = clock.now()
         self._names, self._warnings = names_of(member, self._config)
+        self._warnings += filter(None, [self._archive.damage])
         for warning in self._warnings:
             LOGGER.warning("%s", warning)
         found = self._recovered
@@ -255,6 +262,7 @@ class Daemon:
             now=now,
             secrets=os.urandom,
             anchor=self._home.anchor(),
+            archive=self._archive,
         )
         self._recovered = Recovered()
         return _Birth(node, node.begin(now))
@@ -287,6 +295,8 @@ class Daemon:
             max_links=config.limits.max_links,
             max_strangers=config.limits.max_strangers,
             compact_bytes=config.limits.journal_bytes,
+            archive_bytes=config.limits.task_archive_bytes,
+            archive_days=config.limits.task_archive_days,
             govern=config.govern,
             voting=config.voting,
         )

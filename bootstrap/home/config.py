@@ -70,6 +70,8 @@ class Limits:
     max_links: int = 256
     max_strangers: int = 16
     journal_bytes: int = 16 * MIB
+    task_archive_bytes: int = 4096 * MIB
+    task_archive_days: int = 90
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -488,6 +490,8 @@ FIELDS: dict[str, _Field] = {
     "limits.max_links": _Field(_number(8, 4096), 256, "Open connections at most."),
     "limits.max_strangers": _Field(_number(1, 1024), 16, "Of these, connections of nodes that are no members."),
     "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "Journal size at which the state is written anew."),
+    "limits.task_archive_mib": _Field(_number(1, 1 << 20, MIB), 4096, "Room for ended tasks and their results."),
+    "limits.task_archive_days": _Field(_number(1, 36500), 90, "How long ended tasks are kept."),
     "agents": _Field(_pools, [], "Agents that work here, for this swarm and for others."),
 }
 
@@ -556,6 +560,8 @@ def check_config(values: Mapping[str, object]) -> Config:
         max_links=checked.pop("limits.max_links"),
         max_strangers=checked.pop("limits.max_strangers"),
         journal_bytes=checked.pop("limits.journal_mib"),
+        task_archive_bytes=checked.pop("limits.task_archive_mib"),
+        task_archive_days=checked.pop("limits.task_archive_days"),
     )
     hook = Hook(program=checked.pop("voting.hook"), timeout_s=checked.pop("voting.hook_timeout_s"))
     voting = VotingPolicy(

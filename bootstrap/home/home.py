@@ -9,6 +9,7 @@
     join.ticket     a join that was asked for and is not through yet
     anchor          the block of the federation's chain that the ticket named
     state/          journal and snapshots                        (mesh.storage.store)
+    tasks.db        ended tasks and their results                (mesh.storage.task_archive)
     chunks/         contents of directories that travel          (mesh.storage.chunks)
     agents/         programs, directories and logs of agents     (mesh.agents)
     access/         who may use this node from other hosts       (bootstrap.web.grants)
@@ -185,6 +186,10 @@ class Home:
     @property
     def state(self) -> Path:
         return self.path / "state"
+
+    @property
+    def task_archive(self) -> Path:
+        return self.path / "tasks.db"
 
     @property
     def chunks(self) -> Path:

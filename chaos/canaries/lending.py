@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from chaos.rules import Rules
+from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrowing import Borrowing
+from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.lending import Lending
-from mesh.protocol.work.tasks import Tasks, TaskState
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -32,15 +33,15 @@ class Amnesic(Rules):
     """After a start nobody knows what was granted before it."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(Tasks)._effects.clear()
+        process.node.services.find(TaskStore)._effects.clear()
 
 
 class Careless(Rules):
     """After a start the tasks are gone that were under way."""
 
     def booted(self, process: Running) -> None:
-        tasks = process.node.services.find(Tasks)
-        for task in [task for task in tasks.all() if task.state is TaskState.RUNNING]:
+        tasks = process.node.services.find(TaskStore)
+        for task in [task for task in tasks.all_active() if task.state is TaskState.RUNNING]:
             del tasks._tasks[task.id]
 
 

@@ -173,6 +173,8 @@ class NodeConfig:
     replicated_deadline: int = seconds(10)
 
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction
+    archive_bytes: int = 4096 * 1024 * 1024  # of ended tasks
+    archive_days: int = 90
     retain_bytes: int = 4 * 1024 * 1024  # of one owner's recent batches, for laggards
     max_pending_joins: int = 64
     max_pending_ops: int = 4096

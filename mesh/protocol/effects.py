@@ -36,6 +36,7 @@ class RecordKind(IntEnum):
     RUN_RESULT = 11
     MOVE = 12
     ARRIVAL = 13
+    ARCHIVED = 14
     USAGE = 18
     CONVERSATION = 19
     DRAIN = 20

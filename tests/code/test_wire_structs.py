@@ -22,9 +22,21 @@ EXACT = (
     *(inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType, inspect.StructType, inspect.Field),
 )
 # These are passed on in memory alone.
-SEAM = tuple(f"mesh.protocol.{name}" for name in ("events", "effects", "agent_io", "chunk_io", "core.notices"))
+SEAM = tuple(
+    f"mesh.protocol.{name}"
+    for name in (
+        "events",
+        "effects",
+        "agent_io",
+        "chunk_io",
+        "archive_io",
+        "call_io",
+        "work.commands",
+        "core.notices",
+    )
+)
 
-KEPT = ("mesh.protocol.work.tasks",)  # what its node changes in memory, and writes to its own disk alone
+KEPT = ("mesh.protocol.work.borrower.task",)  # what its node changes in memory, and writes to its own disk alone
 
 
 def parts(value: Any) -> Iterator[inspect.Type]:

@@ -282,5 +282,6 @@ class Town:
             now=now,
             secrets=rng.split("secrets").bytes,
             anchor=swarm.anchor,
+            archive=host.disk.archive,
         )
         return node, node.begin(now)

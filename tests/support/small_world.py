@@ -13,6 +13,7 @@ from itertools import count
 
 import msgspec
 
+from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.commands import Operation, Outcome
 from mesh.protocol.effects import (
     Compact,
@@ -38,6 +39,7 @@ from mesh.protocol.events import (
     GossipReceived,
     InEvent,
     MessageReceived,
+    Notice,
     PeerDown,
     PeerUp,
     StreamOffence,
@@ -45,6 +47,7 @@ from mesh.protocol.events import (
 )
 from mesh.protocol.machine import Machine
 from mesh.protocol.trace import TraceRecord
+from mesh.storage.task_archive import MemoryArchive
 from wire.errors import RemoteError
 from wire.ids import PeerId
 from wire.rng import Rng
@@ -61,6 +64,7 @@ class Disk:
     records: list[tuple[int, bytes]] = field(default_factory=list)
     files: dict[str, bytes] = field(default_factory=dict)
     clean_mark: bytes | None = None
+    archive: MemoryArchive = field(default_factory=MemoryArchive, compare=False)
 
 
 @dataclass
@@ -252,12 +256,18 @@ class World:
                 self.deliver(host, AddressesChanged(addresses=(host.address,)))
                 for peer in host.links:
                     self.deliver(host, PeerUp(peer=peer, address=self.hosts[peer].address, inbound=False))
+            case Instruct(order=WriteArchive() as write):
+                self._archive(host, write)
             case Instruct(order=order):
                 self.instruct(host, order)
             case Halt(reason=reason):
                 raise AssertionError(f"{host.name} halted: {reason}")
             case _:
                 pass
+
+    def _archive(self, host: Host, write: WriteArchive) -> None:
+        machine, written = host.machine, Notice(body=host.disk.archive.write(write))
+        self.later(2000, lambda: self.deliver(host, written) if host.machine is machine else None)
 
     def _send(self, host: Host, peer: PeerId, effect: Send) -> None:
         message: bytes | None = effect.message

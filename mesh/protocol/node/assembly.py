@@ -23,6 +23,7 @@ from crdt.ops import Author
 from crdt.owner_log import Limits
 from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import load_snapshot
+from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Context, Identity, WallReading
 from mesh.protocol.core.notices import (
@@ -76,6 +77,7 @@ def assemble(
     secrets: Secrets,
     verify: keys.Verify = keys.verify,
     anchor: Anchor | None = None,
+    archive: TaskArchive | None = None,
     verified: Chain | None = None,
 ) -> Node:
     """The node of `me`, as far as its disk remembers.
@@ -119,7 +121,7 @@ def assemble(
     skipped += lost + rules.restore(votes, chain.epoch, chain.height)
     replicated = consensus_replica.Replica(chain, me.swarm, rules, config.replica, memo)
     disk = _disk_report(recovered, skipped, own_batches(beyond, me.author))
-    node = Node(context, make_services(context, disk, replicated, secrets))
+    node = Node(context, make_services(context, disk, replicated, secrets, archive))
     context.counters["disk_records_skipped"] += _restore_services(node, recovered)
     return node
 

@@ -6,6 +6,7 @@ One row here makes a service part of every node.
 from __future__ import annotations
 
 from consensus.bft.replica import Replica
+from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import Service
@@ -39,19 +40,20 @@ from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.shared import SharedMemory
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Writer
-from mesh.protocol.work.borrowing import Borrowing
+from mesh.protocol.work.borrower.services import borrower_services
 from mesh.protocol.work.draining import Draining
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.migration_source import Moves
 from mesh.protocol.work.migration_target import Arrivals
-from mesh.protocol.work.tasks import Tasks
 from mesh.protocol.work.transfers import Transfers
 from mesh.protocol.work.usage import Ledger
 
 
-def make_services(context: Context, disk: DiskReport, replica: Replica, secrets: Secrets) -> list[Service]:
+def make_services(
+    context: Context, disk: DiskReport, replica: Replica, secrets: Secrets, archive: TaskArchive | None
+) -> list[Service]:
     """The services of one node."""
     own_log, contact = OwnLogCheck(context, disk), QuorumContact(context)
     signing = Signing(context, own_log, contact)
@@ -90,7 +92,7 @@ def make_services(context: Context, disk: DiskReport, replica: Replica, secrets:
         detector,
         BackupQueen(context, detector, driver),
         Memory(context, signing, writer),
-        *_work_services(context, writer),
+        *_work_services(context, writer, archive),
         writer,  # after all that write
         LifecycleTracker(context, signing, sync),
     ]
@@ -98,17 +100,17 @@ def make_services(context: Context, disk: DiskReport, replica: Replica, secrets:
     return [*services, status, Compaction(context, services)]  # a compaction covers all records of its step
 
 
-def _work_services(context: Context, writer: Writer) -> tuple[Service, ...]:
+def _work_services(context: Context, writer: Writer, archive: TaskArchive | None) -> tuple[Service, ...]:
     """Tasks, agents, and the memory that they share."""
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = Parts(context, direct, files, ledger)
     runs = Runs(context, direct, parts)
     lending = Lending(context, direct, parts, runs)
-    borrowing = Borrowing(context, direct, lending)
+    shared = SharedMemory(context, writer)
+    borrowing, *borrower = borrower_services(context, direct, lending, files, ledger, shared.commands(), archive)
     moves = Moves(context, direct, parts, lending, borrowing)
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, lending, moves)
-    tasks, shared = Tasks(context, direct, borrowing, files), SharedMemory(context, writer)
     lender = parts.keys, parts.conversations, runs, lending
-    return files, ledger, *lender, borrowing, tasks, moves, arrivals, draining, shared
+    return files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining, shared

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -18,7 +17,6 @@ from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.failover.health import HealthBook, HealthOf
 from mesh.protocol.node.member_report import membership, quorum
 from mesh.protocol.peers.relaying import carrier_of
-from mesh.protocol.work.tasks import Tasks, TaskState
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 
@@ -46,12 +44,7 @@ class Status(Service):
 
     def work(self) -> dict[str, int]:
         """How many tasks of this node wait, run and have ended, and what its agents do."""
-        counts: dict[str, int] = {}
-        for one in self._services:
-            if isinstance(one, Tasks):
-                states = Counter(task.state for task in one.all())
-                counts |= {f"tasks_{state.lower()}": states[state] for state in TaskState}
-        return counts | {name: count for service in self._services for name, count in service.workload().items()}
+        return {name: count for service in self._services for name, count in service.workload().items()}
 
     def _whole(self, now: Instant) -> dict[str, object]:
         context, chain, me = self._context, self._context.chain, self._context.me

@@ -4,15 +4,16 @@ This node's own agents are lent to it by the same messages as all others (`mesh.
 Else two lenders that have a free agent are drawn, and the better of them is asked; one that is silent for 50 ms is
 not the only one asked. While all agents of a type are busy, lenders that refused say so as soon as one is free.
 
-A lease ends unless it is renewed. This side counts from when it sent what was answered, and gives the agent up 2 s
-before its owner does (`mesh.protocol.work.lending`).
+A lease ends unless it is renewed. This side counts from when it sent the last renewal that was answered, and gives
+the agent up 2 s before its owner does. Time in which this node slept does not count: it asks the lender first.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from enum import StrEnum
+from typing import Protocol
 
 import msgspec
 from msgspec import Struct
@@ -28,6 +29,9 @@ from mesh.protocol.effects import RecordKind, Reply
 from mesh.protocol.messages import Bytes16, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.borrower.offers import Offers, Want, unknown_swarm
+from mesh.protocol.work.borrower.task import YEAR_S, task_of
 from mesh.protocol.work.commands import GetAgents, GetLeases, ReleaseAgent, RequestAgents
 from mesh.protocol.work.lending import LEASE_TTL, Lending
 from mesh.protocol.work.messages import (
@@ -41,10 +45,14 @@ from mesh.protocol.work.messages import (
     LeaseState,
     Offer,
 )
+from mesh.protocol.work.senders import Sender, guarded
+from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import PeerId, SwarmId
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
+
+__all__ = ["LEASE_LOST", "Borrowing", "HeldLease", "Loan", "Want", "milli"]
 
 RENEW_EVERY = seconds(10)
 LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # since the last renewal that was answered was sent
@@ -52,17 +60,25 @@ SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 REUSE = seconds(60)  # so old may a lease be that gets another task: the task has its whole time but for that
 TOLD_AT_MOST = 4  # lenders are told that we wait
+SLEPT = RENEW_EVERY + seconds(3)  # without a renewal: this node stood still
 
 
-class Want(NamedTuple):
-    """An agent that is wanted. `name` is for whoever wants it."""
+class LoanState(StrEnum):
+    """What an agent that this node has is doing."""
 
-    name: str
-    type: str
-    budget_milli: int | None = None
-    swarm: str | None = None  # by name; None: whichever
-    lease: bytes | None = None  # this one and no other
-    avoid: str = ""  # a lender that failed, if there is another one
+    IDLE = "IDLE"
+    BUSY = "BUSY"
+    ENDED = "ENDED"
+
+
+LOANS = Transitions[LoanState](
+    TraceKind.LEASE,
+    {
+        None: (LoanState.IDLE,),
+        LoanState.IDLE: (LoanState.BUSY, LoanState.ENDED),
+        LoanState.BUSY: (LoanState.IDLE, LoanState.ENDED),
+    },
+)
 
 
 class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
@@ -84,9 +100,14 @@ class Loan:
     type: str
     granted: Instant
     renewed: Instant  # when the last renewal that was answered was sent
-    asked: Instant = 0  # when the last one was sent
+    asked: Instant  # when the last one was sent
     run: str = ""
     held: HeldLease | None = None  # it was asked for by name, and is kept when idle
+    adopted: bool = False  # after a restart or a move: its terms are not known
+    state: LoanState | None = None
+
+    def step(self, state: LoanState, out: Outbox, **fields: str) -> None:
+        self.state = LOANS.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)
 
 
 class User(Protocol):
@@ -100,16 +121,16 @@ class User(Protocol):
         """Here is an agent for `want`, or for whatever else fits; it is used or released at once."""
         ...
 
-    def declined(self, want: Want, now: Instant, out: Outbox) -> None:
-        """One lender did not give it."""
+    def declined(self, want: Want, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
+        """One lender refused, or did not answer."""
         ...
 
     def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
         """The agent is gone, with the run that it had."""
         ...
 
-    def moved(self, loan: Loan, now: Instant, out: Outbox) -> None:
-        """The agent goes on with its run at another node."""
+    def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
+        """The lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
         ...
 
 
@@ -122,6 +143,7 @@ class _Request:
     sent: Instant
     order: _Order | None = None
     decision: ProposalId | None = None
+    count: int = 1
 
 
 @dataclass(slots=True)
@@ -145,15 +167,14 @@ class Borrowing(Service):
 
     name = "borrowing"
 
-    def __init__(self, context: Context, direct: Direct, lending: Lending) -> None:
+    def __init__(self, context: Context, direct: Direct, lending: Lending, offers: Offers, user: User) -> None:
         self._context = context
         self._direct = direct
         self._lending = lending
-        self.user: User
-        self._offers: dict[PeerId, dict[str, Offer]] = {}
-        self._away: dict[PeerId, frozenset[str]] = {}  # types that lenders offered until their links broke
-        self._waits_at: set[tuple[PeerId, str]] = set()  # lenders that know that we wait for this type
-        self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
+        self._offers = offers
+        self._user = user
+        self._waits_at: dict[tuple[PeerId, str, str], int] = {}  # by type and conversation: the priority it was told
+        self._woke: Instant | None = None
         self._requests: dict[bytes, _Request] = {}
         self._loans: dict[bytes, Loan] = {}
         self._followed = directive_table()  # what was decided when it was looked at last
@@ -162,14 +183,26 @@ class Borrowing(Service):
     # tables
 
     def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {
+            MessageType.AGENT_OFFERS: Heard(AgentOffers, self._on_offers),
+            MessageType.LEASE_GRANT: Heard(LeaseGrant, self._on_grant),
+            MessageType.LEASE_REFUSAL: Heard(LeaseRefusal, self._on_refusal),
+            MessageType.LEASE_STATE: Heard(LeaseState, self._on_lease_state),
+        }
         return self._direct.table(
-            {
-                MessageType.AGENT_OFFERS: Heard(AgentOffers, self._on_offers),
-                MessageType.LEASE_GRANT: Heard(LeaseGrant, self._on_grant),
-                MessageType.LEASE_REFUSAL: Heard(LeaseRefusal, self._on_refusal),
-                MessageType.LEASE_STATE: Heard(LeaseState, self._on_lease_state),
-            }
+            guarded(
+                self._context,
+                heard,
+                {Sender.ASKED: self._was_asked, Sender.LEASE_LENDER: self._lends},
+                {MessageType.LEASE_GRANT: self._give_back},
+            )
         )
+
+    def _was_asked(self, peer: PeerId, answer: LeaseGrant | LeaseRefusal) -> bool:
+        return answer.correlation in self._requests and self._requests[answer.correlation].peer == peer
+
+    def _lends(self, peer: PeerId, state: LeaseState) -> bool:
+        return state.lease in self._loans and self._loans[state.lease].lender == peer
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
@@ -186,7 +219,7 @@ class Borrowing(Service):
         self._loans.pop(held.lease.id, None)
         if held.ends_ms:
             started = self._context.started
-            loan = Loan(held.lease, PeerId(held.lender), held.type, started, started, held=held)
+            loan = Loan(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
             self._loans[held.lease.id] = loan
         return True
 
@@ -196,106 +229,57 @@ class Borrowing(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for loan in list(self._loans.values()):
+            loan.step(LoanState.IDLE, out)
             self._renew(loan, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Whatever was on its way when the last link broke is asked about."""
         self._context.timers.cancel(("lender", link.peer))
-        for loan in self._loans_of(link.peer):
+        for loan in self.loans_of(link.peer):
             self._renew(loan, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Its agents cannot be had; those that work for us are given some time to come back."""
         peer = link.peer
-        if peer in self._offers:
-            self._away[peer] = frozenset(self._offers.pop(peer))
-        self._waits_at = {row for row in self._waits_at if row[0] != peer}
+        self._offers.unlinked(peer)
+        self._forget_waits(peer)
         for correlation in [key for key, request in self._requests.items() if request.peer == peer]:
             self._give_up(correlation, "the link to it broke", now, out)
-        if self._loans_of(peer):
+        if self.loans_of(peer):
             self._await_link(peer, now)
 
     def _await_link(self, peer: PeerId, now: Instant) -> None:
         """Give up what works for us at `peer`, unless there is a link to it soon."""
 
         def gone(then: Instant, out: Outbox) -> None:
-            for loan in self._loans_of(peer):
-                if loan.run:
+            if self.just_woke(then):  # its network may not be up yet
+                self._await_link(peer, then)
+                return
+            for loan in self.loans_of(peer):
+                if loan.run and loan.lease.id in self._loans:
                     self._lose(loan, "its node cannot be reached", then, out)
 
         self._context.timers.set(("lender", peer), now + self._context.config.profile.contact_window, gone)
 
-    def _loans_of(self, peer: PeerId) -> list[Loan]:
+    def loans_of(self, peer: PeerId) -> list[Loan]:
         return [loan for loan in self._loans.values() if loan.lender == peer]
 
     # what there is
 
     def offers(self, want: Want) -> list[tuple[PeerId, Offer]]:
         """Pools that could do it, whether they are busy or not."""
-        return [
-            (peer, offers[want.type])
-            for peer, offers in self._offers.items()
-            if want.type in offers
-            and want.swarm in (None, self._context.name_of_peer(peer))
-            and (want.budget_milli is None or offers[want.type].cost_milli <= want.budget_milli)
-        ]
+        return self._offers.matching(want)
 
     def why_waiting(self, want: Want) -> str:
-        """A sentence on why nobody has an agent for it now."""
-        if want.lease is not None:
-            return "its lease is busy"
-        offers = self.offers(want)
-        total = sum(offer.total for _, offer in offers)
-        if denied := [
-            f"{self._context.name_of_peer(peer)}: {self._denied[peer, want.type]}"
-            for peer, _ in offers
-            if (peer, want.type) in self._denied
-        ]:
-            return f"no agent of type {want.type} can be had now: {'; '.join(denied[:TOLD_AT_MOST])}"
-        if offers and not total:
-            names = ", ".join(sorted(self._context.name_of_peer(peer) for peer, _ in offers))
-            return f"whoever has agents of type {want.type} drains, and takes no new work: {names}"
-        if total:
-            why = f"no agent of type {want.type} is free: each is busy, or has not started (in all: {total})"
-            own = [row for row in self._lending.rows() if row["type"] == want.type and row["problem"]]
-            return "; ".join([why, *(f"{row['agent']}: {row['problem']}" for row in own[:1])])
-        if away := self._away_with(want.type, want.swarm):
-            return f"who has agents of type {want.type} cannot be reached now: {', '.join(away)}"
-        if dear := self.offers(want._replace(budget_milli=None)):
-            cheapest = min(offer.cost_milli for _, offer in dear) / 1000
-            return f"the agents of type {want.type} cost more than its budget: from {cheapest:g} an hour"
-        who = "nobody in reach offers" if want.swarm is None else f"{want.swarm} offers no"
-        return f"{who} agents of type {want.type}"
-
-    def _away_with(self, type_: str, swarm: str | None) -> list[str]:
-        """Swarms that offered agents of a type, and may do so again."""
-        away = [
-            self._context.name_of_peer(peer)
-            for peer, types in self._away.items()
-            if type_ in types and not self._direct.reaches(peer) and self._context.swarm_of(peer) is not None
-        ]
-        return sorted(name for name in away if swarm in (None, name))
+        """Why no agent can be had now, with the problem of an own agent if it has one."""
+        rows = self._lending.rows() if self._context.me.peer in self._offers.candidates(want) else []
+        own = [f"{row['agent']}: {row['problem']}" for row in rows if row["type"] == want.type and row["problem"]]
+        return "; ".join([self._offers.why_waiting(want), *own[:1]])
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
-        """Says what is offered instead, where nobody offers agents of a type. A node that has just started cannot
-        know, and refuses nothing; a lender that restarts will come back."""
-        members = {member.name: member.peer for member in self._context.chain.members()}
-        if swarm is not None and swarm not in members:
-            message = f"no member of the federation is called {swarm!r}; there are: {', '.join(sorted(members))}"
-            return Failure(kind=FailureKind.USAGE, message=message)
-        theirs = [
-            offers for peer, offers in self._offers.items() if swarm in (None, self._context.name_of_peer(peer))
-        ]
-        offered = {type_ for offers in theirs for type_ in offers}
-        fresh = now - self._context.started < self._context.config.profile.contact_window
-        if type_ in offered or (fresh and self._context.population() > 1) or self._away_with(type_, swarm):
-            return None
-        who = "nobody offers" if swarm is None else f"{swarm} offers no"
-        there = f"there are: {', '.join(sorted(offered))}" if offered else "no agents are offered at all"
-        if swarm is not None and not self._direct.reaches(members[swarm]):
-            there = "its node cannot be reached now"
-        message = f"{who} agents of type {type_!r} to this swarm; {there}"
-        return Failure(kind=FailureKind.REJECTED, message=message)
+        """Say what is offered instead, if nobody offers agents of this type."""
+        unknown = None if swarm is None else unknown_swarm(self._context, swarm)
+        return unknown or self._offers.refusal(Want("", type_, swarm=swarm), now)
 
     def find_held(self, beginning: str) -> Loan | None:
         """The lease held by name whose id begins so."""
@@ -307,108 +291,133 @@ class Borrowing(Service):
         """An agent that this node has."""
         return None if lease is None else self._loans.get(lease)
 
-    # for whoever has work
+    # for the user
 
     def idle(self, want: Want) -> Loan | None:
         """An agent that is held by name, fits, and does nothing."""
-        for loan in self._loans.values():
-            fits = loan.held is not None and not loan.run and loan.type == want.type
-            if (
-                fits
-                and want.lease in (None, loan.lease.id)
-                and want.swarm in (None, self._context.name_of_peer(loan.lender))
-            ):
-                return loan
-        return None
+        held = (loan for loan in self._loans.values() if loan.held is not None and not loan.run)
+        return next((loan for loan in held if self.fits(loan, want)), None)
+
+    def fits(self, loan: Loan, want: Want, *, asked: bool = False) -> bool:
+        """Return True if this agent may get the task. `asked`: the lender granted it for this task."""
+        if loan.type != want.type or want.lease not in (None, loan.lease.id) or not self._direct.reaches(loan.lender):
+            return False
+        if not self._offers.allows(want, loan.lender, loan.lease.cost_milli):
+            return False
+        if asked or want.lease is not None:
+            return True
+        if want.conversation and (loan.held is None or want.avoid):
+            return False  # only the answer to a request tells where a conversation has gone
+        candidates = self._offers.candidates(want)
+        if loan.lender not in candidates:
+            offer = self._offers.of(loan.lender, loan.type)
+            return loan.held is not None and not candidates and not (offer and offer.paused)
+        others = any(offer.free for peer, offer in candidates.items() if peer != loan.lender)
+        return loan.lender != want.avoid or not others
 
     def ask(self, want: Want, now: Instant, out: Outbox) -> bool:
-        """Ask a lender that has a free agent; False when none has. `User.granted` or `declined` follows."""
-        peer = None if want.lease is not None else self._choose(want, ())
+        """Ask a lender that has a free agent; return False if none has. `User.granted` or `declined` follows."""
+        refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
+        peer = None if want.lease is not None or refused else self._offers.choose(want)
         if peer is None:
             return False
-        correlation = self._request(_Request(peer, want, now), 1, self._longest(peer, want), now, out)
+        correlation = self._request_one(peer, want, now, out)
 
         def silent(then: Instant, outbox: Outbox) -> None:
-            second = self._choose(want, (peer,)) if correlation in self._requests else None
-            if second is not None:
-                self._request(_Request(second, want, then), 1, self._longest(second, want), then, outbox)
+            if (second := self._offers.choose(want, without=peer)) is not None:
+                self._request_one(second, want, then, outbox)
 
         if peer != self._context.me.peer:
             self._context.timers.set(("silent", correlation), now + SILENT, silent)
         return True
 
-    def has_others(self, want: Want) -> bool:
-        """Whether somebody else than who is to be avoided has a free agent."""
-        return any(offer.free > 0 and peer != want.avoid for peer, offer in self.offers(want))
-
     def wait(self, want: Want, now: Instant, out: Outbox) -> None:
-        """Nobody has a free agent, as far as we know: let lenders know that we wait, who say so when one is free."""
-        for peer, _ in self.offers(want)[:TOLD_AT_MOST]:
-            if (peer, want.type) not in self._waits_at:
-                self._waits_at.add((peer, want.type))
-                self._request(_Request(peer, want, now), 1, self._longest(peer, want), now, out)
+        """No agent seems free. Ask some lenders all the same: they send offers as soon as one is."""
+        lenders = [PeerId(want.keeper)] if want.keeper else list(self._offers.candidates(want))[:TOLD_AT_MOST]
+        for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
+            if self._tell_priority(peer, want):
+                self._request_one(peer, want, now, out)
+
+    def _tell_priority(self, peer: PeerId, want: Want) -> bool:
+        """Note that the lender knows that we wait. Return True if that is news, or more urgent than before."""
+        told = self._waits_at.get((peer, want.type, want.conversation), -1)
+        self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
+        return want.priority > told
+
+    def _forget_waits(self, peer: PeerId) -> None:
+        self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
 
     def look_again(self) -> None:
         """Forget who knows that we wait: a message may have been lost."""
         self._waits_at.clear()
 
-    def asks_for(self, name: str) -> bool:
-        """Whether an answer is awaited for the want of this name."""
-        return any(request.want.name == name for request in self._requests.values())
+    def asked_for(self) -> set[str]:
+        """The names of the wants whose request has no answer yet."""
+        return {request.want.name for request in self._requests.values()}
 
-    def adopt(self, lease: bytes, lender: str, type_: str, run: str, now: Instant, out: Outbox) -> None:
-        """A run of this node that has begun before its last start: its lender is asked about it."""
+    def start(self, loan: Loan, run: str, out: Outbox) -> None:
+        """The agent gets a run."""
+        loan.run = run
+        loan.step(LoanState.BUSY, out, task=task_of(run))
+
+    def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
+        """Ask `lender` about a run that should be there: after a restart, a broken link or a move."""
         loan = self._loans.get(lease)
         if loan is None:
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
-            loan = self._loans[lease] = Loan(unknown, PeerId(lender), type_, now, now)
-        loan.run = run
+            loan = self._loans[lease] = Loan(unknown, lender, type_, now, now, now)
+            loan.step(LoanState.IDLE, out)
+        if not loan.run:
+            self.start(loan, run, out)
+        elif loan.run != run:  # the lender has used the id of this lease again
+            self._lose(loan, "its lease belongs to another task", now, out)
+            self.adopt(lease, lender, type_, run, now, out)
+            return
+        if loan.lender != lender:
+            self._relocate(loan, lender, now, out)
+        loan.adopted, loan.renewed = True, now
         self._renew(loan, now, out)
 
-    def done(self, loan: Loan, others_wait: bool, now: Instant) -> bool:
-        """The agent has done its run. Whether it may have another one, without being asked for."""
+    def _relocate(self, loan: Loan, lender: PeerId, now: Instant, out: Outbox) -> None:
+        loan.lender = lender
+        if (offer := self._offers.of(lender, loan.type)) is not None:
+            loan.lease = msgspec.structs.replace(loan.lease, cost_milli=offer.cost_milli)
+        if loan.held is not None:
+            loan.held = msgspec.structs.replace(loan.held, lease=loan.lease, lender=lender)
+            out.persist(RecordKind.LEASE, cbor.encode_struct(loan.held))
+        if not self._direct.reaches(lender):
+            self._await_link(lender, now)
+
+    def done(self, loan: Loan, reuse: bool, now: Instant, out: Outbox) -> bool:
+        """The agent has ended its run. Return True if it may have another one without a new request."""
         loan.run = ""
-        return loan.held is not None or (not others_wait and now - loan.granted <= REUSE)
+        loan.step(LoanState.IDLE, out)
+        return loan.held is not None or (reuse and not loan.adopted and now - loan.granted <= REUSE)
 
     def release(self, loan: Loan, now: Instant, out: Outbox, others_wait: bool = False) -> None:
-        """Give an agent back. Where others wait for it, its owner says when it is free for us."""
-        self._forget(loan, out)
+        """Give an agent back. If others wait for it, its owner says when it is free for us."""
+        self._forget(loan, "released", out)
         self._direct.send(loan.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=loan.lease.id), now, out)
         if not others_wait:
-            self._reserve(loan.lender, loan.type, 1)
+            self._offers.adjust(loan.lender, loan.type, 1)
 
     # finding one
 
     def _on_offers(self, peer: PeerId, message: AgentOffers, now: Instant, out: Outbox) -> None:
-        self._offers[peer] = {offer.type: offer for offer in message.offers}
-        self._denied = {row: why for row, why in self._denied.items() if row[0] != peer}
-        self._waits_at = {row for row in self._waits_at if row[0] != peer}
+        self._offers.update(peer, message.offers)
+        self._forget_waits(peer)
         self.chain_grew(now, out)
-        self.user.may_begin(now, out)
+        self._user.may_begin(now, out)
 
-    def _choose(self, want: Want, without: Iterable[PeerId]) -> PeerId | None:
-        """This node, if it has a free agent; else the better of two others that have one."""
-        found = [peer for peer, offer in self.offers(want) if offer.free > 0 and peer not in without]
-        if len(found) > 1 and want.avoid in found:
-            found.remove(PeerId(want.avoid))
-        if self._context.me.peer in found or not found:
-            return self._context.me.peer if found else None
-        two = self._context.rng.sample(found, min(2, len(found)))
-        return min(two, key=lambda peer: self._terms(peer, want.type))
-
-    def _terms(self, peer: PeerId, type_: str) -> tuple[int, int, int]:
-        """Cheap before idle before near."""
-        offer, link = self._offers[peer][type_], self._context.links.get(peer)
-        busy = 1000 - 1000 * offer.free // max(1, offer.total)
-        return offer.cost_milli, busy, 0 if link is None else link.rtt or 0
-
-    def _longest(self, peer: PeerId, want: Want) -> int:
-        return max(1, self._offers[peer][want.type].max_duration_s)
+    def _request_one(self, peer: PeerId, want: Want, now: Instant, out: Outbox) -> bytes:
+        offer = self._offers.of(peer, want.type)
+        duration_s = YEAR_S if offer is None else max(1, min(YEAR_S, offer.max_duration_s))
+        return self._request(_Request(peer, want, now), 1, duration_s, now, out)
 
     def _request(self, request: _Request, count: int, duration_s: int, now: Instant, out: Outbox) -> bytes:
         correlation, want = self._context.rng.bytes(16), request.want
-        self._requests[correlation] = request
-        self._reserve(request.peer, want.type, -count)
+        self._requests[correlation], request.count = request, count
+        self._offers.adjust(request.peer, want.type, -count)
         message = LeaseRequest(
             correlation=correlation,
             type=want.type,
@@ -416,6 +425,8 @@ class Borrowing(Service):
             duration_s=duration_s,
             budget_milli=want.budget_milli,
             decision=request.decision,
+            priority=want.priority,
+            conversation=want.conversation,
         )
         self._direct.send(request.peer, MessageType.LEASE_REQUEST, message, now, out)
 
@@ -425,69 +436,57 @@ class Borrowing(Service):
         self._context.timers.set(("request", correlation), now + REQUEST_ENDS, unanswered)
         return correlation
 
-    def _reserve(self, peer: PeerId, type_: str, change: int) -> None:
-        """Count agents of `peer` as taken, or as free again, until it tells anew."""
-        offer = self._offers.get(peer, {}).get(type_)
-        if offer is not None:
-            free = max(0, min(offer.total, offer.free + change))
-            self._offers[peer][type_] = msgspec.structs.replace(offer, free=free)
-
-    def _answered(self, peer: PeerId, correlation: bytes) -> _Request | None:
-        """The request that an answer is for, which is settled by it."""
-        request = self._requests.get(correlation)
-        if request is None or request.peer != peer:
-            return None
-        del self._requests[correlation]
+    def _answered(self, correlation: bytes) -> _Request:
         self._context.timers.cancel(("request", correlation))
         self._context.timers.cancel(("silent", correlation))
-        return request
+        return self._requests.pop(correlation)
 
     def _give_up(self, correlation: bytes, why: str, now: Instant, out: Outbox) -> None:
-        request = self._requests.get(correlation)
-        if request is not None:
-            self._answered(request.peer, correlation)
-            self._declined(request, why, now, out)
+        self._declined(self._answered(correlation), why, None, now, out)
 
     def _on_refusal(self, peer: PeerId, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
-        request = self._answered(peer, refusal.correlation)
-        if request is not None:
-            self._reserve(peer, request.want.type, -1_000_000)
-            self._waits_at.add((peer, request.want.type))
-            if not refusal.busy:
-                self._denied[peer, request.want.type] = refusal.reason
-            self._declined(request, refusal.reason, now, out)
+        request = self._answered(refusal.correlation)
+        self._tell_priority(peer, request.want)
+        if not (refusal.moved_to or refusal.gone) or not request.want.conversation:
+            self._offers.refused(peer, request.want.type, "" if refusal.busy else refusal.reason)
+        self._declined(request, refusal.reason, refusal, now, out)
 
-    def _declined(self, request: _Request, why: str, now: Instant, out: Outbox) -> None:
-        why = f"{self._context.name_of_peer(request.peer)}: {why}"
+    def _declined(self, request: _Request, why: str, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
         if request.decision is not None:
             return  # it is asked for again when the lender has a free agent
         if request.order is None:
-            self.user.declined(request.want, now, out)
+            self._user.declined(request.want, refusal, now, out)
         else:
-            request.order.refusals.append(why)
+            request.order.refusals.append(f"{self._context.name_of_peer(request.peer)}: {why}")
             self._go_on_asking(request.order, now, out)
 
     def _on_grant(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
-        request = self._answered(peer, grant.correlation)
-        for lease in grant.leases:
+        request = self._answered(grant.correlation)
+        if request.want.conversation:  # its next turn may ask at once
+            self._waits_at.pop((peer, request.want.type, request.want.conversation), None)
+        for lease in grant.leases[: request.count]:
             if lease.id in self._loans:
-                continue  # the answer was repeated
-            if request is None:  # it was given up, and the answer comes too late
-                self._direct.send(peer, MessageType.LEASE_RELEASE, LeaseRelease(lease=lease.id), now, out)
                 continue
-            loan = self._loans[lease.id] = Loan(lease, peer, request.want.type, request.sent, request.sent)
+            loan = self._loans[lease.id] = Loan(lease, peer, request.want.type, request.sent, request.sent, now)
+            loan.step(LoanState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
             self._plan_renewal(loan, now)
             if request.decision is not None:
                 self._hold(loan, now, out, request.decision)
             elif request.order is None:
-                self.user.granted(loan, request.want, now, out)
+                self._user.granted(loan, request.want, now, out)
             else:
                 self._hold(loan, now, out)
                 request.order.got.append(loan)
-        if request is not None and request.order is not None:
+        if request.order is not None:
             self._go_on_asking(request.order, now, out)
-        elif request is not None and request.decision is not None:
-            self.user.may_begin(now, out)
+        elif request.decision is not None:
+            self._user.may_begin(now, out)
+
+    def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
+        """The request was given up, or its answer was repeated."""
+        for lease in grant.leases:
+            if lease.id not in self._loans:
+                self._direct.send(peer, MessageType.LEASE_RELEASE, LeaseRelease(lease=lease.id), now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """The queens may have given agents to this swarm: ask their owner for what is missing."""
@@ -508,12 +507,20 @@ class Borrowing(Service):
             left_ms = ends_ms - context.chain_ms(now)
             held = sum(1 for loan in self._loans.values() if loan.held and loan.held.decision == proposal)
             asked = any(request.decision == proposal for request in self._requests.values())
-            offered = lender is not None and details.agent_type in self._offers.get(lender.peer, {})
+            offered = lender is not None and self._offers.of(lender.peer, details.agent_type) is not None
             if lender is not None and offered and left_ms >= 1000 and held < details.count and not asked:
                 request = _Request(lender.peer, Want("", details.agent_type), now, decision=proposal)
                 self._request(request, details.count - held, left_ms // 1000, now, out)
 
     # keeping it
+
+    def just_woke(self, now: Instant) -> bool:
+        """Return True for the time of a lease after this node stood still. An overdue renewal shows that it did."""
+        if any(now - loan.asked > SLEPT for loan in self._loans.values()):
+            self._woke = now
+            for loan in self._loans.values():
+                loan.renewed = loan.asked = now
+        return self._woke is not None and now - self._woke < LEASE_LOST
 
     def _plan_renewal(self, loan: Loan, now: Instant) -> None:
         at = max(now + 1, min(now + RENEW_EVERY, loan.renewed + LEASE_LOST))
@@ -523,7 +530,7 @@ class Borrowing(Service):
         """Ask for more time; or see that there is none."""
         if loan.lease.id not in self._loans:
             return
-        if now - loan.renewed >= LEASE_LOST:
+        if not self.just_woke(now) and now - loan.renewed >= LEASE_LOST:
             self._lose(loan, "its node was silent for too long", now, out)
             return
         loan.asked = now
@@ -532,15 +539,9 @@ class Borrowing(Service):
         self._plan_renewal(loan, now)
 
     def _on_lease_state(self, peer: PeerId, state: LeaseState, now: Instant, out: Outbox) -> None:
-        loan = self._loans.get(state.lease)
-        if loan is None or loan.lender != peer:
-            return
-        if state.moved_to and not state.alive:
-            loan.lender, loan.renewed = PeerId(state.moved_to), now
-            self.user.moved(loan, now, out)
-            self._renew(loan, now, out)
-            if not self._direct.reaches(loan.lender):
-                self._await_link(loan.lender, now)
+        loan = self._loans[state.lease]
+        if state.moved_to not in ("", peer) and not state.alive and loan.run:
+            self._user.moved(loan, PeerId(state.moved_to), now, out)
         elif state.alive:
             loan.renewed = max(loan.renewed, loan.asked)
         else:
@@ -549,11 +550,12 @@ class Borrowing(Service):
 
     def _lose(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
         run = loan.run
-        self._forget(loan, out)
+        self._forget(loan, why, out)
         if run:
-            self.user.lost(loan, why, now, out)
+            self._user.lost(loan, why, now, out)
 
-    def _forget(self, loan: Loan, out: Outbox) -> None:
+    def _forget(self, loan: Loan, why: str, out: Outbox) -> None:
+        loan.step(LoanState.ENDED, out, why=why)
         self._loans.pop(loan.lease.id, None)
         self._context.timers.cancel(("renew", loan.lease.id))
         if loan.held is not None:
@@ -581,12 +583,18 @@ class Borrowing(Service):
                 "free": offer.free,
                 "cost": offer.cost_milli / 1000,
                 "tags": list(offer.tags),
+                "paused": offer.paused or None,
+                "resumes_ms": offer.resumes_ms or None,
             }
-            for peer, offers in self._offers.items()
+            for peer, offer in self._offers
             if peer != me.peer
-            for offer in offers.values()
         ]
-        result = {"agents": own, "draining": self._lending.draining, "offers": others}
+        result = {
+            "agents": own,
+            "draining": self._lending.draining,
+            "offers": others,
+            "runs": self._lending.recent_runs(),
+        }
         out.add(Reply(request_id=request_id, outcome=Success(result=result)))
 
     def _show_leases(self, request_id: int, operation: GetLeases, now: Instant, out: Outbox) -> None:
@@ -600,7 +608,7 @@ class Borrowing(Service):
             "type": loan.type,
             "swarm": self._context.name_of_peer(loan.lender),
             "agent": loan.lease.agent,
-            "task": loan.run.partition(".")[0] or None,
+            "task": task_of(loan.run) or None,
             "cost": loan.lease.cost_milli / 1000,
             "ends_ms": None if loan.held is None else loan.held.ends_ms,
         }
@@ -618,7 +626,9 @@ class Borrowing(Service):
         others = [(peer, offer) for peer, offer in self.offers(order.want) if peer not in order.asked]
         if missing > 0 and others:
             me = self._context.me.peer
-            peer, _ = min(others, key=lambda one: (one[0] != me, -one[1].free, self._terms(one[0], wanted.type)))
+            peer, _ = min(
+                others, key=lambda one: (one[0] != me, -one[1].free, self._offers.terms(one[0], wanted.type))
+            )
             order.asked.append(peer)
             self._request(_Request(peer, order.want, now, order), missing, wanted.duration_s, now, out)
             return
@@ -628,7 +638,7 @@ class Borrowing(Service):
             message = f"no agent of type {wanted.type} could be had: {why}"
             outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
         out.add(Reply(request_id=order.request_id, outcome=outcome))
-        self.user.may_begin(now, out)
+        self._user.may_begin(now, out)
 
     def _release_agent(self, request_id: int, operation: ReleaseAgent, now: Instant, out: Outbox) -> None:
         loan = self.find_held(operation.lease)

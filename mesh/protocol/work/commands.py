@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated
 
-from msgspec import Meta, Raw, Struct
+from msgspec import Meta, Raw, Struct, field
 
 from consensus.governance.actions import Priority
 from mesh.protocol.commands import ServiceOperation, operation
@@ -19,8 +19,6 @@ MAX_SWARMS = 32
 MAX_DEPTH = 4
 MAX_MOVE_S = 3600.0
 PRIORITIES = tuple(Priority)  # ascending
-
-_NULL = Raw(b"null")
 
 Type = Annotated[str, Meta(min_length=1, max_length=64)]
 Cost = Annotated[float, Meta(ge=0, le=1e9)]
@@ -74,6 +72,7 @@ class TaskSubmit(TaskOptions):
     input: bytes = b"null"
     data: Data | None = None
     input_files: Root | None = None  # a directory with the single file `input`
+    input_json: bool = False  # that file is JSON text, not exact bytes
     key: Key | None = None
     continues: Id | None = None  # the last turn of a conversation
     wait_s: Wait = 0
@@ -85,9 +84,10 @@ class TaskSubmit(TaskOptions):
 class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The fields in which the tasks of a batch differ."""
 
-    input: Raw = _NULL
+    input: Raw = field(default_factory=lambda: Raw(b"null"))
     data: Data | None = None
     input_files: Root | None = None
+    input_json: bool = False
     key: Key | None = None
 
 

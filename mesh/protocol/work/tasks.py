@@ -1,673 +1,466 @@
-"""Tasks: what this node wants done by agents, and what came of it.
+"""The life of a task at its borrower: find an agent, try again, end.
 
     submitted ──► QUEUED ──an agent is lent──► RUNNING ──TASK_RESULT──► DONE or FAILED
                     ▲                             │
-                    └── the agent, or its node, is gone
+                    └── an error with retries left, or the agent or its node is gone
 
-A task is durable before it is acknowledged, and so is its result before the lender may forget it. Whoever waits for
-the end is told nothing before, so that a short task is written once.
+A task is durable before it is acknowledged, and its result is durable before the lender may forget it.
 
-`Borrowing` finds the agents. A lender that is cut off is given up after a while, and another attempt starts
-elsewhere; the first result that arrives counts, whichever attempt it is of. What must happen once is asked for by its
-key: this node grants each key once for a task, whatever became of the attempt that had it.
+A lender that is unreachable is given up after a while, and another attempt may start elsewhere. If the lender comes
+back before that, the task takes up its run again. The first good result counts, whichever attempt gave it.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 
-import msgspec
-from msgspec import Struct
-
-from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct, Heard
-from mesh.protocol.core.service import Inbound, OnCommand, Service
-from mesh.protocol.effects import RecordKind, Reply
-from mesh.protocol.messages import Bytes16, Bytes32, Natural
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.service import Service
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrowing import Borrowing, Loan, Want, milli
-from mesh.protocol.work.commands import (
-    PRIORITIES,
-    TaskList,
-    TaskLogs,
-    TaskShow,
-    TaskStop,
-    TaskSubmit,
-    TaskWait,
-)
-from mesh.protocol.work.commands import TaskState as TaskState
+from mesh.protocol.peers.links import Link
+from mesh.protocol.work.borrower.live import Live
+from mesh.protocol.work.borrower.offers import Offers, Want
+from mesh.protocol.work.borrower.queue import Group, Queue, want_of
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import ENDED, TASKS, Attempt, Effect, Task, task_of
+from mesh.protocol.work.borrower.waiters import Waiters
+from mesh.protocol.work.borrowing import Borrowing, Loan
+from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.messages import (
-    EffectAnswer,
-    EffectRequest,
-    TaskAck,
-    TaskCancel,
-    TaskOrder,
-    TaskProgress,
-    TaskResult,
-)
-from wire import cbor
+from mesh.protocol.work.lending import Lending
+from mesh.protocol.work.messages import LeaseRefusal, TaskCancel, TaskResult
+from mesh.protocol.work.permits import with_permit
 from wire.ids import PeerId
-from wire.time import SECOND, Instant, seconds
+from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
 
+__all__ = ["ENDED", "Effect", "Task", "TaskState", "Tasks"]
+
 LOOK_AGAIN = seconds(2)  # while something waits
-LOOK_FOR_OLD = seconds(3600)
-SAVE_WITHIN = seconds(0.05)  # of a change that nobody was told of
+FIRST_BACKOFF = seconds(0.5)
+LONGEST_BACKOFF = seconds(60)
+LONGEST_RETRY_AFTER = seconds(24 * 3600)
+WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
+KEEPER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
 # A task may be what ends its agents. It is given up when its attempts in a row without an answer add up to MAX_LOST.
 MAX_LOST = 20
 NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
 AGENT_LOST = 4  # the agent ended while it worked
-MAX_QUEUE = 10_000
-KEEP_ENDED = 2_000  # tasks that have ended
-KEEP_FILES_MS = 7 * 24 * 3600 * 1000  # that they made
-YEAR_S = 366 * 24 * 3600
-
-
-ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
-
-
-class Task(Struct, array_like=True, kw_only=True):
-    """A task with all that must outlive its node; the body of a TASK record."""
-
-    id: str
-    number: Natural  # in the order of submission
-    key: str
-    type: str
-    input: bytes
-    submitted_ms: Natural
-    priority: Natural = 1
-    files: Bytes32 | None = None
-    want_files: bool = False
-    budget_milli: Natural | None = None
-    lease: Bytes16 | None = None
-    swarm: str | None = None
-    retries: Natural = 0
-    deadline_ms: Natural | None = None
-    state: TaskState = TaskState.QUEUED
-    attempt: Natural = 0
-    run: str = ""  # the name of the last attempt; no other has it, even if this node forgot one in a crash
-    lost: Natural = 0  # what the last attempts in a row add up to: see MAX_LOST
-    lender: str = ""  # the peer that works on it, or did last
-    at: str = ""  # the name of its swarm
-    agent: str = ""
-    on: Bytes16 | None = None  # the lease that it runs on
-    value: bytes | None = None
-    error: str = ""
-    result_files: Bytes32 | None = None
-    log: str = ""
-    ended_ms: Natural = 0
-
-    def left_ms(self, wall_ms: int) -> int:
-        """Until its deadline: no longer than it was given, by whatever clock that was."""
-        assert self.deadline_ms is not None, "it has a deadline"
-        return self.deadline_ms - max(wall_ms, self.submitted_ms)
-
-    @property
-    def rank(self) -> tuple[int, int]:
-        """Its place among those that wait."""
-        return -self.priority, self.number
-
-    @property
-    def takes_any(self) -> bool:
-        """Whether every agent of its type will do."""
-        return self.lease is None and self.swarm is None and self.budget_milli is None
-
-    @property
-    def want(self) -> Want:
-        """The agent that it needs; after an attempt that came to nothing, one of somebody else if there is one."""
-        return Want(self.id, self.type, self.budget_milli, self.swarm, self.lease, self.lender)
-
-
-class Effect(Struct, array_like=True, kw_only=True):
-    """Something that a task may do once was granted; the body of an EFFECT record."""
-
-    task_key: str
-    key: str
-    run: str
-    number: Natural
-    done: bool = False
-
-
-@dataclass(slots=True)
-class _Live:
-    """What is known of a task in this process alone."""
-
-    revision: int = 0
-    permille: int = 0
-    note: str = ""
-    reason: str = ""  # why it waits
-    again: str = ""  # what became of the attempt before
-    waiters: dict[int, int | None] = field(default_factory=dict)  # request id: the revision that was seen
 
 
 class Tasks(Service):
-    """The tasks that this node submitted."""
+    """Makes every transition of the tasks that this node submitted."""
 
-    name = "tasks"
-
-    def __init__(self, context: Context, direct: Direct, borrowing: Borrowing, files: Files) -> None:
+    def __init__(
+        self, context: Context, direct: Direct, lending: Lending, files: Files, store: TaskStore, offers: Offers
+    ) -> None:
         self._context = context
         self._direct = direct
-        self._borrowing = borrowing
         self._files = files
-        self._tasks: dict[str, Task] = {}
-        self._by_key: dict[str, str] = {}
-        self._live: dict[str, _Live] = {}
-        self._queue: list[tuple[tuple[int, int], str]] = []
-        self._effects: dict[tuple[str, str], Effect] = {}
-        self._number = 0
-        self._unsaved: dict[str, None] = {}  # tasks that are newer than on disk
-        borrowing.user = self
-
-    # tables
-
-    def messages(self) -> Mapping[MessageType, Inbound]:
-        return self._direct.table(
-            {
-                MessageType.TASK_PROGRESS: Heard(TaskProgress, self._on_progress),
-                MessageType.TASK_RESULT: Heard(TaskResult, self._on_result),
-                MessageType.EFFECT: Heard(EffectRequest, self._on_effect),
-            }
-        )
-
-    def commands(self) -> Mapping[type, OnCommand]:
-        return {
-            TaskSubmit: self._submit,
-            TaskList: self._list,
-            TaskShow: self._show,
-            TaskWait: self._wait,
-            TaskLogs: self._logs,
-            TaskStop: self._cancel,
-        }
-
-    def restore(self, kind: RecordKind, body: bytes) -> bool:
-        if kind is RecordKind.TASK:
-            task = cbor.decode_as(body, Task)
-            self._tasks[task.id] = task
-            last = self._tasks.get(self._by_key.get(task.key, ""))
-            if last is None or last.number <= task.number:
-                self._by_key[task.key] = task.id
-            self._number = max(self._number, task.number)
-        elif kind is RecordKind.EFFECT:
-            effect = cbor.decode_as(body, Effect)
-            self._effects[effect.task_key, effect.key] = effect
-        return kind in (RecordKind.TASK, RecordKind.EFFECT)
-
-    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        for task in self._tasks.values():
-            yield RecordKind.TASK, cbor.encode_struct(task)
-        for effect in self._effects.values():
-            yield RecordKind.EFFECT, cbor.encode_struct(effect)
+        self._store = store
+        self._offers = offers
+        self.borrowing = Borrowing(context, direct, lending, offers, self)
+        self.waiters = Waiters(context.timers)
+        self.queue = Queue()
+        self._live: dict[str, Live] = {}
+        self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
+        files.keep_found("tasks", self._roots)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Tasks that ran go on where they are, if their lender says so; it is given the time of a lease for that."""
-        for task in self._tasks.values():
-            self._live[task.id] = _Live()
-            if task.state is TaskState.QUEUED:
-                insort(self._queue, (task.rank, task.id))
-            elif task.state is TaskState.RUNNING and task.on is not None:
-                self._borrowing.adopt(task.on, task.lender, task.type, task.run, now, out)
-                if task.files is not None:
-                    self._files.offer(task.files, PeerId(task.lender))
-            if task.state not in ENDED and task.deadline_ms is not None:
-                left_ms = task.left_ms(self._context.wall_ms(now))
-                self._plan_deadline(task, max(now + 1, now + left_ms * 1000))
-        self._drop_old_files(now, out)
-        self._look_again(now)
+        """Tasks that ran go on where they are, if their lender says so within the time of a lease."""
+        wall_ms = self._context.wall_ms(now)
+        for task in self._store.all_active():
+            if task.attempt:
+                self._live[task.id] = Live(seq=wall_ms * 1000)
+            if task.state is TaskState.RUNNING:
+                self._adopt(task, now, out)
+            elif task.on is not None:
+                self._cut_off[task.id] = task
+                self._enqueue(task, now, self._context.config.profile.contact_window)
+            else:
+                self._enqueue(task, now, min((task.not_before_ms - wall_ms) * MILLISECOND, LONGEST_RETRY_AFTER))
+            self._plan_deadline(task, now)
+        self._plan_look(now)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        """Ask a lender that is back about its runs, before they start anew."""
+        for task in list(self._cut_off.values()):
+            if task.lender == link.peer:
+                self._resume(task, now, out)
+            elif self._context.links.established == 1:  # this node was offline: more links follow
+                self._enqueue(task, now, self._context.config.profile.contact_window)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """The queens may have decided how urgent a task is."""
-        decided = self._context.chain.standing.priorities
-        for _, id_ in list(self._queue) if decided else ():
-            task, named = self._tasks[id_], decided.get(("task", id_))
-            if named is not None and PRIORITIES.index(named) != task.priority:
-                self._unqueue(task)
+        for (kind, id_), named in self._context.chain.standing.priorities.items():
+            task = self._store.active(id_) if kind == "task" else None
+            if task is not None and task.priority != PRIORITIES.index(named):
                 task.priority = PRIORITIES.index(named)
-                insort(self._queue, (task.rank, id_))
-                self._save(task, out)
+                if (group := self.queue.group_of(task)) is not None:
+                    self.queue.put(task, group.want._replace(priority=task.priority))
+                self._store.save(task, now)
 
     def all(self) -> list[Task]:
-        """Every task that is known, the oldest first."""
-        return list(self._tasks.values())
+        """Every task with its result, the oldest first. It reads the whole archive, so it suits checks only."""
+        return list(filter(None, map(self._store.whole, reversed(self._store.search(Search(), 1 << 62)))))
 
-    # agents for them
+    def live(self, task: Task) -> Live:
+        """The progress and output of a task. Only a task that has started and not ended has any."""
+        return self._live.get(task.id) or Live()
 
-    def may_begin(self, now: Instant, out: Outbox) -> None:
-        """Give agents to the tasks that wait, the most urgent first, as long as there may be some."""
-        out_of: dict[str, str] = {}  # types of which nobody has a free agent, and why
-        for _, id_ in list(self._queue):
-            task = self._tasks[id_]
-            if task.type in out_of and task.takes_any:
-                self._waits(task, out_of[task.type], out)
-                continue  # thousands may wait for the same
-            if task.state is not TaskState.QUEUED or self._borrowing.asks_for(id_):
-                continue
-            want = task.want
-            loan = self._borrowing.idle(want)
-            if loan is not None:
-                self._run(task, loan, now, out)
-            elif not self._borrowing.ask(want, now, out):
-                why = self._borrowing.why_waiting(want)
-                self._waits(task, why, out)
-                self._borrowing.wait(want, now, out)
-                if task.takes_any:
-                    out_of[task.type] = why
-        self._look_again(now)
+    def changed(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Tell the requests that wait for news of it."""
+        task.revision += 1
+        self.waiters.changed(task, now, out)
 
-    def _waits(self, task: Task, why: str, out: Outbox) -> None:
-        if self._live[task.id].reason != why:
-            self._changed(task, out, reason=why)
+    def _roots(self, now: Instant) -> Iterable[bytes]:
+        return self._store.roots(now) + [root for live in self._live.values() for root in live.fetching]
 
-    def _look_again(self, now: Instant) -> None:
-        """Something may have been missed: look again in a while, as long as tasks wait."""
+    # waiting
 
-        def look(then: Instant, out: Outbox) -> None:
-            self._borrowing.look_again()
+    def add(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Queue a new task. Call `may_begin` after the last one."""
+        TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
+        self._context.counters["tasks_submitted"] += 1
+        self._store.add(task, now)
+        self._enqueue(task, now)
+        self._plan_deadline(task, now)
+
+    def _enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
+        """Let a QUEUED task wait for an agent, after `delay`."""
+
+        def again(then: Instant, out: Outbox) -> None:
+            self._enqueue(task, then, picky=delay > 0)
+            self.changed(task, then, out)
             self.may_begin(then, out)
 
-        if self._queue:
-            self._context.timers.set("tasks", now + LOOK_AGAIN, look)
+        if delay > 0:
+            self.queue.discard(task)
+            self._context.timers.set(("queue", task.id), now + delay, again)
+            return
+        task.not_before_ms, want = 0, want_of(task, picky=picky)
+        self.queue.put(task, want)
+        if want.failed:
+            self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
+
+    def may_begin(self, now: Instant, out: Outbox) -> None:
+        """Find agents for the tasks that wait, the most urgent first."""
+        asked = self.borrowing.asked_for()
+        for group in self.queue.groups():
+            while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
+                want = group.want._replace(name=task.id)
+                if (loan := self.borrowing.idle(want)) is not None:
+                    self._run(task, loan, now, out)
+                elif self.borrowing.ask(want, now, out):
+                    asked.add(task.id)
+                else:
+                    self._explain(group, now, out)
+                    self.borrowing.wait(want, now, out)
+                    break
+        self._plan_look(now)
+
+    def _explain(self, group: Group, now: Instant, out: Outbox) -> None:
+        reason = self.borrowing.why_waiting(group.want)
+        if reason != group.reason:
+            group.reason, group.revision = reason, group.revision + 1
+            self.waiters.many_changed(now, out)
+
+    def _plan_look(self, now: Instant) -> None:
+        if self.queue and self._context.timers.when("tasks") is None:
+            self._context.timers.set("tasks", now + LOOK_AGAIN, self._look)
+
+    def _look(self, now: Instant, out: Outbox) -> None:
+        """Fail the tasks that can never start. Ask again for the others, since a message may have been lost."""
+        for group in self.queue.groups():
+            group.absent = 0 if self._direct.reaches(PeerId(group.want.keeper)) else group.absent + LOOK_AGAIN
+            if group.tasks and (why := self._hopeless(group)):
+                for task in list(group.tasks):
+                    self.terminate(task, TaskState.FAILED, why, now, out)
+        self.borrowing.look_again()
+        self.may_begin(now, out)
+
+    def _hopeless(self, group: Group) -> str:
+        context, task = self._context, group.tasks[0]
+        if task.lease is not None and self.borrowing.loan(task.lease) is None:
+            return "the lease that it was for has ended"
+        if task.swarms and not self._allowed_names(task):
+            return "the swarms that --to named have left the federation"
+        if not task.keeper:
+            return ""
+        swarm, name = context.swarm_of(PeerId(task.keeper)), context.name_of_peer(PeerId(task.keeper))
+        if swarm is None:
+            return "its conversation is lost, because the node that had it has left: start a new one"
+        if not task.admits(swarm):
+            return f"its conversation is at {name}, which --to does not name"
+        if group.absent >= KEEPER_GONE and task.deadline_ms is None:
+            return f"its conversation is at {name}, which is not reachable: continue it later, or start a new one"
+        return ""
+
+    def _allowed_names(self, task: Task) -> list[str]:
+        members = self._context.chain.members() if task.swarms else ()
+        return [member.name for member in members if member.swarm in task.swarms]
+
+    def _plan_deadline(self, task: Task, now: Instant) -> None:
+        def passed(then: Instant, out: Outbox) -> None:
+            if task.state is TaskState.RUNNING and self.borrowing.just_woke(then):  # it may have ended in time
+                self._context.timers.set(("deadline", task.id), then + SECOND, passed)
+                return
+            group = self.queue.group_of(task)
+            waited = f": {group.reason}" if group is not None and group.reason else ""
+            self.terminate(task, TaskState.FAILED, f"its deadline has passed{waited}", then, out)
+
+        if task.deadline_ms is not None:
+            left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
+            if left <= 0 and task.state is TaskState.RUNNING:  # while this node was off
+                left = self._context.config.profile.contact_window
+            self._context.timers.set(("deadline", task.id), now + max(1, left), passed)
+
+    # what `Borrowing` reports
 
     def granted(self, loan: Loan, want: Want, now: Instant, out: Outbox) -> None:
-        """Run what it was asked for, or the next task that fits; without one, give it back."""
-        first = self._tasks.get(want.name)
-        if first is not None and first.state is TaskState.QUEUED:
-            self._run(first, loan, now, out)
-            return
-        for _, id_ in self._queue:
-            task = self._tasks[id_]
-            cheap = task.budget_milli is None or loan.lease.cost_milli <= task.budget_milli
-            here = task.swarm in (None, self._context.name_of_peer(loan.lender))
-            fits = task.type == loan.type and cheap and here and task.lease in (None, loan.lease.id)
-            if fits and (task.lender != loan.lender or not self._borrowing.has_others(task.want)):
+        """Run the task that the agent was asked for, or the next one that fits. Without one, give it back."""
+        first = self._store.active(want.name)
+        for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
+            group = self.queue.group_of(task)
+            if group is not None and self.borrowing.fits(loan, group.want, asked=task is first):
                 self._run(task, loan, now, out)
                 return
         if loan.held is None:
-            self._borrowing.release(loan, now, out)
+            self.borrowing.release(loan, now, out)
 
-    def declined(self, want: Want, now: Instant, out: Outbox) -> None:
-        task = self._tasks.get(want.name)
-        if task is not None and task.state is TaskState.QUEUED:
-            self.may_begin(now, out)
-
-    def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
-        task = self._of_run(loan.run)
-        if task is not None and task.on == loan.lease.id and task.state is TaskState.RUNNING:
-            self._again(task, f"{task.agent} of {task.at}: {why}", NODE_LOST, now, out)
-
-    def moved(self, loan: Loan, now: Instant, out: Outbox) -> None:
-        task = self._of_run(loan.run)
-        if task is not None and task.on == loan.lease.id:
-            task.lender, task.at = loan.lender, self._context.name_of_peer(loan.lender)
-            self._save_soon(task, now)
-            self._changed(task, out)
-
-    # a task on its way
-
-    def _run(self, task: Task, loan: Loan, now: Instant, out: Outbox) -> None:
-        """Send the task to its agent, and write down where it is."""
-        self._unqueue(task)
-        task.state, task.attempt, task.on = TaskState.RUNNING, task.attempt + 1, loan.lease.id
-        task.run = f"{task.id}.{task.attempt}-{self._context.rng.bytes(4).hex()}"
-        task.lender, task.at, task.agent = loan.lender, self._context.name_of_peer(loan.lender), loan.lease.agent
-        loan.run = task.run
-        self._save_soon(task, now)
-        self._changed(task, out, permille=0, note="", reason="")
-        if task.files is not None:
-            self._files.offer(task.files, loan.lender)
-        left_s = YEAR_S
-        if task.deadline_ms is not None:
-            left_s = max(1, -(-task.left_ms(self._context.wall_ms(now)) // 1000))  # it is ended here first
-        order = TaskOrder(
-            lease=loan.lease.id,
-            run=task.run,
-            task=task.id,
-            key=task.key,
-            input=task.input,
-            duration_s=left_s,
-            files=task.files,
-            want_files=task.want_files,
-        )
-        self._direct.send(loan.lender, MessageType.TASK, order, now, out)
-
-    def _on_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
-        task = self._of_run(progress.run)
-        if task is not None and task.state is TaskState.RUNNING and task.run == progress.run:
-            self._changed(task, out, permille=progress.permille, note=progress.note)
-
-    def _of_run(self, run: str) -> Task | None:
-        return self._tasks.get(run.partition(".")[0])
-
-    def _on_result(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
-        """The first answer counts, whichever attempt gave it; that an attempt was lost counts for the last one."""
-        task = self._of_run(result.run)
-        if task is None or task.state in ENDED or not task.attempt:
-            self._acknowledge(peer, result, now, out)
-        elif result.lost:
-            self._acknowledge(peer, result, now, out)
-            if task.state is TaskState.RUNNING and task.run == result.run:
-                self._lost_run(task, result, now, out)
-        elif result.files is None:
-            self._take_result(task, peer, result, now, out)
-        else:
-            self._fetch_result(task, peer, result, result.files, now, out)
-
-    def _acknowledge(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
-        self._direct.send(peer, MessageType.TASK_ACK, TaskAck(run=result.run), now, out)
-
-    def _fetch_result(
-        self, task: Task, peer: PeerId, result: TaskResult, root: bytes, now: Instant, out: Outbox
-    ) -> None:
-        def arrived(error: str, then: Instant, outbox: Outbox) -> None:
-            if task.state in ENDED:
-                self._acknowledge(peer, result, then, outbox)
-            elif not error:
-                self._take_result(task, peer, result, then, outbox)
-            else:  # the lender sends its result again, with the next link or renewal
-                self._changed(task, outbox, note=f"it is done, but its files did not come: {error}")
-
-        self._files.fetch(root, peer, arrived, now, out)
-
-    def _take_result(self, task: Task, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
-        loan, last = self._borrowing.loan(task.on), task.run == result.run
-        if loan is not None and not last:  # an earlier attempt was quicker than this one
-            self._direct.send(loan.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-        task.log = result.log
-        if result.error and task.retries > 0:
-            task.retries, task.lost = task.retries - 1, 0
-            self._queue_again(task, result.error, out)
-        else:
-            task.value, task.result_files = result.value, result.files
-            self._end(task, TaskState.FAILED if result.error else TaskState.DONE, result.error, now, out)
-        self._acknowledge(peer, result, now, out)
-        self._free(loan, result.others_wait or not last, now, out)
-
-    def _free(self, loan: Loan | None, others_wait: bool, now: Instant, out: Outbox) -> None:
-        """The agent has done its task: it gets the next one, unless somebody else waits for it."""
-        if loan is not None:
-            if self._borrowing.done(loan, others_wait, now):
-                self.granted(loan, Want("", loan.type), now, out)
-            else:
-                self._borrowing.release(loan, now, out, others_wait)
+    def declined(self, want: Want, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
+        task = self._store.active(want.name)
+        waits = task is not None and task.state is TaskState.QUEUED and task.keeper == want.keeper
+        if task is not None and waits and want.keeper and refusal is not None:
+            if refusal.moved_to:
+                self.relocate(task, PeerId(refusal.moved_to), now)
+            elif refusal.gone:
+                name = self._context.name_of_peer(PeerId(want.keeper))
+                why = f"its conversation has ended at {name}: start a new one, without --continue"
+                self.terminate(task, TaskState.FAILED, why, now, out)
         self.may_begin(now, out)
 
-    def _lost_run(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
-        loan, where = self._borrowing.loan(task.on), f"{task.agent} of {task.at}"
-        task.log = result.log or task.log
-        if loan is not None:
-            loan.run = ""
-            if loan.held is None:
-                self._borrowing.release(loan, now, out)
-        self._again(task, f"{where}: {result.error}", AGENT_LOST, now, out)
+    def relocate(self, task: Task, keeper: PeerId, now: Instant) -> None:
+        """The conversation of a whole task has moved between two turns."""
+        task.keeper = keeper
+        self._store.save(task, now)
+        if self.queue.group_of(task) is not None:
+            self._enqueue(task, now, 50 * MILLISECOND)  # two lenders may point at each other
 
-    def _again(self, task: Task, why: str, loss: int, now: Instant, out: Outbox) -> None:
-        """Another attempt, unless too many in a row were lost."""
-        task.lost += loss
-        if task.lost >= MAX_LOST:
-            error = f"several attempts in a row ended without an answer, the last one: {why}"
-            self._end(task, TaskState.FAILED, error, now, out)
-        elif task.lease is not None and self._borrowing.loan(task.lease) is None:
-            self._end(task, TaskState.FAILED, f"the lease that it was for has ended: {why}", now, out)
+    def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
+        task = self._running_on(loan)
+        if task is not None and not self.live(task).fetching:
+            self.give_up(task, why, now, out)
+
+    def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
+        task = self._running_on(loan)
+        if task is not None:
+            self.follow(task, to, task.agent, now, out)
+
+    def _running_on(self, loan: Loan) -> Task | None:
+        task = self._store.active(task_of(loan.run))
+        return task if task is not None and task.state is TaskState.RUNNING and task.run == loan.run else None
+
+    # running
+
+    def _step(self, task: Task, state: TaskState, out: Outbox, **fields: str | int) -> None:
+        """Leave the present state, and release what belongs to it."""
+        if task.state is TaskState.RUNNING:
+            for root in task.sent_roots:
+                self._files.withdraw(root, PeerId(task.lender))
+        self.queue.discard(task)
+        self._context.timers.cancel(("queue", task.id))
+        self._cut_off.pop(task.id, None)
+        task.state, task.not_before_ms = TASKS.step(task.id, task.state, state, out, **fields), 0
+
+    def _run(self, task: Task, loan: Loan, now: Instant, out: Outbox) -> None:
+        """Start a new attempt."""
+        context = self._context
+        swarm, wall_ms = context.name_of_peer(loan.lender), context.wall_ms(now)
+        self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=loan.lease.agent, attempt=task.attempt + 1)
+        task.attempt, task.on, task.epoch = task.attempt + 1, loan.lease.id, 0
+        task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
+        task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
+        task.warning = self._offers.warning(want_of(task), [loan.lender]) or task.warning
+        self._live[task.id] = self.live(task)
+        self.borrowing.start(loan, task.run, out)
+        self._offer_files(task)
+        self._store.save(task, now)
+        if task.keeper or task.max_tokens:  # a forgotten attempt would repeat a turn, or spend tokens twice
+            self._store.commit(now, out)
+        order = with_permit(
+            context, task.order(wall_ms), task.type, self._allowed_names(task), task.budget_milli, now
+        )
+        self._direct.send(loan.lender, MessageType.TASK, order, now, out)
+        self.changed(task, now, out)
+
+    def _offer_files(self, task: Task) -> None:
+        for root in task.sent_roots:
+            self._files.offer(root, PeerId(task.lender))
+
+    def _adopt(self, task: Task, now: Instant, out: Outbox) -> None:
+        assert task.on is not None, "a task runs on a lease"
+        self.borrowing.adopt(task.on, PeerId(task.lender), task.type, task.run, now, out)
+        self._offer_files(task)
+
+    def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Take up the run that was given up. If it is gone, its lender says so, and the loss counts again."""
+        self._step(task, TaskState.RUNNING, out, swarm=task.at, why="its lender is back")
+        task.lost = max(0, task.lost - NODE_LOST)
+        task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
+        self._adopt(task, now, out)
+        self._store.save(task, now)
+        self.changed(task, now, out)
+
+    def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
+        """The current run goes on at another lender. Old or lying lenders may have ignored the task's demands."""
+        context = self._context
+        swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self._offers.of(to, task.type)
+        dear = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
+        if dear or not task.admits(context.swarm_of(to)):
+            self._refuse_move(task, to, now, out)
+            return
+        if to != task.lender or task.state is TaskState.QUEUED:
+            self._step(task, TaskState.RUNNING, out, swarm=swarm, why=f"moved from {task.at}")
+            task.leave(f"moved to {swarm}", wall_ms)
+            task.arrive(to, swarm, agent, wall_ms)
+            task.keeper = task.keeper and to
+            self._adopt(task, now, out)
+        task.agent = task.attempts[-1].agent = agent
+        self._store.save(task, now)
+        self.changed(task, now, out)
+
+    def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
+        self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
+        task.warning = f"{task.at} moved it to {self._context.name_of_peer(to)}, against --to or --budget"
+        if (loan := self._loan_of(task)) is not None:
+            self.borrowing.release(loan, now, out)
+            self.give_up(task, task.warning, now, out)
+
+    def _loan_of(self, task: Task) -> Loan | None:
+        loan = self.borrowing.loan(task.on)
+        return loan if loan is not None and loan.run == task.run else None
+
+    # the end of an attempt
+
+    def give_up(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
+        """The lease of a running task is gone."""
+        task.lost += NODE_LOST
+        self._again(task, why, 0, now, out, cut_off=not self._direct.reaches(PeerId(task.lender)))
+        self.may_begin(now, out)
+
+    def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        """Take the result of a run whose files are here."""
+        current, good = result.run == task.run, not (result.error or result.lost)
+        if result.lost and not (current and task.state is TaskState.RUNNING):
+            return  # this loss has counted already
+        stay.answered, stay.failed = True, not good and not result.trouble
+        if good:
+            self._offers.succeeded(PeerId(stay.lender), task.type)
+        elif not current:
+            return
+        elif not result.trouble:
+            self._offers.failed(PeerId(stay.lender), task.type, now)
+        loan = self._loan_of(task)
+        task.log = result.log or (task.log if result.lost else "")
+        if not current:
+            self._overtake(task, stay, now, out)
+        if result.lost:
+            task.lost += 0 if result.trouble else AGENT_LOST
+            # A lender in trouble pauses its own offer, so its `retry_after_s` need not keep the task from others.
+            delay = self._backoff(task, 0 if result.trouble else result.retry_after_s)
+            self._again(task, result.error, delay, now, out)
+        elif result.error and task.retries > 0 and task.tokens_left != 0:
+            task.retries, task.lost = task.retries - 1, 0
+            self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
         else:
-            self._queue_again(task, why, out)
-            self.may_begin(now, out)
+            _keep_result(task, stay, result)
+            self._end(task, TaskState.DONE if good else TaskState.FAILED, result.error, now, out)
+        if loan is not None:
+            self._free(loan, now, out, reuse=current and not result.lost, others_wait=result.others_wait)
+        self.may_begin(now, out)
 
-    def _queue_again(self, task: Task, why: str, out: Outbox) -> None:
-        self._unqueue(task)  # a late error of an earlier attempt finds it there
-        if task.files is not None:
-            self._files.withdraw(task.files, PeerId(task.lender))
-        task.state, task.on = TaskState.QUEUED, None
-        insort(self._queue, (task.rank, task.id))
-        self._save(task, out)
-        self._changed(task, out, permille=0, note="", again=f"again, since {why}")
+    def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
+        """An earlier attempt has answered first."""
+        self._direct.send(PeerId(task.lender), MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
+        task.leave("an earlier attempt was done first", self._context.wall_ms(now))
+        task.at, task.agent = winner.swarm, winner.agent
+        winner.ended_ms, winner.cause = self._context.wall_ms(now), "done"
 
-    def _end(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
-        """Write down what came of it, then say so."""
-        self._unqueue(task)
-        if task.files is not None and task.state is TaskState.RUNNING:
-            self._files.withdraw(task.files, PeerId(task.lender))
-        had_files = task.files is not None or task.result_files is not None
-        task.state, task.error, task.ended_ms, task.files = state, error, self._context.wall_ms(now), None
-        self._context.timers.cancel(("deadline", task.id))
-        self._context.counters[f"tasks_{state.lower()}"] += 1
-        self._save(task, out)
-        self._changed(task, out, reason="", again="")
-        if self._forget_old() or had_files:
-            self._keep_files()
+    def _backoff(self, task: Task, retry_after_s: int) -> int:
+        """Exponential, with jitter, on top of what the agent asked for."""
+        answers = sum(attempt.answered for attempt in task.attempts)
+        half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
+        return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
-    def _unqueue(self, task: Task) -> None:
-        if task.state is TaskState.QUEUED:
-            del self._queue[bisect_left(self._queue, (task.rank, task.id))]
+    def _free(self, loan: Loan, now: Instant, out: Outbox, *, reuse: bool, others_wait: bool) -> None:
+        if self.borrowing.done(loan, reuse and not others_wait, now, out):
+            self.granted(loan, Want("", loan.type), now, out)
+        else:
+            self.borrowing.release(loan, now, out, others_wait)
 
-    def _save(self, task: Task, out: Outbox) -> None:
-        if self._unsaved.pop(task.id, 0) is None:
-            self._context.timers.cancel(("save", task.id))
-        out.persist(RecordKind.TASK, cbor.encode_struct(task))
-
-    def _save_soon(self, task: Task, now: Instant) -> None:
-        """Write it down together with what follows; at once when somebody is told of it."""
-        if task.id not in self._unsaved:
-            self._unsaved[task.id] = None
-            at = now + SAVE_WITHIN
-            self._context.timers.set(("save", task.id), at, lambda then, out: self._save(task, out))
-
-    def _changed(self, task: Task, out: Outbox, **news: int | str) -> None:
-        """Tell whoever waits for it."""
-        live = self._live[task.id]
-        live.revision += 1
-        for name, value in news.items():
-            setattr(live, name, value)
-        for request_id, seen in list(live.waiters.items()):
-            if task.state in ENDED or seen is not None:
-                self._answer(task, request_id, out)
-
-    def _answer(self, task: Task, request_id: int, out: Outbox) -> None:
-        if task.id in self._unsaved:
-            self._save(task, out)
-        self._live[task.id].waiters.pop(request_id, None)
-        self._context.timers.cancel(("waiter", request_id))
-        out.add(Reply(request_id=request_id, outcome=Success(result=self._row(task))))
-
-    def _forget_old(self) -> bool:
-        """The oldest tasks that have ended make room, with the effects that they were granted; whether any did."""
-        if len(self._tasks) - len(self._queue) <= KEEP_ENDED:
-            return False
-        ended = [task for task in self._tasks.values() if task.state in ENDED]
-        old = ended[: max(0, len(ended) - KEEP_ENDED)]
-        for task in old:
-            del self._tasks[task.id], self._live[task.id]
-            if self._by_key[task.key] == task.id:  # else it was submitted again
-                del self._by_key[task.key]
-                self._effects = {key: effect for key, effect in self._effects.items() if key[0] != task.key}
-        return bool(old)
-
-    def _drop_old_files(self, now: Instant, out: Outbox) -> None:
-        """Results stay, but files may be large, and nobody may ever fetch them."""
-        oldest = self._context.wall_ms(now) - KEEP_FILES_MS
-        for task in self._tasks.values():
-            if task.result_files is not None and task.ended_ms < oldest:
-                task.result_files = None
-                self._save(task, out)
-        self._keep_files()
-        self._context.timers.set("old files", now + LOOK_FOR_OLD, self._drop_old_files)
-
-    def _keep_files(self) -> None:
-        roots = {root for task in self._tasks.values() for root in (task.files, task.result_files)}
-        self._files.keep(self.name, sorted(root for root in roots if root is not None))
-
-    # what must happen once
-
-    def _on_effect(self, peer: PeerId, question: EffectRequest, now: Instant, out: Outbox) -> None:
-        task = self._of_run(question.run)
-        if task is None:
-            return  # it was forgotten: nobody may do anything for it
-        known = self._effects.get((task.key, question.key))
-        if question.done:
-            if known is not None and not known.done:
-                known.done = True
-                out.persist(RecordKind.EFFECT, cbor.encode_struct(known))
-            return
-        granted = task.state not in ENDED and known is None
-        if task.id in self._unsaved:
-            self._save(task, out)
-        if granted:
-            task.lost = 0  # it gets on: whatever ends its attempts, it is not to blame
-            known = Effect(task_key=task.key, key=question.key, run=question.run, number=question.number)
-            self._effects[task.key, question.key] = known
-            out.persist(RecordKind.EFFECT, cbor.encode_struct(known))
-        elif known is not None and (known.run, known.number) == (question.run, question.number):
-            granted = True  # the answer was lost, and the question is repeated
-        before = "" if granted or known is None else "done" if known.done else "unknown"
-        answer = EffectAnswer(
-            run=question.run, key=question.key, number=question.number, granted=granted, before=before
-        )
-        self._direct.send(peer, MessageType.EFFECT_ANSWER, answer, now, out)
-
-    # commands
-
-    def _submit(self, request_id: int, operation: TaskSubmit, now: Instant, out: Outbox) -> None:
-        known = self._tasks.get(self._by_key.get(operation.key or "", ""))
-        if known is not None and known.state not in (TaskState.FAILED, TaskState.CANCELLED):
-            self._answer_when_ended(known, request_id, operation.wait_s, None, now, out)
-            return
-        if (refusal := self._refusal(operation, now)) is not None:
-            out.add(Reply(request_id=request_id, outcome=refusal))
-            return
-        self._number += 1
-        id_ = self._context.rng.bytes(16).hex()
+    def _again(self, task: Task, cause: str, delay: int, now: Instant, out: Outbox, *, cut_off: bool = False) -> None:
+        """Queue the task for another attempt, or fail it if that is useless."""
         wall_ms = self._context.wall_ms(now)
-        held = None if operation.lease is None else self._borrowing.find_held(operation.lease)
-        task = Task(
-            id=id_,
-            number=self._number,
-            key=operation.key or id_,
-            type=operation.type or "",
-            input=operation.input,
-            submitted_ms=wall_ms,
-            priority=PRIORITIES.index(operation.priority),
-            files=None if operation.files is None else bytes.fromhex(operation.files),
-            want_files=operation.want_files,
-            budget_milli=milli(operation.budget),
-            lease=None if held is None else held.lease.id,
-            swarm=operation.swarm,
-            retries=operation.retries,
-            deadline_ms=None if operation.deadline_s is None else wall_ms + operation.deadline_s * 1000,
-        )
-        self._tasks[id_], self._by_key[task.key], self._live[id_] = task, id_, _Live()
-        insort(self._queue, (task.rank, id_))
-        self._save_soon(task, now)
-        if task.files is not None:
-            self._keep_files()
-        self._context.counters["tasks_submitted"] += 1
-        if operation.deadline_s is not None:
-            self._plan_deadline(task, now + operation.deadline_s * SECOND)
-        self.may_begin(now, out)  # the question for an agent leaves while the task is written
-        self._answer_when_ended(task, request_id, operation.wait_s, None, now, out)
-
-    def _refusal(self, operation: TaskSubmit, now: Instant) -> Failure | None:
-        """Why such a task can never run, as far as anybody can tell."""
-        if len(self._queue) >= MAX_QUEUE:
-            message = f"the task was not taken: {MAX_QUEUE} wait already"
-            return Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=5.0)
-        if operation.lease is not None and self._borrowing.find_held(operation.lease) is None:
-            message = f"no lease {operation.lease} is held here: see `zenmesh leases`"
-            return Failure(kind=FailureKind.USAGE, message=message)
-        return self._borrowing.refusal(operation.type or "", operation.swarm, now)
-
-    def _plan_deadline(self, task: Task, at: Instant) -> None:
-        def passed(now: Instant, out: Outbox) -> None:
-            waited = self._live[task.id].reason if task.state is TaskState.QUEUED else ""
-            why = f"its deadline has passed: {waited}" if waited else "its deadline has passed"
-            self._stop(task, TaskState.FAILED, why, now, out)
-
-        self._context.timers.set(("deadline", task.id), at, passed)
-
-    def _stop(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
-        """End a task here, and tell whoever works on it."""
-        if task.state in ENDED:
+        task.leave(cause, wall_ms)
+        if useless := self._useless(task):
+            self._end(task, TaskState.FAILED, f"{useless}: {task.agent} of {task.at}: {cause}", now, out)
             return
-        loan = self._borrowing.loan(task.on)
+        if task.state is TaskState.RUNNING:
+            self._step(task, TaskState.QUEUED, out, why=task.attempts[-1].cause)
+        if cut_off:
+            self._cut_off[task.id] = task
+        else:
+            self._cut_off.pop(task.id, None)
+            task.on = None
+        live = self.live(task)
+        live.permille, live.note, task.not_before_ms = 0, "", wall_ms + delay // MILLISECOND
+        self._enqueue(task, now, delay)
+        self._store.save(task, now)
+        self.changed(task, now, out)
+
+    def _useless(self, task: Task) -> str:
+        if task.lost >= MAX_LOST:
+            return "several attempts in a row ended without an answer, the last one"
+        if task.lease is not None and self.borrowing.loan(task.lease) is None:
+            return "the lease that it was for has ended"
+        return "it has no tokens left for another attempt" if task.tokens_left == 0 else ""
+
+    # the end of a task
+
+    def terminate(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
+        """End a task here, and tell the lender that works on it."""
+        if task.ended:
+            return
+        loan = self._loan_of(task)
         self._end(task, state, error, now, out)
         if loan is not None:
+            self._store.commit(now, out)
             self._direct.send(loan.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-            self._free(loan, True, now, out)
+            self._free(loan, now, out, reuse=False, others_wait=True)
+            self.may_begin(now, out)
 
-    def _answer_when_ended(
-        self, task: Task, request_id: int, wait_s: int, seen: int | None, now: Instant, out: Outbox
-    ) -> None:
-        live = self._live[task.id]
-        if task.state in ENDED or wait_s == 0 or (seen is not None and seen != live.revision):
-            self._answer(task, request_id, out)
-            return
-        live.waiters[request_id] = seen
-        at = now + wait_s * SECOND
-        self._context.timers.set(("waiter", request_id), at, lambda then, late: self._answer(task, request_id, late))
+    def _end(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
+        wall_ms = self._context.wall_ms(now)
+        self._step(task, state, out, **({"why": error[:200]} if error else {}))
+        task.leave(error or state.lower(), wall_ms)
+        task.error, task.ended_ms, task.input, task.lines = error, wall_ms, b"", self.live(task).lines()
+        task.revision += 1
+        self._live.pop(task.id, None)
+        self._context.timers.cancel(("deadline", task.id))
+        self._context.counters[f"tasks_{state.lower()}"] += 1
+        self._store.save(task, now)
+        children = [child for child in self._store.all_active() if child.parent == task.id] if task.subtasks else []
+        for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):  # none takes a freed agent
+            self.terminate(child, TaskState.CANCELLED, "its parent has ended", now, out)
+        self.waiters.changed(task, now, out)
 
-    def _list(self, request_id: int, operation: TaskList, now: Instant, out: Outbox) -> None:
-        rows = [self._row(task) for task in self._tasks.values()]
-        out.add(Reply(request_id=request_id, outcome=Success(result={"tasks": rows})))
 
-    def _show(self, request_id: int, operation: TaskShow, now: Instant, out: Outbox) -> None:
-        self._on_found(request_id, operation.task, out, lambda task: self._answer(task, request_id, out))
-
-    def _wait(self, request_id: int, operation: TaskWait, now: Instant, out: Outbox) -> None:
-        def wait(task: Task) -> None:
-            self._answer_when_ended(task, request_id, operation.wait_s, operation.seen, now, out)
-
-        self._on_found(request_id, operation.task, out, wait)
-
-    def _logs(self, request_id: int, operation: TaskLogs, now: Instant, out: Outbox) -> None:
-        def tell(task: Task) -> None:
-            out.add(Reply(request_id=request_id, outcome=Success(result={"id": task.id, "log": task.log})))
-
-        self._on_found(request_id, operation.task, out, tell)
-
-    def _cancel(self, request_id: int, operation: TaskStop, now: Instant, out: Outbox) -> None:
-        def cancel(task: Task) -> None:
-            if task.state in ENDED:
-                message = f"task {task.id[:8]} has ended already: {task.state}"
-                out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.REJECTED, message=message)))
-            else:
-                self._stop(task, TaskState.CANCELLED, "", now, out)
-                self._answer(task, request_id, out)
-
-        self._on_found(request_id, operation.task, out, cancel)
-
-    def _on_found(self, request_id: int, beginning: str, out: Outbox, act: Callable[[Task], None]) -> None:
-        """Do it with the task whose id begins so, or say that there is none."""
-        found = [task for id_, task in self._tasks.items() if id_.startswith(beginning)]
-        if len(found) == 1:
-            act(found[0])
-            return
-        message = f"no task {beginning} was submitted here: see `zenmesh task list`"
-        if found:
-            message = f"{len(found)} tasks begin with {beginning}: give more of the id"
-        out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.USAGE, message=message)))
-
-    def _row(self, task: Task) -> dict[str, object]:
-        """A task for people and programs."""
-        live = self._live[task.id]
-        return {
-            "id": task.id,
-            "type": task.type,
-            "state": task.state.value,
-            "swarm": task.at or None,
-            "agent": task.agent or None,
-            "progress": 1.0 if task.state is TaskState.DONE else live.permille / 1000,
-            "note": live.note,
-            "result": None if task.value is None else msgspec.Raw(task.value),
-            "want_files": task.want_files,
-            "files": None if task.result_files is None else task.result_files.hex(),
-            "error": task.error or None,
-            "reason": "; ".join(filter(None, (live.reason, live.again))) or None,
-            "priority": PRIORITIES[task.priority],
-            "key": task.key,
-            "attempt": task.attempt,
-            "submitted_ms": task.submitted_ms,
-            "ended_ms": task.ended_ms or None,
-            "revision": live.revision,
-        }
+def _keep_result(task: Task, stay: Attempt, result: TaskResult) -> None:
+    task.value, task.result_files, task.exit_status = result.value, result.files, result.exit_status
+    task.output, task.output_files = result.output, result.output_files
+    task.exact = result.output is None and result.output_files is None
+    if result.conversation_s:
+        task.conversation, task.keeper = task.conversation or task.id, stay.lender

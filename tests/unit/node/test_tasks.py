@@ -14,6 +14,7 @@ from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.events import Notice
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.compaction import Compaction
+from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
     GetAgents,
     GetLeases,
@@ -27,7 +28,6 @@ from mesh.protocol.work.commands import (
     TaskWait,
 )
 from mesh.protocol.work.tasks import Tasks
-from mesh.protocol.work.transfers import Transfers
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
 from tests.unit.node.test_departures import leave
@@ -249,7 +249,7 @@ def test_a_late_error_of_an_earlier_attempt_queues_a_task_once() -> None:
     town.world.heal()
     assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 2
-    assert town.node("alpha").services.find(Tasks)._queue == []
+    assert not town.node("alpha").services.find(Tasks).queue
 
 
 def test_an_error_of_the_agent_fails_the_task_and_retries_are_counted() -> None:
@@ -331,16 +331,17 @@ def test_a_directory_on_its_way_is_no_work_yet() -> None:
 
 def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """They stayed as long as the task was listed: for 2,000 tasks."""
-    monkeypatch.setattr("mesh.protocol.work.tasks.LOOK_FOR_OLD", 60 * SECOND)
     town, agents = town_of({"beta": (pool(),)})
     agents.ends = lambda run: {"files": b"r" * 32}
     task = submit(town, want_files=True, wait_s=30)
     assert task["files"] == (b"r" * 32).hex()
-    kept = town.node("alpha").services.find(Transfers)._kept
-    assert kept["tasks"] == (b"r" * 32,)
-    monkeypatch.setattr("mesh.protocol.work.tasks.KEEP_FILES_MS", 1000)
+    kept = town.node("alpha").services.find(TaskStore).roots
+    assert kept(town.world.now) == [b"r" * 32]
+    town.world.run(5 * SECOND)
+    assert kept(town.world.now) == [b"r" * 32], "in the archive too"
+    monkeypatch.setattr("mesh.protocol.work.borrower.store.KEEP_FILES_MS", 1000)
     town.world.run(61 * SECOND)
-    assert (kept["tasks"], ask(town, "alpha", TaskShow(task=task["id"]))["files"]) == ((), None)
+    assert (kept(town.world.now), ask(town, "alpha", TaskShow(task=task["id"]))["files"]) == ([], None)
 
 
 def test_every_task_that_waits_says_why() -> None:
@@ -374,7 +375,7 @@ def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
     town.world.crash(town["beta"])  # before it said what it offers
     town.world.run(SECOND)
     task = submit(town, wait_s=1)
-    assert task["reason"] == "who has agents of type indexer cannot be reached now: beta"
+    assert task["reason"] == "no swarm with indexer agents is reachable: beta"
     assert "beta offers no agents of type 'x' to this swarm; its node cannot be reached" in (
         refused(town, "alpha", TaskSubmit(type="x", swarm="beta")).message
     )

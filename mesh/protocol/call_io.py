@@ -1,0 +1,36 @@
+"""How a call from a running task passes through the control API (`mesh.protocol.work.borrower.calls`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from mesh.protocol.commands import Failure, Operation, ServiceOperation
+from wire.ids import PeerId
+
+
+class ExecuteCall(Struct, frozen=True, kw_only=True):
+    """Parse the request, and execute it inside a `ForTask`. Ends with `CallExecuted`."""
+
+    peer: PeerId
+    run: str
+    number: int
+    operation: str
+    body: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ForTask(ServiceOperation):
+    """Execute `operation` if the task of `run` may. It has no path in the control API."""
+
+    run: str
+    operation: Operation
+
+
+class CallExecuted(Struct, frozen=True, kw_only=True):
+    """The result as JSON text, or the failure."""
+
+    call: ExecuteCall
+    result: bytes = b"null"
+    failure: Failure | None = None

@@ -1,0 +1,167 @@
+"""Answers about tasks: their rows, and the rule that nobody is told of a change before it is durable."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.core.service import OnCommand
+from mesh.protocol.core.timers import Call
+from mesh.protocol.effects import Reply
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Attempt, Task
+from mesh.protocol.work.commands import PRIORITIES, TaskState
+from mesh.protocol.work.tasks import Tasks
+from wire.errors import StoreError
+from wire.time import Instant
+
+OUTPUT_TAIL = 8192  # bytes of a failed task's output in its row
+
+Row = dict[str, object]
+
+
+class Refused(Exception):
+    """An operation is not carried out, and has changed nothing."""
+
+    def __init__(self, kind: FailureKind, message: str, retry_after_s: float | None = None) -> None:
+        super().__init__(message)
+        self.failure = Failure(kind=kind, message=message, retry_after_s=retry_after_s)
+
+
+def refusable(handle: OnCommand) -> OnCommand:
+    """Answer with a failure if the handler raises Refused, or cannot read the archive."""
+
+    def answered(request_id: int, operation: Any, now: Instant, out: Outbox) -> None:
+        try:
+            handle(request_id, operation, now, out)
+        except Refused as refused:
+            out.add(Reply(request_id=request_id, outcome=refused.failure))
+        except StoreError as error:
+            out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.STORAGE, message=str(error))))
+
+    return answered
+
+
+class Answers:
+    """Finds tasks for operations, and describes them."""
+
+    def __init__(self, store: TaskStore, tasks: Tasks) -> None:
+        self._store = store
+        self._tasks = tasks
+
+    def find(self, beginning: str) -> Task:
+        """The one task whose id begins so. Raises Refused."""
+        task = self._store.get(beginning)
+        found = self._store.search(Search(prefix=beginning), 2) if task is None else [task]
+        if len(found) > 1:
+            raise Refused(FailureKind.USAGE, f"several tasks begin with {beginning}: give more of the id")
+        if not found:
+            raise _unknown(beginning)
+        return found[0]
+
+    def whole(self, task: Task) -> Task:
+        """The task with all that its agent wrote. Raises Refused."""
+        whole = self._store.whole(task)
+        if whole is None:
+            raise _unknown(task.id)
+        return whole
+
+    def fetch(self, task: Task, now: Instant) -> Task:
+        """The same, for somebody who gets its result."""
+        if task.ended:
+            self._store.mark_fetched(task, now)
+        return self.whole(task)
+
+    def reply(self, request_id: int, result: Mapping[str, object], now: Instant, out: Outbox) -> None:
+        self._store.commit(now, out)
+        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+
+    def later(self, request_id: int, result: Callable[[Instant], Mapping[str, object]]) -> Call:
+        """The answer to a request that waits."""
+        reply = refusable(lambda request_id, make, now, out: self.reply(request_id, make(now), now, out))
+        return lambda now, out: reply(request_id, result, now, out)
+
+    def revision(self, task: Task) -> int:
+        group = self._tasks.queue.group_of(task)
+        return task.revision + (0 if group is None else group.revision)
+
+    def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> Row:
+        """A task for people and programs (`zenmesh.results`). With `results` it must be whole."""
+        live, done, failed = self._tasks.live(task), task.state is TaskState.DONE, task.state is TaskState.FAILED
+        kept = task.roots if self._store.has_files(task, now) else []
+        tail = output_of(task)[-OUTPUT_TAIL:] if results and failed else b""
+
+        def directory(root: bytes | None) -> str | None:
+            return root.hex() if root is not None and root in kept else None
+
+        return {
+            "id": task.id,
+            "type": task.type,
+            "state": task.state.value,
+            "swarm": task.at or None,
+            "agent": task.agent or None,
+            "progress": 1.0 if done else live.permille / 1000,
+            "note": live.note,
+            "result": msgspec.Raw(task.value) if results and done and task.value is not None else None,
+            "want_files": task.want_files,
+            "files": directory(task.result_files),
+            "error": task.error or None,
+            "reason": None if task.ended else self._reason(task),
+            "priority": PRIORITIES[task.priority],
+            "key": task.key,
+            "attempt": task.attempt,
+            "submitted_ms": task.submitted_ms,
+            "ended_ms": task.ended_ms or None,
+            "revision": self.revision(task),
+            "summary": task.summary,
+            "usage": msgspec.structs.asdict(task.usage) if task.usage.total else None,
+            "attempts": [_attempt_row(attempt) for attempt in task.attempts],
+            "not_before_ms": task.not_before_ms or None,
+            "exit_status": task.exit_status,
+            "output": tail.decode(errors="replace") or None,
+            "output_exact": task.exact,
+            "output_files": directory(task.output_files),
+            "repo": task.repo,
+            "sent_files": directory(task.files),
+            "conversation": task.conversation or None,
+            "continues": task.continues or None,
+            "parent": task.parent or None,
+            "warnings": list(filter(None, (task.warning, warning))),
+        }
+
+    def _reason(self, task: Task) -> str | None:
+        """Why it waits, and what ended the attempt before."""
+        group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
+        waits = "it pauses before the next attempt" if task.not_before_ms else "" if group is None else group.reason
+        earlier = [attempt for attempt in task.attempts if not (running and attempt.run == task.run)]
+        again = [f"again, since {last.agent} of {last.swarm}: {last.cause}" for last in earlier[-1:]]
+        return "; ".join(filter(None, (waits, *again))) or None
+
+
+def output_of(task: Task) -> bytes:
+    """The bytes that the agent of a whole task wrote. A value stands for one line: its JSON, or its text."""
+    if not task.exact or task.value is None:
+        return task.output or b""
+    try:
+        return msgspec.json.decode(task.value, type=str).encode() + b"\n"
+    except (msgspec.MsgspecError, UnicodeError):
+        return task.value + b"\n"
+
+
+def _attempt_row(attempt: Attempt) -> Row:
+    return {
+        "swarm": attempt.swarm,
+        "agent": attempt.agent,
+        "started_ms": attempt.started_ms,
+        "ended_ms": attempt.ended_ms or None,
+        "cause": attempt.cause or None,
+    }
+
+
+def _unknown(id_: str) -> Refused:
+    return Refused(FailureKind.USAGE, f"no task {id_} was submitted here, or it was removed: see `zenmesh task list`")

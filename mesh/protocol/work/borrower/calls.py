@@ -1,0 +1,166 @@
+"""Calls from a running task: shared memory under one prefix, and subtasks.
+
+    TASK_CALL ──► ExecuteCall ──the control API parses it──► ForTask ──its Reply──► CallExecuted ──► CALL_ANSWER
+
+A call passes the same checks of its fields as a local request. It then comes back as `ForTask`, and this service
+decides whether the task may do that. It acts for the borrower, and only while its run is the current one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from msgspec import Struct
+
+from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.effects import Instruct
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.answers import Refused, refusable
+from mesh.protocol.work.borrower.deadlocks import Deadlocks
+from mesh.protocol.work.borrower.operations import TaskOperations
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.submission import Submission, subtask_keys
+from mesh.protocol.work.borrower.task import Task, task_of
+from mesh.protocol.work.commands import (
+    TaskEvents,
+    TaskGetOutput,
+    TaskList,
+    TaskLogs,
+    TaskShow,
+    TaskState,
+    TaskStop,
+    TaskSubmit,
+    TaskSubmitMany,
+    TaskWait,
+    TaskWaitMany,
+)
+from mesh.protocol.work.messages import MAX_VALUE, CallAnswer, TaskCall
+from mesh.protocol.work.senders import Sender, guarded
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import KIB, MIB, MessageType
+
+MAX_CALLS = 64  # at once, so that local requests keep their room; a lender repeats the others
+MAX_CALLS_OF_A_RUN = 16
+ANSWER_BYTES = 8 * MIB  # of the last answers, for calls that are repeated
+
+CallId = tuple[PeerId, str, int]  # lender, run, number
+
+
+class Calls(Service):
+    """Executes each call once, with the rights of its task."""
+
+    def __init__(
+        self,
+        context: Context,
+        direct: Direct,
+        store: TaskStore,
+        submission: Submission,
+        operations: TaskOperations,
+        deadlocks: Deadlocks,
+        memory: Mapping[type, OnCommand],
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._submission = submission
+        self._operations = operations
+        self._on_tasks = operations.commands()
+        self._deadlocks = deadlocks
+        self._memory = memory
+        self._executing: dict[CallId, None] = {}
+        self._answers: dict[CallId, CallAnswer] = {}
+        self._answer_bytes = 0
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {MessageType.TASK_CALL: Heard(TaskCall, self._on_call)}
+        return self._direct.table(guarded(self._context, heard, {Sender.RUN_LENDER: self._has_run}))
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {ForTask: refusable(self._execute)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {CallExecuted: self._on_executed}
+
+    def _caller(self, run: str) -> Task | None:
+        task = self._store.active(task_of(run))
+        return task if task is not None and (task.state, task.run) == (TaskState.RUNNING, run) else None
+
+    def _has_run(self, peer: PeerId, call: TaskCall) -> bool:
+        task = self._caller(call.run)
+        return task is not None and task.lender == peer and task.calls
+
+    # once for each number
+
+    def _on_call(self, peer: PeerId, call: TaskCall, now: Instant, out: Outbox) -> None:
+        id_ = peer, call.run, call.number
+        of_run = sum(run == call.run for _, run, _ in self._executing)
+        if id_ in self._answers:
+            self._direct.send(peer, MessageType.CALL_ANSWER, self._answers[id_], now, out)
+        elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
+            self._executing[id_] = None
+            order = ExecuteCall(peer=peer, run=call.run, number=call.number, operation=call.operation, body=call.body)
+            out.add(Instruct(order=order))
+
+    def _on_executed(self, executed: CallExecuted, now: Instant, out: Outbox) -> None:
+        call, failure = executed.call, executed.failure
+        answer = CallAnswer(run=call.run, number=call.number, result=executed.result)
+        if len(executed.result) > MAX_VALUE:
+            failure = Refused(FailureKind.FAILED, "the answer has more than 1 MiB: ask for less at once").failure
+        if failure is not None:
+            kind = failure.kind.name.lower()
+            answer = CallAnswer(run=call.run, number=call.number, failure=kind, message=failure.message[:512])
+        id_ = call.peer, call.run, call.number
+        del self._executing[id_]
+        self._answers[id_] = answer
+        self._answer_bytes += KIB + len(answer.result)
+        while self._answer_bytes > ANSWER_BYTES:
+            self._answer_bytes -= KIB + len(self._answers.pop(next(iter(self._answers))).result)
+        self._direct.send(call.peer, MessageType.CALL_ANSWER, answer, now, out)
+
+    # the rights of a task
+
+    def _execute(self, request_id: int, call: ForTask, now: Instant, out: Outbox) -> None:
+        task, operation = self._caller(call.run), call.operation
+        if task is None:
+            raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
+        match operation:
+            case TaskSubmit():
+                self._check_subtasks(task, *filter(None, [operation.continues]))
+                self._submission.submit(request_id, operation, now, out, task)
+            case TaskSubmitMany():
+                self._submission.submit_many(request_id, operation, now, out, task)
+            case TaskWaitMany():
+                self._check_subtasks(task, *operation.tasks)
+                self._operations.wait_many(request_id, operation, now, out, MAX_VALUE // 2)
+            case TaskShow() | TaskWait() | TaskLogs() | TaskEvents() | TaskGetOutput() | TaskStop():
+                self._check_subtasks(task, operation.task)
+                self._on_tasks[type(operation)](request_id, operation, now, out)
+            case TaskList():
+                self._on_tasks[TaskList](request_id, replace(operation, parent=task.id), now, out)
+            case _ if type(operation) in self._memory:
+                _check_key(task, str(getattr(operation, "key", getattr(operation, "prefix", ""))))
+                self._memory[type(operation)](request_id, operation, now, out)
+            case _:
+                raise Refused(FailureKind.REJECTED, "a task may only use the shared memory and its own subtasks")
+        self._deadlocks.watch(request_id, task, now)
+
+    def _check_subtasks(self, parent: Task, *ids: str) -> None:
+        """The error is the same for a task of somebody else and for none, and tells nothing about other ids."""
+        keys = subtask_keys(parent)
+        for id_ in ids:
+            task = self._store.get(id_)
+            if task is None or not task.key.startswith(keys):
+                raise Refused(FailureKind.USAGE, f"this task has no subtask with the full id {id_}")
+
+
+def _check_key(task: Task, key: str) -> None:
+    if task.memory_prefix is None:
+        raise Refused(FailureKind.REJECTED, "this task may not use the shared memory")
+    if not task.may_use_key(key):
+        raise Refused(FailureKind.REJECTED, f"this task may only use keys that begin with {task.memory_prefix!r}")

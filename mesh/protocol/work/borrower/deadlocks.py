@@ -1,0 +1,70 @@
+"""Finds tasks that wait for subtasks while they hold every agent that could run them.
+
+The search starts with all tasks that wait in a call, and drops each one whose wait may still end. What remains is a
+deadlock. The queued subtasks of its youngest task fail, so that this task gets an error and the others can go on.
+
+This node sees only its own tasks. It does not find a deadlock among the tasks of several borrowers.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.offers import Offers
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.tasks import Tasks
+from wire.time import Instant, seconds
+
+CHECK_EVERY = seconds(1)
+
+
+class Deadlocks:
+    """Checks once a second while tasks wait in calls."""
+
+    def __init__(self, context: Context, offers: Offers, tasks: Tasks) -> None:
+        self._context = context
+        self._offers = offers
+        self._tasks = tasks
+        self._waiting: dict[int, Task] = {}  # by request
+
+    def watch(self, request_id: int, parent: Task, now: Instant) -> None:
+        """This request of a task may wait for its subtasks."""
+        if self._tasks.waiters.awaited(request_id):
+            if not self._waiting:
+                self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
+            self._waiting[request_id] = parent
+
+    def _check(self, now: Instant, out: Outbox) -> None:
+        awaited: dict[str, list[Task]] = {}
+        for request_id, parent in list(self._waiting.items()):
+            subtasks = self._tasks.waiters.awaited(request_id)
+            if subtasks and parent.state is TaskState.RUNNING:
+                awaited.setdefault(parent.id, []).extend(subtasks)
+            else:
+                del self._waiting[request_id]
+        if self._waiting:
+            self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
+        blocked = {parent.id: parent for parent in self._waiting.values()}
+        while free := [id_ for id_ in blocked if not all(self._is_stuck(task, blocked) for task in awaited[id_])]:
+            blocked = {id_: parent for id_, parent in blocked.items() if id_ not in free}
+        youngest = max(blocked.values(), key=lambda parent: parent.number, default=None)
+        for task in () if youngest is None else awaited[youngest.id]:
+            why = f"deadlock: every {task.type} agent that could run it is held by a task that waits for a subtask"
+            self._tasks.terminate(task, TaskState.FAILED, why, now, out)
+
+    def _is_stuck(self, task: Task, blocked: dict[str, Task]) -> bool:
+        group = self._tasks.queue.group_of(task)
+        if group is None:
+            return task.id in blocked
+        held = Counter((parent.lender, parent.type) for parent in blocked.values())
+        runs = {parent.run for parent in blocked.values()}
+        pools = [(peer, offer) for peer, offer in self._offers.matching(group.want) if offer.total]
+        for peer, offer in pools:
+            loans = self._tasks.borrowing.loans_of(peer)
+            at_limit = self._offers.denies(peer, task.type) and loans and all(loan.run in runs for loan in loans)
+            if held[peer, task.type] < offer.total and not at_limit:
+                return False
+        return bool(pools)

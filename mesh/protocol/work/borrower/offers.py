@@ -1,0 +1,251 @@
+"""What lenders offer this node, how well they have worked lately, and which of them may get a task.
+
+A lender that fails three tasks in a row is passed over while another lender finishes its tasks. After a pause it gets
+tasks again, and each further failure doubles the pause. Where tasks fail everywhere, nobody is passed over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.messages import Offer
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant, seconds
+
+FAILURES = 3  # in a row
+FIRST_PAUSE = seconds(10)
+LONGEST_PAUSE = seconds(160)
+NAMED_AT_MOST = 4  # lenders in one sentence
+
+
+class Want(NamedTuple):
+    """The agent that somebody needs."""
+
+    name: str  # of the task, if it is for one
+    type: str
+    budget_milli: int | None = None
+    swarm: str | None = None  # only this one, by name
+    lease: bytes | None = None  # only this one
+    avoid: str = ""  # a lender that comes last among those with a free agent
+    swarms: tuple[bytes, ...] = ()  # only these, by id
+    failed: tuple[str, ...] = ()  # lenders that failed the task: it rather waits for another
+    needs: tuple[Feature, ...] = ()
+    priority: int = 1
+    conversation: str = ""
+    keeper: str = ""  # the only lender that has this conversation
+
+
+@dataclass(slots=True)
+class _Record:
+    """How the last tasks of one pool ended."""
+
+    failures: int = 0
+    pause: int = FIRST_PAUSE
+    suspect: bool = False
+
+
+class Offers:
+    """The pools that this node may borrow from, its own included."""
+
+    def __init__(self, context: Context, direct: Direct) -> None:
+        self._context = context
+        self._direct = direct
+        self._offers: dict[PeerId, dict[str, Offer]] = {}
+        self._away: dict[PeerId, frozenset[str]] = {}  # types that lenders offered until their links broke
+        self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
+        self._records: dict[tuple[PeerId, str], _Record] = {}
+
+    # what lenders say and do
+
+    def update(self, peer: PeerId, offers: Iterable[Offer]) -> None:
+        self._offers[peer] = {offer.type: offer for offer in offers}
+        self._denied = {row: why for row, why in self._denied.items() if row[0] != peer}
+
+    def unlinked(self, peer: PeerId) -> None:
+        if peer in self._offers:
+            self._away[peer] = frozenset(self._offers.pop(peer))
+
+    def refused(self, peer: PeerId, type_: str, why: str) -> None:
+        """The lender gives no such agent now. `why` is empty if they are only busy."""
+        if (offer := self.of(peer, type_)) is not None:
+            self.adjust(peer, type_, -offer.free)
+        if why:
+            self._denied[peer, type_] = why
+
+    def adjust(self, peer: PeerId, type_: str, change: int) -> None:
+        """Count agents as taken, or as free again, until their lender sends new offers."""
+        offer = self.of(peer, type_)
+        if offer is not None:
+            self._offers[peer][type_] = replace(offer, free=max(0, min(offer.total, offer.free + change)))
+
+    def succeeded(self, peer: PeerId, type_: str) -> None:
+        self._records[peer, type_] = _Record()
+
+    def failed(self, peer: PeerId, type_: str, now: Instant) -> None:
+        record = self._records.setdefault((peer, type_), _Record())
+        record.failures += 1
+        if record.failures < FAILURES or record.suspect:
+            return
+
+        def try_again(then: Instant, out: Outbox) -> None:
+            record.suspect = False
+
+        self._context.timers.set(("passed over", peer, type_), now + record.pause, try_again)
+        record.suspect, record.pause = True, min(2 * record.pause, LONGEST_PAUSE)
+
+    # who may get a task
+
+    def __iter__(self) -> Iterator[tuple[PeerId, Offer]]:
+        return ((peer, offer) for peer, offers in self._offers.items() for offer in offers.values())
+
+    def of(self, peer: PeerId, type_: str) -> Offer | None:
+        return self._offers.get(peer, {}).get(type_)
+
+    def denies(self, peer: PeerId, type_: str) -> bool:
+        """Return True if this lender refused another agent although it may have a free one."""
+        return (peer, type_) in self._denied
+
+    def allows(self, want: Want, peer: PeerId, cost_milli: int) -> bool:
+        """Return True if an agent of this lender meets every demand. No task is sent without this check."""
+        return (
+            self._is_named(want, peer)
+            and (want.budget_milli is None or cost_milli <= want.budget_milli)
+            and all(self._direct.knows(peer, feature) for feature in want.needs)
+        )
+
+    def _is_named(self, want: Want, peer: PeerId) -> bool:
+        context = self._context
+        return (
+            want.keeper in ("", peer)
+            and (want.swarm is None or want.swarm == context.name_of_peer(peer))
+            and (not want.swarms or context.swarm_of(peer) in want.swarms)
+        )
+
+    def matching(self, want: Want) -> list[tuple[PeerId, Offer]]:
+        """Pools that could do it, busy or not."""
+        return [
+            (peer, offers[want.type])
+            for peer, offers in self._offers.items()
+            if want.type in offers and self.allows(want, peer, offers[want.type].cost_milli)
+        ]
+
+    def candidates(self, want: Want) -> dict[PeerId, Offer]:
+        """Those of them that take work, without failing ones if a better one remains."""
+        found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
+        found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
+        records = {peer: self._records[peer, want.type] for peer in found if (peer, want.type) in self._records}
+        if all(record.failures for record in records.values()):
+            return found
+        return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
+
+    def choose(self, want: Want, without: PeerId | None = None) -> PeerId | None:
+        """This node, if it has a free agent; else the better of two random lenders that have one."""
+        found = [peer for peer, offer in self.candidates(want).items() if offer.free and peer != without]
+        found = [peer for peer in found if peer != want.avoid] or found
+        if self._context.me.peer in found or not found:
+            return self._context.me.peer if found else None
+        two = self._context.rng.sample(found, min(2, len(found)))
+        return min(two, key=lambda peer: self.terms(peer, want.type))
+
+    def terms(self, peer: PeerId, type_: str) -> tuple[int, int, int]:
+        """Sort key: cheap before idle before near."""
+        offer, link = self._offers[peer][type_], self._context.links.get(peer)
+        busy = 1000 - 1000 * offer.free // max(1, offer.total)
+        return offer.cost_milli, busy, 0 if link is None else link.rtt or 0
+
+    # sentences for people
+
+    def why_waiting(self, want: Want) -> str:
+        """Why no agent can be had now."""
+        matching, candidates = dict(self.matching(want)), self.candidates(want)
+        if not matching:
+            return self._why_none(want)
+        if want.lease is not None:
+            return "its lease is busy"
+        stated = [
+            f"{self._context.name_of_peer(peer)}: {said}"
+            for peer, offer in matching.items()
+            if (said := offer.paused or self._denied.get((peer, want.type)))
+        ][:NAMED_AT_MOST]
+        if stated and all(self.denies(peer, want.type) for peer in candidates):
+            return f"no agent of type {want.type} can be had now: {'; '.join(stated)}"
+        if not candidates:
+            return f"every swarm with {want.type} agents drains, and takes no new work: {self._names(matching)}"
+        total = sum(offer.total for offer in candidates.values())
+        why = [f"no agent of type {want.type} is free: each is busy, or has not started (in all: {total})", *stated]
+        if skipped := [peer for peer, offer in matching.items() if offer.free and peer not in candidates]:
+            why.append(f"passed over after failures: {self._names(skipped)}")
+        return "; ".join(why)
+
+    def _why_none(self, want: Want) -> str:
+        if want.keeper and not self._direct.reaches(PeerId(want.keeper)):
+            return f"its conversation is at {self._names([PeerId(want.keeper)])}, which is not reachable"
+        if away := self._away_with(want):
+            return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
+        if dear := self.matching(want._replace(budget_milli=None)):
+            cheapest = min(offer.cost_milli for _, offer in dear) / 1000
+            return f"the agents of type {want.type} cost more than its budget: from {cheapest:g} an hour"
+        return self._too_old(want) or f"{self._nobody(want, 'nobody in reach')} agents of type {want.type}"
+
+    def _too_old(self, want: Want) -> str:
+        old = [peer for peer, _ in self.matching(want._replace(needs=(), budget_milli=None))]
+        needs = ", ".join(want.needs)
+        return f"this task needs a newer zenmesh at {self._names(old)} (features: {needs})" if old else ""
+
+    def refusal(self, want: Want, now: Instant) -> Failure | None:
+        """Why such a task could never run. A node that has just started cannot know that, and refuses nothing."""
+        context = self._context
+        fresh = now - context.started < context.config.profile.contact_window and context.population() > 1
+        if fresh or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
+            return None
+        offered = sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
+        there = f"there are: {', '.join(offered)}" if offered else "no agents are offered at all"
+        named = [member.peer for member in context.chain.members() if self._is_named(want, member.peer)]
+        if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
+            there = f"{'its node' if len(named) == 1 else 'their nodes'} cannot be reached now"
+        message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
+        return Failure(kind=FailureKind.REJECTED, message=self._too_old(want) or message)
+
+    def warning(self, want: Want, lenders: Iterable[PeerId]) -> str:
+        """Name the lenders that could pass a task on against its demands."""
+        old = [peer for peer in lenders if not self._direct.knows(peer, Feature.PERMITS)]
+        if not old or (not want.swarms and want.budget_milli is None):
+            return ""
+        return f"the zenmesh of {self._names(old)} is too old to honour --to and --budget when it moves an agent"
+
+    def _away_with(self, want: Want) -> list[PeerId]:
+        """Members that offered such agents, and may come back."""
+        return [
+            peer
+            for peer, types in self._away.items()
+            if want.type in types
+            and not self._direct.reaches(peer)
+            and self._context.swarm_of(peer) is not None
+            and self._is_named(want, peer)
+        ]
+
+    def _nobody(self, want: Want, otherwise: str) -> str:
+        names = [want.swarm] if want.swarm else [self._context.name_of(SwarmId(swarm)) for swarm in want.swarms]
+        names = [self._names([PeerId(want.keeper)])] if want.keeper else names
+        return f"{', '.join(names)} {'offers' if len(names) == 1 else 'offer'} no" if names else f"{otherwise} offers"
+
+    def _names(self, peers: Iterable[PeerId]) -> str:
+        return ", ".join(sorted(map(self._context.name_of_peer, peers)))
+
+
+def unknown_swarm(context: Context, name: str) -> Failure | None:
+    """The refusal of a name that no member has."""
+    if context.chain.member_by_name(name) is not None:
+        return None
+    names = ", ".join(sorted(member.name for member in context.chain.members()))
+    message = f"no member of the federation is called {name!r}; there are: {names}"
+    return Failure(kind=FailureKind.USAGE, message=message)

@@ -1,0 +1,203 @@
+"""Operations on tasks that exist: show, wait, list, read their output, cancel, remove."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Mapping
+
+from msgspec.structs import asdict, replace
+
+from mesh.protocol.archive_io import ArchiveWritten, Retention, Search
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.effects import Reply
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import ENDED, Line, Task
+from mesh.protocol.work.commands import (
+    TaskEvents,
+    TaskGetOutput,
+    TaskList,
+    TaskLogs,
+    TaskRemove,
+    TaskShow,
+    TaskState,
+    TaskStop,
+    TaskWait,
+    TaskWaitMany,
+)
+from mesh.protocol.work.tasks import Tasks
+from wire.errors import CorruptLog
+from wire.time import SECOND, Instant
+from wire.types import MIB
+
+WAIT_BYTES = 4 * MIB  # of results in one answer
+PAGE_BYTES = 128 * MIB
+ROW_BYTES = 1024  # about, without the result
+
+
+class TaskOperations(Service):
+    """Answers every `task/…` operation but those that submit."""
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        table: dict[type, OnCommand] = {
+            TaskShow: self._show,
+            TaskWait: self._wait,
+            TaskWaitMany: self.wait_many,
+            TaskList: self._list,
+            TaskLogs: self._logs,
+            TaskEvents: self._events,
+            TaskGetOutput: self._output,
+            TaskStop: self._cancel,
+            TaskRemove: self._remove,
+        }
+        return {kind: refusable(handle) for kind, handle in table.items()}
+
+    def _show(self, request_id: int, operation: TaskShow, now: Instant, out: Outbox) -> None:
+        self._wait(request_id, TaskWait(task=operation.task, wait_s=0), now, out)
+
+    def _wait(self, request_id: int, operation: TaskWait, now: Instant, out: Outbox) -> None:
+        answers = self._answers
+        task = answers.find(operation.task)
+        answer = answers.later(request_id, lambda then: answers.row(answers.fetch(task, then), then))
+
+        def has_news() -> bool:
+            return operation.seen not in (None, answers.revision(task))
+
+        self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, answer, now, out, has_news)
+
+    def wait_many(
+        self, request_id: int, operation: TaskWaitMany, now: Instant, out: Outbox, room: int = WAIT_BYTES
+    ) -> None:
+        tasks = {task.id: task for task in map(self._answers.find, operation.tasks)}.values()
+
+        def ended(then: Instant) -> Row:
+            rows = []
+            for task in _within(room, (self._answers.whole(task) for task in tasks if task.ended)):
+                self._store.mark_fetched(task, then)
+                rows.append(self._answers.row(task, then))
+            return {"tasks": rows}
+
+        answer = self._answers.later(request_id, ended)
+        self._tasks.waiters.add(request_id, tasks, now + operation.wait_s * SECOND, answer, now, out)
+
+    def _list(self, request_id: int, operation: TaskList, now: Instant, out: Outbox) -> None:
+        search = Search(
+            state=operation.state,
+            type=operation.type,
+            swarm=operation.swarm,
+            parent=None if operation.parent is None else self._answers.find(operation.parent).id,
+            before=operation.before,
+        )
+        found = self._store.search(search, operation.limit + 1)
+        page: Iterable[Task] = found[: operation.limit]
+        if operation.results:
+            page = _within(PAGE_BYTES, (self._store.whole(task) or task for task in page))
+        rows = [self._answers.row(task, now, results=operation.results) for task in page]
+        cursor = found[len(rows) - 1].number if len(rows) < len(found) else None
+        self._answers.reply(request_id, {"tasks": rows[::-1], "next": cursor}, now, out)
+
+    def _logs(self, request_id: int, operation: TaskLogs, now: Instant, out: Outbox) -> None:
+        task = self._answers.whole(self._answers.find(operation.task))
+        lines = "".join(f"{line.text}\n" for line in self._lines(task) if line.kind != "stdout" or not task.ended)
+        log = (task.log or lines) if task.ended else (lines or task.log)
+        self._answers.reply(request_id, {"id": task.id, "log": log}, now, out)
+
+    def _lines(self, task: Task) -> tuple[Line, ...]:
+        if not task.ended:
+            return self._tasks.live(task).lines()
+        # An old lender sends no live output, only the log at the end.
+        return task.lines or tuple(Line(seq, "stderr", text) for seq, text in enumerate(task.log.splitlines(), 1))
+
+    def _events(self, request_id: int, operation: TaskEvents, now: Instant, out: Outbox) -> None:
+        task = self._answers.whole(self._answers.find(operation.task))
+        revision = self._answers.revision(task)
+
+        def has_news() -> bool:
+            return self._tasks.live(task).has_lines_after(operation.after) or self._answers.revision(task) != revision
+
+        def events(then: Instant) -> Row:
+            lines = [line for line in self._lines(task) if line.seq > operation.after]
+            return {
+                "id": task.id,
+                "events": [asdict(line) for line in lines],
+                "next": lines[-1].seq if lines else operation.after,
+                "ended": task.ended,
+                "task": self._answers.row(task, then, results=False),
+            }
+
+        answer = self._answers.later(request_id, events)
+        self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, answer, now, out, has_news)
+
+    def _output(self, request_id: int, operation: TaskGetOutput, now: Instant, out: Outbox) -> None:
+        task = self._answers.fetch(self._answers.find(operation.task), now)
+        short, root = task.id[:8], task.output_files
+        if not task.ended:
+            raise Refused(FailureKind.REJECTED, f"task {short} has not ended: `zenmesh task wait {short}`")
+        if root is not None and not self._store.has_files(task, now):
+            raise Refused(FailureKind.FAILED, f"the output of task {short} is gone: large output is kept for 7 days")
+        result = {
+            "id": task.id,
+            "output": b64encode(output_of(task)).decode() if root is None else None,
+            "output_files": None if root is None else root.hex(),
+        }
+        self._answers.reply(request_id, result, now, out)
+
+    def _cancel(self, request_id: int, operation: TaskStop, now: Instant, out: Outbox) -> None:
+        task = self._answers.find(operation.task)
+        if task.ended:
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has ended already: {task.state}")
+        self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
+        self._answers.reply(request_id, self._answers.row(task, now), now, out)
+
+    def _remove(self, request_id: int, operation: TaskRemove, now: Instant, out: Outbox) -> None:
+        if operation == TaskRemove():
+            raise Refused(FailureKind.USAGE, "nothing was removed: name tasks, give a filter, or say --all")
+        if operation.state not in (None, *ENDED):
+            raise Refused(FailureKind.USAGE, "nothing was removed: only tasks that have ended can be")
+        age_s = operation.older_than_s
+        search = Search(
+            state=operation.state,
+            type=operation.type,
+            ended_by_ms=None if age_s is None else self._context.wall_ms(now) - age_s * 1000,
+            retention=Retention.FETCHED if operation.fetched else None,
+        )
+
+        def done(written: ArchiveWritten, late: Outbox) -> None:
+            outcome: Outcome = Success(result={"removed": written.removed, "bytes": written.removed_bytes})
+            if written.error:
+                outcome = Failure(kind=FailureKind.STORAGE, message=f"nothing was removed: {written.error}")
+            late.add(Reply(request_id=request_id, outcome=outcome))
+
+        named = tuple(replace(search, prefix=self._removable(beginning)) for beginning in operation.tasks)
+        self._store.remove(named or (search,), done, now, out)
+
+    def _removable(self, beginning: str) -> str:
+        """The full id of an ended task."""
+        try:
+            task = self._answers.find(beginning)
+        except CorruptLog:
+            if len(beginning) < 32:
+                raise
+            return beginning
+        if not task.ended:
+            short = task.id[:8]
+            raise Refused(FailureKind.REJECTED, f"nothing was removed: task {short} has not ended; cancel it first")
+        return task.id
+
+
+def _within(room: int, tasks: Iterable[Task]) -> Iterator[Task]:
+    """The first task, and as many more as fit into `room` bytes."""
+    for index, task in enumerate(tasks):
+        room -= ROW_BYTES + len(task.value or task.output or b"") + len(task.error)
+        if index and room < 0:
+            return
+        yield task

@@ -1,0 +1,76 @@
+"""The tasks that wait for an agent, grouped by the agent that they need.
+
+The scheduler looks at groups, not at tasks: ten thousand tasks that need the same cost as much as one.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from dataclasses import dataclass, field
+from operator import attrgetter
+
+from mesh.protocol.work.borrower.offers import Want
+from mesh.protocol.work.borrower.task import Task
+
+_NUMBER = attrgetter("number")
+
+
+@dataclass(slots=True)
+class Group:
+    """Tasks of one priority with the same demands, the oldest first."""
+
+    want: Want
+    tasks: list[Task] = field(default_factory=list)
+    reason: str = ""  # why they wait
+    revision: int = 0  # counts the changes of `reason`, and adds to the revision of each task
+    absent: int = 0  # for how long the keeper of their conversation has been unreachable
+
+
+class Queue:
+    """Tasks that could start now. A task that backs off is not in it."""
+
+    def __init__(self) -> None:
+        self._groups: dict[Want, Group] = {}
+        self._group_of: dict[str, Group] = {}
+
+    def __len__(self) -> int:
+        return len(self._group_of)
+
+    def put(self, task: Task, want: Want) -> None:
+        """Add a task, or move it to another group."""
+        self.discard(task)
+        group = self._group_of[task.id] = self._groups.setdefault(want, Group(want))
+        insort(group.tasks, task, key=_NUMBER)
+
+    def discard(self, task: Task) -> None:
+        group = self._group_of.pop(task.id, None)
+        if group is None:
+            return
+        task.revision += group.revision
+        del group.tasks[bisect_left(group.tasks, task.number, key=_NUMBER)]
+        if not group.tasks:
+            del self._groups[group.want]
+
+    def group_of(self, task: Task) -> Group | None:
+        return self._group_of.get(task.id)
+
+    def groups(self) -> list[Group]:
+        """All groups, the one with the most urgent task first."""
+        return sorted(self._groups.values(), key=lambda group: group.tasks[0].rank)
+
+
+def want_of(task: Task, *, picky: bool = False) -> Want:
+    """The agent that a task needs. A `picky` task waits for a lender that has not failed it yet."""
+    return Want(
+        name="",
+        type=task.type,
+        budget_milli=task.budget_milli,
+        lease=task.lease,
+        avoid=task.lender,
+        swarms=task.swarms,
+        failed=tuple(sorted({attempt.lender for attempt in task.attempts if attempt.failed and picky})),
+        needs=tuple(task.order(task.submitted_ms).needs()),
+        priority=task.priority,
+        conversation=task.conversation if task.keeper else "",
+        keeper=task.keeper,
+    )

@@ -1,0 +1,289 @@
+"""What lenders report about the runs of this node's tasks: progress, output, effects, moves and results.
+
+Only a node that was given a run is heard about it (`mesh.protocol.work.senders`). After a move the earlier lender may
+still deliver output and report effects as done. Everything else counts only from the node that has the run now.
+
+This node grants each effect once for the key of a task, whatever became of the attempt that asked for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Handle, Heard
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.messages import (
+    EffectAnswer,
+    EffectRequest,
+    OutputAck,
+    TaskAck,
+    TaskCancel,
+    TaskMoved,
+    TaskOutput,
+    TaskProgress,
+    TaskResult,
+    Usage,
+)
+from mesh.protocol.work.permits import shown_by
+from mesh.protocol.work.senders import Sender, guarded
+from mesh.protocol.work.tasks import Tasks
+from mesh.protocol.work.usage import Ledger
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import MessageType
+
+MAX_NATURAL = (1 << 63) - 1
+FETCHES = 3  # of the files of a result, from a lender that is reachable
+
+
+class Reports(Service):
+    """Checks what lenders say, and passes it on to `Tasks`."""
+
+    def __init__(
+        self, context: Context, direct: Direct, files: Files, ledger: Ledger, store: TaskStore, tasks: Tasks
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._files = files
+        self._ledger = ledger
+        self._store = store
+        self._tasks = tasks
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = guarded(
+            self._context,
+            {
+                MessageType.TASK_PROGRESS: Heard(TaskProgress, self._on_progress),
+                MessageType.TASK_OUTPUT: Heard(TaskOutput, self._on_output),
+                MessageType.TASK_RESULT: Heard(TaskResult, self._on_result),
+                MessageType.EFFECT: Heard(EffectRequest, self._on_effect),
+                MessageType.TASK_MOVED: Heard(TaskMoved, self._on_moved),
+            },
+            {
+                Sender.RUN_LENDER: lambda peer, body: self._was_given(peer, body.run),
+                Sender.PERMITTED: lambda peer, body: shown_by(self._context, peer, body.permit) is not None,
+            },
+            {MessageType.TASK_RESULT: self._turn_away_result, MessageType.TASK_OUTPUT: self._turn_away_output},
+        )
+        return self._direct.table({kind: Heard(row.body, _despite_damage(row.handle)) for kind, row in heard.items()})
+
+    def _was_given(self, peer: PeerId, run: str) -> bool:
+        task = self._store.get(task_of(run))
+        return task is not None and any((stay.run, stay.lender) == (run, peer) for stay in task.attempts)
+
+    def _held(self, peer: PeerId, run: str) -> tuple[Task, Attempt] | None:
+        """The whole task and the stay of the run, if `peer` is the last node that got it."""
+        found = self._store.get(task_of(run))
+        task = None if found is None else self._store.whole(found)
+        stay = None if task is None else task.stay_of(run)
+        return (task, stay) if task is not None and stay is not None and stay.lender == peer else None
+
+    def _is_current(self, run: str) -> bool:
+        """Return True if a task counts on this run. News of its move may still be on their way."""
+        task = self._store.active(task_of(run))
+        return task is not None and task.run == run and task.on is not None
+
+    # progress and output
+
+    def _on_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
+        if (held := self._held(peer, progress.run)) is None:
+            return
+        task, stay = held
+        self._book(task, stay, progress.usage, now, out)
+        if task.state is TaskState.RUNNING and task.run == progress.run:
+            live = self._tasks.live(task)
+            live.permille, live.note = progress.permille, progress.note
+            self._tasks.changed(task, now, out)
+        elif not stay.answered and not self._is_current(progress.run):
+            self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
+        self._limit_tokens(task, now, out)
+
+    def _book(self, task: Task, stay: Attempt, usage: Usage, now: Instant, out: Outbox) -> None:
+        """Count the tokens that are new: for the task, its ancestors and the ledger, in one write."""
+        more = usage - stay.usage
+        if not more.total:
+            return
+        stay.usage, task.usage = stay.usage + more, task.usage + more
+        self._store.save(task, now)
+        for ancestor in self._store.ancestors(task):
+            ancestor.subtask_tokens = min(MAX_NATURAL, ancestor.subtask_tokens + more.total)
+            self._store.save(ancestor, now)
+        self._store.commit(now, out)
+        self._ledger.borrowed(PeerId(stay.lender), task.type, more, now, out)
+
+    def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
+        """A lender limits one run. Only this node sees what a task and its subtasks spend together."""
+        for one in (task, *self._store.ancestors(task)):
+            if one.subtask_tokens and one.tokens_left == 0:
+                why = f"it has used its {one.max_tokens} tokens, together with its subtasks"
+                self._tasks.terminate(one, TaskState.FAILED, why, now, out)
+
+    def _on_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
+        task = self._store.active(task_of(output.run))
+        if task is not None:
+            self._tasks.live(task).take(output)
+            self._tasks.waiters.changed(task, now, out)
+        self._acknowledge_output(peer, output, now, out)
+
+    def _turn_away_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
+        if not self._is_current(output.run):
+            self._acknowledge_output(peer, output, now, out)
+
+    def _acknowledge_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
+        ack = OutputAck(run=output.run, stream=output.stream, next=min(MAX_NATURAL, output.first + len(output.lines)))
+        self._direct.send(peer, MessageType.OUTPUT_ACK, ack, now, out)
+
+    # results
+
+    def _on_result(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
+        if (held := self._held(peer, result.run)) is None:
+            self._turn_away_result(peer, result, now, out)
+            return
+        task, stay = held
+        self._book(task, stay, result.usage, now, out)
+        if task.ended or stay.answered:
+            self._acknowledge(peer, result, now, out)
+        elif not (live := self._tasks.live(task)).fetching:  # else the lender repeats it
+            wanted = task.want_files or task.repo
+            result = _readable(result if wanted else replace(result, files=None))
+            live.fetching = [] if result.lost else list(filter(None, (result.files, result.output_files)))
+            self._fetch(task, stay, result, live.fetching, FETCHES, now, out)
+
+    def _fetch(
+        self, task: Task, stay: Attempt, result: TaskResult, roots: list[bytes], tries: int, now: Instant, out: Outbox
+    ) -> None:
+        """Bring the directories of a result here, one after another. Then take it."""
+        peer = PeerId(stay.lender)
+
+        def arrived(error: str, then: Instant, late: Outbox) -> None:
+            if not error or task.ended:
+                self._fetch(task, stay, result, roots[1:], tries, then, late)
+            elif not self._direct.reaches(peer):
+                self._postpone(task, error, then, late)
+            elif tries > 1:
+                self._fetch(task, stay, result, roots, tries - 1, then, late)
+            else:
+                why = "; ".join(filter(None, (result.error, f"its files did not come: {error}")))
+                self._take(task, stay, replace(result, error=why, files=None, output_files=None), then, late)
+
+        if task.ended:
+            self._acknowledge(peer, result, now, out)
+        elif roots:
+            self._files.fetch(roots[0], peer, arrived, now, out)
+        else:
+            self._take(task, stay, result, now, out)
+
+    def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
+        """The lender is away. It sends its result again on the next link."""
+        live = self._tasks.live(task)
+        live.fetching, live.note = [], f"it is done, but its files did not come: {error}"
+        self._tasks.changed(task, now, out)
+        self._check_lease(task, live.note, now, out)
+
+    def _take(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        self._tasks.live(task).fetching = []
+        self._tasks.finish(task, stay, result, now, out)
+        self._check_lease(task, "its lease has ended", now, out)
+        self._limit_tokens(task, now, out)
+        peer = PeerId(stay.lender)
+        if task.batch:  # many results share one sync, and the agent does not wait for it
+            self._store.save(task, now, lambda then, late: self._acknowledge(peer, result, then, late))
+        else:
+            self._acknowledge(peer, result, now, out)
+
+    def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
+        """`Tasks` ignores the loss of a lease while the files of a result arrive."""
+        if task.state is TaskState.RUNNING and self._tasks.borrowing.loan(task.on) is None:
+            self._tasks.give_up(task, why, now, out)
+
+    def _turn_away_result(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
+        if not self._is_current(result.run):
+            self._acknowledge(peer, result, now, out)
+
+    def _acknowledge(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
+        self._store.commit(now, out)
+        self._direct.send(peer, MessageType.TASK_ACK, TaskAck(run=result.run), now, out)
+
+    # effects
+
+    def _on_effect(self, peer: PeerId, question: EffectRequest, now: Instant, out: Outbox) -> None:
+        task = self._store.get(task_of(question.run))
+        if task is None:
+            return
+        known = self._store.effect(task.key, question.key)
+        if question.done:
+            if known is not None and not known.done:
+                self._store.save_effect(replace(known, done=True), now, out)
+            return
+        if (held := self._held(peer, question.run)) is None:
+            return
+        if known is None and not task.ended and not held[1].answered:
+            task.lost = 0  # it makes progress, so it is not what ends its attempts
+            known = Effect(task_key=task.key, key=question.key, run=question.run, number=question.number)
+            self._store.save_effect(known, now, out)
+        granted = known is not None and (known.run, known.number) == (question.run, question.number)
+        before = "" if granted or known is None else "done" if known.done else "unknown"
+        answer = EffectAnswer(
+            run=question.run, key=question.key, number=question.number, granted=granted, before=before
+        )
+        self._direct.send(peer, MessageType.EFFECT_ANSWER, answer, now, out)
+
+    # moves
+
+    def _on_moved(self, peer: PeerId, moved: TaskMoved, now: Instant, out: Outbox) -> None:
+        permit = shown_by(self._context, peer, moved.permit)
+        found = None if permit is None else self._store.get(task_of(permit.run))
+        task = None if found is None else self._store.whole(found)
+        if permit is None or task is None:
+            return
+        if moved.agent and not self._is_current(permit.run):
+            self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=permit.run), now, out)
+        elif moved.agent and moved.epoch > task.epoch:
+            task.epoch = moved.epoch
+            self._tasks.follow(task, peer, moved.agent, now, out)
+        elif not moved.agent and task.ended and task.keeper and moved.epoch > task.epoch:
+            task.epoch = moved.epoch
+            self._move_conversation(task, peer, now)
+
+    def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
+        """The next turn starts from the newest one, which may wait already, or have failed without a run."""
+        was = turn.keeper
+        self._tasks.relocate(turn, to, now)
+        for newest in filter(
+            None, map(self._store.whole, self._store.search(Search(conversation=turn.conversation), 1))
+        ):
+            if newest.keeper == was and newest.state not in (TaskState.RUNNING, TaskState.DONE):
+                self._tasks.relocate(newest, to, now)
+
+
+def _readable(result: TaskResult) -> TaskResult:
+    """Turn a value that is not JSON into an error. Rows embed values as they are."""
+    try:
+        if result.value is not None:
+            msgspec.json.decode(result.value.decode(), type=msgspec.Raw)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        return replace(result, value=None, output=result.value, error=f"its answer cannot be read: {error}")
+    return result
+
+
+def _despite_damage(handle: Handle) -> Handle:
+    """Leave a message unanswered while the archive cannot be read. Its sender repeats it."""
+
+    def tolerant(peer: PeerId, body: Any, now: Instant, out: Outbox) -> None:
+        with suppress(StoreError):
+            handle(peer, body, now, out)
+
+    return tolerant

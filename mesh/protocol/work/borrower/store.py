@@ -1,0 +1,404 @@
+"""Where tasks and their once-only effects are kept: in memory and the journal first, in the archive after their end.
+
+    TASK record ──it ends──► WriteArchive ──ArchiveWritten──► ARCHIVED record, and out of memory
+
+The journal is the authority until the archive has acknowledged the write. A crash in between repeats the write. Every
+read looks into memory first, so callers never see where a task is. A damaged archive raises StoreError.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from mesh.protocol.archive_io import (
+    ArchivedEffect,
+    ArchivedTask,
+    ArchiveWritten,
+    Retention,
+    Search,
+    TaskArchive,
+    Totals,
+    WriteArchive,
+)
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.core.timers import Call
+from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.task import Effect, Line, Task
+from mesh.protocol.work.commands import TaskState
+from wire import cbor
+from wire.time import Instant, seconds
+from wire.types import MIB
+
+SAVE_WITHIN = seconds(0.05)  # of a change that nobody was told of
+ARCHIVE_WITHIN = seconds(0.5)
+ARCHIVE_AT_BYTES = 2 * MIB  # of results in memory: then without delay
+RETRY_AFTER = seconds(5)
+EXPIRE_EVERY = seconds(3600)
+DAY_MS = 24 * 3600 * 1000
+KEEP_FILES_MS = 7 * DAY_MS
+NEARLY_FULL = 80  # per cent of the archive that nobody has fetched
+
+Removed = Callable[[ArchiveWritten, Outbox], None]
+
+# Nothing in the archive is signed or comes from a peer. MessagePack reads a page ten times as fast as checked CBOR.
+_HEAD = msgpack.Decoder(Task)
+_BODY = msgpack.Decoder(tuple[bytes | None, bytes | None, str, tuple[Line, ...]])
+
+
+class Archived(Struct, frozen=True, array_like=True):
+    """The archive has taken over these tasks and effects; the body of an ARCHIVED record."""
+
+    tasks: tuple[str, ...]
+    effects: tuple[tuple[str, str], ...]
+
+
+class TaskStore(Service):
+    """All tasks that this node submitted. Without an archive, ended tasks stay in the journal."""
+
+    name = "tasks"
+
+    def __init__(self, context: Context, archive: TaskArchive | None) -> None:
+        self._context = context
+        self._archive = archive
+        self._totals = Totals() if archive is None else archive.totals()
+        self._number = self._totals.last_number
+        self._tasks: dict[str, Task] = {}
+        self._by_key: dict[str, Task] = {}  # the newest
+        self._effects: dict[tuple[str, str], Effect] = {}
+        self._counted: dict[str, tuple[TaskState, int]] = {}  # state and bytes of tasks that `_totals` lacks
+        self._states: Counter[TaskState] = Counter()
+        self._bytes = 0
+        # on the way to the journal
+        self._unsaved: dict[str, Task] = {}
+        self._when_saved: list[Call] = []
+        # on the way to the archive
+        self._unarchived: dict[str, Task] = {}
+        self._unarchived_bytes = 0
+        self._fetched: dict[str, None] = {}
+        self._removals: deque[tuple[tuple[Search, ...], Removed]] = deque()
+        self._writing: WriteArchive | None = None
+        self._write_at: Instant | None = None
+        self._error = ""
+
+    # as a service
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {ArchiveWritten: self._on_written}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        match kind:
+            case RecordKind.TASK:
+                task = cbor.decode_as(body, Task)
+                self._tasks[task.id] = task
+            case RecordKind.EFFECT:
+                effect = cbor.decode_as(body, Effect)
+                self._effects[effect.task_key, effect.key] = effect
+            case RecordKind.ARCHIVED:
+                self._forget(cbor.decode_as(body, Archived, len(body)))
+            case _:
+                return False
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        for task in self._tasks.values():
+            yield RecordKind.TASK, cbor.encode_struct(task)
+        for effect in self._effects.values():
+            yield RecordKind.EFFECT, cbor.encode_struct(effect)
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        for task in sorted(self._tasks.values(), key=lambda task: task.number):
+            if not task.digest:
+                self._upgrade(task)
+            self._number = max(self._number, task.number)
+            self._enter(task)
+            self._note(task, now)
+        if self._totals.last_number or self._effects:
+            self._write_by(now + ARCHIVE_WITHIN)  # the limits may have changed
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        self.commit(now, out)
+
+    def _upgrade(self, task: Task) -> None:
+        """Complete a task that an earlier version wrote."""
+        task.describe()
+        if task.swarm is not None:
+            member = self._context.chain.member_by_name(task.swarm)
+            task.swarms = (bytes(16) if member is None else member.swarm,)
+        if task.run:
+            task.arrive(task.lender, task.at, task.agent, task.submitted_ms)
+        if task.state is not TaskState.RUNNING:
+            cause = (task.error or task.state.lower()) if task.ended else "no result"
+            task.leave(cause, task.ended_ms or task.submitted_ms)
+        if task.ended:
+            task.input = b""
+
+    def workload(self) -> Mapping[str, int]:
+        archived = self._totals.tasks
+        return {f"tasks_{state.lower()}": self._states[state] + archived.get(state, 0) for state in TaskState}
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        if self._error:
+            yield f"ended tasks stay in memory, because their archive cannot be written: {self._error}"
+        if crowded := self.crowded(batch=True):
+            yield f"{crowded}. At 100 % the oldest of them are removed"
+        if evicted := self._context.counters["results_evicted"]:
+            yield f"the full task archive has removed {evicted} result(s) that nobody had fetched"
+
+    # reading
+
+    def load_in_memory(self) -> tuple[int, int]:
+        """(tasks, bytes) that wait for an agent, or for an archive that fails."""
+        return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
+
+    def crowded(self, *, batch: bool) -> str:
+        """Why the archive has no room for a new task; empty if it has. A batch stops before results are at risk."""
+        limit, sizes = self._context.config.archive_bytes, self._totals.sizes
+        percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
+        if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
+            return ""
+        return (
+            f"results that nobody has fetched fill {percent} % of the task archive: "
+            "fetch them, run `zenmesh task rm`, or raise limits.task_archive_mib"
+        )
+
+    def active(self, id_: str) -> Task | None:
+        """The task, if it has not ended. Never reads the archive."""
+        task = self._tasks.get(id_)
+        return None if task is None or task.ended else task
+
+    def all_active(self) -> list[Task]:
+        return [task for task in self._tasks.values() if not task.ended]
+
+    def ancestors(self, task: Task) -> Iterator[Task]:
+        """Its parent, the parent of that, and so on, as far as they have not ended."""
+        while (parent := self.active(task.parent)) is not None:
+            yield (task := parent)
+
+    def get(self, id_: str) -> Task | None:
+        """The task with this full id. See `whole` for what it may lack."""
+        if id_ in self._tasks or len(id_) != 32:
+            return self._tasks.get(id_)
+        return next(self._archived(Search(prefix=id_), 1), None)
+
+    def with_key(self, key: str) -> Task | None:
+        """The newest task with this key."""
+        task = self._by_key.get(key)
+        if task is not None and not task.ended:
+            return task
+        found = filter(None, (task, *self._archived(Search(key=key), 1)))
+        return max(found, key=lambda task: task.number, default=None)
+
+    def search(self, search: Search, limit: int) -> list[Task]:
+        """The newest tasks that match, the newest first."""
+        found = {task.id: task for task in (*self._archived(search, limit), *_matching(self._tasks.values(), search))}
+        return sorted(found.values(), key=lambda task: -task.number)[:limit]
+
+    def whole(self, task: Task) -> Task | None:
+        """Add the value, output, log and lines, which a task from the archive lacks. None if it was just removed."""
+        if task.id in self._tasks or self._archive is None:
+            return self._tasks.get(task.id)
+        body = self._archive.body(task.id)
+        if body is None:
+            return None
+        value, output, log, lines = _BODY.decode(body)
+        return replace(task, value=value, output=output, log=log, lines=lines)
+
+    def _archived(self, search: Search, limit: int) -> Iterator[Task]:
+        for head in () if self._archive is None else self._archive.heads(search, limit):
+            task = _HEAD.decode(head)
+            yield self._tasks.get(task.id, task)
+
+    def effect(self, task_key: str, key: str) -> Effect | None:
+        if (task_key, key) in self._effects or self._archive is None:
+            return self._effects.get((task_key, key))
+        record = self._archive.effect(task_key, key)
+        return None if record is None else cbor.decode_as(record, Effect)
+
+    def has_files(self, task: Task, now: Instant) -> bool:
+        """Files may be large, so they go long before the result does."""
+        return not task.ended or task.ended_ms >= self._context.wall_ms(now) - KEEP_FILES_MS
+
+    def roots(self, now: Instant) -> list[bytes]:
+        """All directories that tasks still need."""
+        archived = [] if self._archive is None else self._archive.roots(self._context.wall_ms(now) - KEEP_FILES_MS)
+        return archived + [root for task in self._tasks.values() if self.has_files(task, now) for root in task.roots]
+
+    # the journal
+
+    def add(self, task: Task, now: Instant) -> None:
+        """Give a new task its number, and keep it."""
+        task.number = self._number = self._number + 1
+        self._enter(task)
+        self.save(task, now)
+
+    def save(self, task: Task, now: Instant, then: Call | None = None) -> None:
+        """Write a whole task with the next commit, and call `then` after it."""
+        if not self._unsaved:
+            self._context.timers.set("save tasks", now + SAVE_WITHIN, self.commit)
+        self._tasks[task.id] = self._unsaved[task.id] = task
+        self._note(task, now)
+        if then is not None:
+            self._when_saved.append(then)
+
+    def commit(self, now: Instant, out: Outbox) -> None:
+        """Write all changed tasks, with one sync. Call it before anybody is told of a change."""
+        self._context.timers.cancel("save tasks")
+        for task in self._unsaved.values():
+            out.persist(RecordKind.TASK, cbor.encode_struct(task))
+        calls, self._when_saved, self._unsaved = self._when_saved, [], {}
+        for call in calls:
+            call(now, out)
+
+    def save_effect(self, effect: Effect, now: Instant, out: Outbox) -> None:
+        self.commit(now, out)
+        self._effects[effect.task_key, effect.key] = effect
+        out.persist(RecordKind.EFFECT, cbor.encode_struct(effect))
+
+    def _enter(self, task: Task) -> None:
+        self._by_key[task.key], self._counted[task.id] = task, (task.state, 0)
+        self._states[task.state] += 1
+
+    def _note(self, task: Task, now: Instant) -> None:
+        """Keep the counts right, and send an ended task on its way to the archive."""
+        size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log)
+        if self._uncount(task.id):
+            self._counted[task.id] = task.state, size
+            self._states[task.state] += 1
+            self._bytes += size
+        if task.ended:
+            self._unarchived[task.id] = task
+            self._unarchived_bytes += size
+            self._write_by(now + (1 if self._unarchived_bytes >= ARCHIVE_AT_BYTES else ARCHIVE_WITHIN))
+
+    def _uncount(self, id_: str) -> bool:
+        if id_ not in self._counted:
+            return False
+        state, size = self._counted.pop(id_)
+        self._states[state] -= 1
+        self._bytes -= size
+        return True
+
+    # the archive
+
+    def mark_fetched(self, task: Task, now: Instant) -> None:
+        """Somebody got the result. A crash may lose the mark, which only keeps the result longer."""
+        self._fetched[task.id] = None
+        self._write_by(now + ARCHIVE_WITHIN)
+
+    def remove(self, searches: tuple[Search, ...], done: Removed, now: Instant, out: Outbox) -> None:
+        """Remove the ended tasks that match any search, and call `done` when that is durable."""
+        if self._archive is None:
+            done(ArchiveWritten(error="this node has no archive"), out)
+        else:
+            self._removals.append((searches, done))
+            self._write(now, out)
+
+    def _write_by(self, at: Instant) -> None:
+        sooner = self._write_at is None or (at < self._write_at and not self._error)
+        if self._archive is not None and sooner:
+            self._write_at = at
+            self._context.timers.set("archive", at, self._write)
+
+    def _write(self, now: Instant, out: Outbox) -> None:
+        self._write_at = None
+        if self._writing is not None:
+            return  # its answer plans the next write
+        self.commit(now, out)
+        context, wall_ms = self._context, self._context.wall_ms(now)
+        self._writing = WriteArchive(
+            tasks=tuple(map(_for_archive, self._unarchived.values())),
+            effects=tuple(
+                ArchivedEffect(effect.task_key, effect.key, wall_ms, cbor.encode_struct(effect))
+                for effect in self._effects.values()
+                if effect.task_key not in self._by_key or self._by_key[effect.task_key].ended
+            ),
+            fetched=tuple(self._fetched),
+            remove=self._removals[0][0] if self._removals else (),
+            busy_keys=tuple(task.key for task in self._tasks.values() if task.reuses_key and not task.ended),
+            # A clock that jumps ahead must not empty the archive.
+            oldest_ms=wall_ms - context.config.archive_days * DAY_MS if context.clock_agrees() else 0,
+            max_bytes=context.config.archive_bytes,
+        )
+        self._unarchived, self._unarchived_bytes, self._fetched = {}, 0, {}
+        out.add(Instruct(order=self._writing))
+
+    def _on_written(self, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
+        order, self._writing, self._error = self._writing, None, written.error
+        assert order is not None, "each write has one answer"
+        if written.error:
+            self._unarchived |= {task.id: self._tasks[task.id] for task in order.tasks}
+            self._fetched |= dict.fromkeys(order.fetched)
+            self._write_at = None
+            self._write_by(now + RETRY_AFTER)
+        else:
+            self._hand_over(order, written, out)
+            self._write_by(now + (ARCHIVE_WITHIN if self._unarchived or self._fetched else EXPIRE_EVERY))
+        if order.remove:
+            self._removals.popleft()[1](written, out)
+        if self._removals or (self._unarchived_bytes >= ARCHIVE_AT_BYTES and not written.error):
+            self._write(now, out)
+
+    def _hand_over(self, order: WriteArchive, written: ArchiveWritten, out: Outbox) -> None:
+        """Forget what the archive has, unless it changed during the write."""
+        self._totals = written.totals
+        self._context.counters["results_evicted"] += written.evicted
+        for task in order.tasks:
+            self._uncount(task.id)
+        archived = Archived(
+            tasks=tuple(task.id for task in order.tasks if task.id not in self._unarchived),
+            effects=tuple(
+                (effect.task_key, effect.key)
+                for effect in order.effects
+                if cbor.encode_struct(self._effects[effect.task_key, effect.key]) == effect.record
+            ),
+        )
+        if archived.tasks or archived.effects:
+            out.persist(RecordKind.ARCHIVED, cbor.encode_struct(archived))
+            self._forget(archived)
+
+    def _forget(self, archived: Archived) -> None:
+        for id_ in archived.tasks:
+            task = self._tasks.pop(id_, None)
+            if task is not None and self._by_key.get(task.key) is task:
+                del self._by_key[task.key]
+        for key in archived.effects:
+            self._effects.pop(key, None)
+
+
+def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
+    return [
+        task
+        for task in tasks
+        if search.state in (None, task.state)
+        and search.type in (None, task.type)
+        and search.swarm in (None, task.at)
+        and search.parent in (None, task.parent)
+        and search.conversation in (None, task.conversation)
+        and (search.prefix is None or task.id.startswith(search.prefix))
+        and (search.before is None or task.number < search.before)
+    ]
+
+
+def _for_archive(task: Task) -> ArchivedTask:
+    unfetched = Retention.BATCH if task.batch else Retention.UNFETCHED
+    return ArchivedTask(
+        id=task.id,
+        number=task.number,
+        key=task.key,
+        type=task.type,
+        state=task.state.value,
+        swarm=task.at,
+        parent=task.parent or None,
+        conversation=task.conversation or None,
+        ended_ms=task.ended_ms,
+        retention=Retention.FETCHED if task.state is TaskState.CANCELLED else unfetched,
+        roots=b"".join(task.roots) or None,
+        head=msgpack.encode(replace(task, value=None, output=None, log="", lines=())),
+        body=msgpack.encode((task.value, task.output, task.log, task.lines)),
+    )

@@ -1,0 +1,264 @@
+"""Submitting tasks: check the request, recognise keys, continue conversations, and refuse what does not fit."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.offers import Offers, unknown_swarm
+from mesh.protocol.work.borrower.queue import want_of
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrowing import milli
+from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
+from mesh.protocol.work.messages import MAX_VALUE
+from mesh.protocol.work.tasks import Tasks
+from wire.ids import sha256
+from wire.time import SECOND, Instant
+from wire.types import MIB
+
+MAX_QUEUE = 10_000
+MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
+MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds so much
+MAX_SUBTASKS = 1000  # below one task, at all levels
+_FAILED_TURNS = 100  # in a row that are searched for a good one
+
+_REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
+
+
+class Submission(Service):
+    """Answers `task/submit` and `task/submit-many`, also for a task that submits subtasks."""
+
+    def __init__(self, context: Context, store: TaskStore, offers: Offers, tasks: Tasks, answers: Answers) -> None:
+        self._context = context
+        self._store = store
+        self._offers = offers
+        self._tasks = tasks
+        self._answers = answers
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskSubmit: refusable(self.submit), TaskSubmitMany: refusable(self.submit_many)}
+
+    def submit(
+        self, request_id: int, operation: TaskSubmit, now: Instant, out: Outbox, parent: Task | None = None
+    ) -> None:
+        item = TaskItem(
+            input=Raw(operation.input),
+            data=operation.data,
+            input_files=operation.input_files,
+            input_json=operation.input_json,
+            key=operation.key,
+        )
+        ((task, warning),) = self._accept(operation, [item], parent, now, out)
+
+        def row(then: Instant) -> Row:
+            return self._answers.row(self._answers.fetch(task, then), then, warning=warning)
+
+        until = now + operation.wait_s * SECOND
+        self._tasks.waiters.add(request_id, [task], until, self._answers.later(request_id, row), now, out)
+
+    def submit_many(
+        self, request_id: int, operation: TaskSubmitMany, now: Instant, out: Outbox, parent: Task | None = None
+    ) -> None:
+        accepted = self._accept(operation, operation.items, parent, now, out)
+        rows = [self._answers.row(task, now, results=False, warning=warning) for task, warning in accepted]
+        self._answers.reply(request_id, {"tasks": rows}, now, out)
+
+    def _accept(
+        self, options: TaskOptions, items: Sequence[TaskItem], parent: Task | None, now: Instant, out: Outbox
+    ) -> list[tuple[Task, str]]:
+        """Return the task of each item, new or known by its key, with a warning. Takes all items or none."""
+        draft = self._draft(options, parent, now)
+        new: dict[str, Task] = {}  # by key
+        accepted = []
+        for item in items:
+            task = self._task(draft, item, parent)
+            known = None if item.key is None else new.get(task.key) or self._store.with_key(task.key)
+            if known is None or known.state in _REPEATABLE:
+                task.reuses_key = known is not None
+                known = new[task.key] = task
+            accepted.append((known, _other_work(known, task)))
+        if new:
+            self._admit(options, list(new.values()), now)
+        for ancestor in self._store.ancestors(draft):
+            ancestor.subtasks += len(new)
+            self._store.save(ancestor, now)
+        for task in new.values():
+            self._tasks.add(task, now, out)
+        self._tasks.may_begin(now, out)
+        return accepted
+
+    # what is asked for
+
+    def _draft(self, options: TaskOptions, parent: Task | None, now: Instant) -> Task:
+        """What all tasks of the request have in common."""
+        wall_ms = self._context.wall_ms(now)
+        held = None if options.lease is None else self._tasks.borrowing.find_held(options.lease)
+        members = map(self._context.chain.member_by_name, _names(options))
+        draft = Task(
+            id="",
+            number=0,
+            key="",
+            type=options.type or "",
+            input=b"",
+            submitted_ms=wall_ms,
+            priority=PRIORITIES.index(options.priority),
+            files=_root(options.files),
+            want_files=options.want_files or options.repo,
+            repo=options.repo,
+            budget_milli=milli(options.budget),
+            lease=None if held is None else held.lease.id,
+            swarms=tuple(member.swarm for member in members if member is not None),
+            retries=options.retries,
+            deadline_ms=None if options.deadline_s is None else wall_ms + options.deadline_s * 1000,
+            max_tokens=options.max_tokens,
+            batch=isinstance(options, TaskSubmitMany),
+            memory_prefix=options.memory_prefix,
+            subtask_depth=options.subtask_depth,
+        )
+        if isinstance(options, TaskSubmit) and options.continues is not None:
+            _continue(draft, self._answers.find(options.continues))
+        if not draft.type:
+            raise Refused(FailureKind.USAGE, "task/submit needs the field 'type'")
+        if draft.repo and draft.files is None:
+            raise Refused(FailureKind.USAGE, "a task with 'repo' needs the field 'files'")
+        if parent is not None:
+            _confine(draft, parent, options)
+        return draft
+
+    def _task(self, draft: Task, item: TaskItem, parent: Task | None) -> Task:
+        text = bytes(item.input)
+        if (text != b"null") + (item.data is not None) + (item.input_files is not None) > 1:
+            raise Refused(FailureKind.USAGE, "a task takes only one of 'input', 'data' and 'input_files'")
+        if len(text) > MAX_VALUE:
+            raise Refused(FailureKind.USAGE, f"'input' has more than {MAX_VALUE:,} bytes: send it as 'input_files'")
+        if parent is not None and item.input_files is not None:
+            raise Refused(FailureKind.REJECTED, "a subtask cannot have 'input_files'")
+        id_ = self._context.rng.bytes(16).hex()
+        task = replace(draft, id=id_, key=item.key or id_, input=text, input_files=_root(item.input_files))
+        if item.data is not None or item.input_files is not None:
+            task.input, task.raw = item.data or b"", item.data is not None or not item.input_json
+        if parent is not None:
+            task.key = subtask_keys(parent) + sha256(task.key.encode())[:16].hex()
+        task.describe()
+        return task
+
+    # whether it is taken
+
+    def _admit(self, options: TaskOptions, tasks: Sequence[Task], now: Instant) -> None:
+        """Raise Refused unless these new tasks can run and have room."""
+        first = tasks[0]
+        for name in _names(options):
+            _refuse(unknown_swarm(self._context, name))
+        if options.lease is not None and first.lease is None:
+            raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
+        if first.continues:
+            self._find_conversation(first)
+        want = want_of(first)
+        if not first.keeper:  # else only the keeper knows where the conversation can go on
+            _refuse(self._offers.refusal(want, now))
+        self._check_room(tasks)
+        warning = self._offers.warning(want, (peer for peer, _ in self._offers.matching(want)))
+        for task in tasks:
+            task.warning = task.warning or warning
+
+    def _find_conversation(self, task: Task) -> None:
+        """A conversation has one history, so only its last turn can be continued. Failed turns may be skipped."""
+        last = self._answers.find(task.continues)
+        turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
+        later = [turn for turn in turns if turn.number > last.number]
+        newest = next((turn for turn in later if turn.state not in _REPEATABLE), last)
+        short = newest.id[:8]
+        if not newest.ended:
+            message = f"task {short} of this conversation has not ended: `zenmesh task wait {short}`"
+            raise Refused(FailureKind.REJECTED, message)
+        if newest is not last:
+            raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
+        task.keeper = (later[0] if later else last).keeper
+        if not task.keeper:
+            task.warning = f"the agent of task {short} left no history: this turn starts without one"
+
+    def _check_room(self, tasks: Sequence[Task]) -> None:
+        batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()
+        if any(ancestor.subtasks + len(tasks) > MAX_SUBTASKS for ancestor in self._store.ancestors(tasks[0])):
+            raise Refused(FailureKind.REJECTED, f"a task may have {MAX_SUBTASKS} subtasks in all")
+        full = self._store.crowded(batch=batch)
+        if waiting + len(tasks) > MAX_QUEUE:
+            full = f"{waiting} wait already, and the queue holds {MAX_QUEUE}"
+        elif size >= (MAX_BATCH_BYTES if batch else MAX_BYTES):
+            full = f"the tasks that wait have {size // MIB} MiB already"
+        if full:
+            what = "the tasks were" if batch else "the task was"
+            raise Refused(FailureKind.REJECTED, f"{what} not taken: {full}", 1.0 if batch else 5.0)
+
+
+def subtask_keys(parent: Task) -> str:
+    """How the keys of its subtasks begin. Each attempt finds its subtasks again, and no other task can."""
+    return f"{sha256(parent.key.encode())[:16].hex()}/"
+
+
+def _continue(draft: Task, last: Task) -> None:
+    """The demands of a conversation hold until a turn names others."""
+    if draft.type not in ("", last.type):
+        raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {draft.type}")
+    draft.type, draft.continues, draft.conversation = last.type, last.id, last.conversation or last.id
+    draft.swarms = draft.swarms or last.swarms
+    draft.budget_milli = last.budget_milli if draft.budget_milli is None else draft.budget_milli
+
+
+def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
+    """A subtask gets no right that its parent lacks."""
+    prefix = draft.memory_prefix = draft.memory_prefix or parent.memory_prefix
+    rules = {
+        "this task may not submit subtasks": parent.subtask_depth > 0,
+        f"its subtask_depth must be below {parent.subtask_depth}": draft.subtask_depth < parent.subtask_depth,
+        "it names a swarm that its parent may not use": all(map(parent.admits, draft.swarms)),
+        "its memory_prefix is outside its parent's": prefix is None or parent.may_use_key(prefix),
+        "it can only get the files that its parent was sent": draft.files in (None, parent.files),
+        "it cannot name a lease": options.lease is None,
+    }
+    for rule, holds in rules.items():
+        if not holds:
+            raise Refused(FailureKind.REJECTED, f"the subtask was not taken: {rule}")
+    draft.parent, draft.swarms = parent.id, draft.swarms or parent.swarms
+    draft.priority = min(draft.priority, parent.priority)
+    draft.budget_milli = _lower(draft.budget_milli, parent.budget_milli)
+    draft.max_tokens = _lower(draft.max_tokens, parent.tokens_left)
+
+
+def _other_work(known: Task, asked: Task) -> str:
+    if known.digest != asked.digest:
+        differs = "another type or input"
+    elif known.files not in (None, asked.files):  # earlier versions forgot the files of an ended task
+        differs = "other files"
+    else:
+        return ""
+    return (
+        f"this key was used for other work: task {known.id[:8]} had {differs}, and it is the answer. "
+        "Use another --key for new work"
+    )
+
+
+def _refuse(failure: Failure | None) -> None:
+    if failure is not None:
+        raise Refused(failure.kind, failure.message)
+
+
+def _names(options: TaskOptions) -> list[str]:
+    return sorted({*options.swarms, *(() if options.swarm is None else (options.swarm,))})
+
+
+def _lower(*limits: int | None) -> int | None:
+    return min((limit for limit in limits if limit is not None), default=None)
+
+
+def _root(text: str | None) -> bytes | None:
+    return None if text is None else bytes.fromhex(text)

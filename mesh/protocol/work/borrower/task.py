@@ -1,0 +1,223 @@
+"""A task as its borrower stores it, and the states that it may pass through."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from mesh.protocol.messages import Bytes16, Bytes32, Natural
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import NO_USAGE, TaskOrder, Usage
+from mesh.protocol.work.transitions import Transitions
+from wire import cbor
+from wire.ids import sha256
+
+MAX_ATTEMPTS = 20  # that a task lists
+SUMMARY = 200  # characters
+YEAR_S = 366 * 24 * 3600
+
+ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
+TASKS = Transitions[TaskState](
+    TraceKind.TASK,
+    {
+        None: (TaskState.QUEUED,),
+        TaskState.QUEUED: (TaskState.RUNNING, *ENDED),  # DONE: an attempt that was given up answers after all
+        TaskState.RUNNING: (TaskState.RUNNING, TaskState.QUEUED, *ENDED),  # RUNNING: its agent has moved
+    },
+)
+
+
+class Attempt(Struct, array_like=True, kw_only=True):
+    """The stay of one run at one lender. A run that moves gets another entry."""
+
+    run: str
+    lender: str
+    swarm: str
+    agent: str
+    started_ms: Natural
+    ended_ms: Natural = 0
+    cause: str = ""  # of its end
+    usage: Usage = NO_USAGE  # of the run, at earlier lenders too
+    answered: bool = False  # its result has counted
+    failed: bool = False  # the agent reported an error, or died
+
+
+class Line(Struct, frozen=True, array_like=True):
+    """One line of live output. `seq` rises over all attempts of a task."""
+
+    seq: Natural
+    kind: str
+    text: str
+
+
+class Task(Struct, array_like=True, kw_only=True):
+    """The body of a TASK record. New fields go to the end."""
+
+    id: str
+    number: Natural  # in the order of submission
+    key: str
+    type: str
+    input: bytes  # empty once the task has ended
+    submitted_ms: Natural
+    priority: Natural = 1
+    files: Bytes32 | None = None
+    want_files: bool = False
+    budget_milli: Natural | None = None
+    lease: Bytes16 | None = None
+    swarm: str | None = None  # earlier versions wrote this in place of `swarms`
+    retries: Natural = 0  # that are left
+    deadline_ms: Natural | None = None
+    state: TaskState = TaskState.QUEUED
+    attempt: Natural = 0
+    run: str = ""  # the name of the last attempt; no other has it, even if this node forgot one in a crash
+    lost: Natural = 0  # the weight of the last attempts in a row that gave no answer
+    lender: str = ""  # the peer that works on it, or did last
+    at: str = ""  # the name of its swarm
+    agent: str = ""
+    on: Bytes16 | None = None  # the lease that it runs on; a QUEUED task keeps it while that lender is unreachable
+    value: bytes | None = None
+    error: str = ""
+    result_files: Bytes32 | None = None
+    log: str = ""
+    ended_ms: Natural = 0
+
+    # the work
+    raw: bool = False  # `input` is exact bytes, not JSON
+    input_files: Bytes32 | None = None
+    repo: bool = False
+    swarms: tuple[Bytes16, ...] = ()  # by id, since a newcomer may take a name. Empty: any
+    max_tokens: Natural | None = None
+    batch: bool = False
+    reuses_key: bool = False  # of a task that failed or was cancelled
+    summary: str = ""
+    digest: bytes = b""  # of type and input
+
+    # its course
+    revision: Natural = 0
+    attempts: Annotated[tuple[Attempt, ...], Meta(max_length=MAX_ATTEMPTS)] = ()
+    epoch: Natural = 0  # of the last move that a destination reported
+    not_before_ms: Natural = 0
+    usage: Usage = NO_USAGE
+    warning: str = ""
+
+    # its outcome
+    exit_status: int | None = None
+    output: bytes | None = None  # exact bytes, where `value` does not give them
+    output_files: Bytes32 | None = None
+    exact: bool = True  # `value` gives them
+    lines: tuple[Line, ...] = ()
+
+    # its conversation
+    conversation: str = ""  # the id of the first turn; empty until an agent has left a state
+    continues: str = ""
+    keeper: str = ""  # the peer that has the conversation
+
+    # its calls
+    memory_prefix: str | None = None
+    subtask_depth: Natural = 0
+    parent: str = ""
+    subtasks: Natural = 0  # at all levels below it
+    subtask_tokens: Natural = 0
+
+    @property
+    def ended(self) -> bool:
+        return self.state in ENDED
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """Its place in the queue."""
+        return -self.priority, self.number
+
+    @property
+    def calls(self) -> bool:
+        """True if its agent gets a task socket."""
+        return self.memory_prefix is not None or self.subtask_depth > 0
+
+    @property
+    def tokens_left(self) -> int | None:
+        return None if self.max_tokens is None else max(0, self.max_tokens - self.usage.total - self.subtask_tokens)
+
+    @property
+    def sent_roots(self) -> list[bytes]:
+        """The directories that a lender fetches."""
+        return [root for root in (self.files, self.input_files) if root is not None]
+
+    @property
+    def roots(self) -> list[bytes]:
+        """The directories that this node must keep. A diff and a next turn need what was sent."""
+        sent = self.files if self.want_files or self.conversation else None
+        made = [root for root in (sent, self.result_files, self.output_files) if root is not None]
+        return made if self.ended else self.sent_roots + made
+
+    def left_ms(self, wall_ms: int) -> int:
+        """The time until its deadline. A clock that was set back does not extend it."""
+        assert self.deadline_ms is not None, "it has a deadline"
+        return self.deadline_ms - max(wall_ms, self.submitted_ms)
+
+    def admits(self, swarm: bytes | None) -> bool:
+        """Return True if `--to` lets this swarm have the task."""
+        return swarm is not None and (not self.swarms or swarm in self.swarms)
+
+    def may_use_key(self, key: str) -> bool:
+        """Return True if its agent may read and write this key of the shared memory."""
+        return self.memory_prefix is not None and key.startswith(self.memory_prefix)
+
+    def stay_of(self, run: str) -> Attempt | None:
+        """Where a run is, or was last."""
+        return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
+
+    def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
+        """Note that the current run is at this lender from now on."""
+        before = self.stay_of(self.run)
+        usage = NO_USAGE if before is None else before.usage
+        stay = Attempt(run=self.run, lender=lender, swarm=swarm, agent=agent, started_ms=wall_ms, usage=usage)
+        self.attempts = (*self.attempts, stay)[-MAX_ATTEMPTS:]
+        self.lender, self.at, self.agent = lender, swarm, agent
+
+    def leave(self, cause: str, wall_ms: int) -> None:
+        """Note why the current stay has ended, unless that is known."""
+        if self.attempts and not self.attempts[-1].ended_ms:
+            self.attempts[-1].ended_ms, self.attempts[-1].cause = wall_ms, cause[:SUMMARY]
+
+    def describe(self) -> None:
+        """Derive from the input what must outlast it."""
+        self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
+        self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
+
+    def order(self, wall_ms: int) -> TaskOrder:
+        """The TASK message of the current run, without its permit."""
+        left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
+        return TaskOrder(
+            lease=self.on or b"",
+            run=self.run,
+            task=self.id,
+            key=self.key,
+            input=self.input,
+            duration_s=left_s,  # rounded up: the borrower ends it first
+            files=self.files,
+            want_files=self.want_files,
+            raw=self.raw,
+            input_files=self.input_files,
+            repo=self.repo,
+            conversation="" if self.batch else self.conversation or self.id,
+            resumes=bool(self.keeper),
+            max_tokens=self.tokens_left,
+            calls=self.calls,
+        )
+
+
+class Effect(Struct, frozen=True, array_like=True, kw_only=True):
+    """A once-only effect that was granted; the body of an EFFECT record."""
+
+    task_key: str
+    key: str
+    run: str
+    number: Natural
+    done: bool = False
+
+
+def task_of(run: str) -> str:
+    """The id of the task that a run belongs to."""
+    return run.partition(".")[0]

@@ -1,0 +1,73 @@
+"""Requests that wait for tasks to end or to change. The control API bounds their number."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+
+from mesh.protocol.core.timers import Call, Timers
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.task import Task
+from wire.time import Instant, seconds
+
+GATHER = seconds(0.05)  # a request for many tasks waits so long for more of them after the first
+
+
+@dataclass(slots=True)
+class _Waiter:
+    tasks: dict[str, Task]  # that have not ended
+    until: Instant
+    answer: Call
+    has_news: Callable[[], bool]
+
+
+class Waiters:
+    """Answers each request once."""
+
+    def __init__(self, timers: Timers) -> None:
+        self._timers = timers
+        self._waiters: dict[int, _Waiter] = {}
+
+    def add(
+        self,
+        request_id: int,
+        tasks: Collection[Task],
+        until: Instant,
+        answer: Call,
+        now: Instant,
+        out: Outbox,
+        has_news: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Call `answer` when tasks have ended, when `has_news` says so, or at `until`."""
+        active = {task.id: task for task in tasks if not task.ended}
+        if not active or until <= now or has_news():
+            answer(now, out)
+            return
+        self._waiters[request_id] = _Waiter(active, until, answer, has_news)
+        self._answer_at(request_id, now + GATHER if len(active) < len(tasks) else until)
+
+    def awaited(self, request_id: int) -> list[Task]:
+        """The tasks that a request still waits for."""
+        waiter = self._waiters.get(request_id)
+        return [] if waiter is None else list(waiter.tasks.values())
+
+    def changed(self, task: Task, now: Instant, out: Outbox) -> None:
+        for request_id, waiter in [row for row in self._waiters.items() if task.id in row[1].tasks]:
+            if task.ended:
+                del waiter.tasks[task.id]
+            if not waiter.tasks or waiter.has_news():
+                self._answer(request_id, now, out)
+            elif task.ended and now + GATHER < waiter.until:
+                self._answer_at(request_id, now + GATHER)
+
+    def many_changed(self, now: Instant, out: Outbox) -> None:
+        for request_id in [request_id for request_id, waiter in self._waiters.items() if waiter.has_news()]:
+            self._answer(request_id, now, out)
+
+    def _answer_at(self, request_id: int, at: Instant) -> None:
+        self._waiters[request_id].until = at
+        self._timers.set(("waiter", request_id), at, lambda now, out: self._answer(request_id, now, out))
+
+    def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:
+        self._timers.cancel(("waiter", request_id))
+        self._waiters.pop(request_id).answer(now, out)
