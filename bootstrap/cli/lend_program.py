@@ -79,7 +79,7 @@ def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
     elif (place := script_of(command)) and os.path.isabs(command[place]):
         needs += _package_of(command[place])
     command[0], *installed = _installation(command[0])
-    known = (*SYSTEM, *([scripts] if scripts else []))
+    known = (*SYSTEM, *([str(scripts)] if scripts else []))
     paths = sorted({Path(path) for path in (*needs, *installed) if os.path.exists(path)})
     return Found(
         command, [str(path) for path in paths if not (is_below(path, known) or is_below(path.parent, paths))]

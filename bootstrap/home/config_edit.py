@@ -42,10 +42,12 @@ class ConfigFile:
         document = tomlkit.parse(self._text)
         tables = document.get("agents", [])
         table = next((table for table in tables if table.get("type") == type_), None)
-        if table is None and not tables:
-            document.pop("agents", None)
-            document.append("agents", tomlkit.item([dict(fields)]))
-        elif table is None:
+        if table is None and (not tables or isinstance(tables[0], Table)):
+            if not tables:
+                document.pop("agents", None)
+            self._text = f"{document.as_string().rstrip()}\n\n[[agents]]\n{tomlkit.dumps(fields)}"
+            return
+        if table is None:  # agents = [{…}]
             tables.append(dict(fields))
         elif not fields and not isinstance(table, Table):
             tables.remove(table)
