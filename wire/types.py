@@ -47,6 +47,9 @@ class MessageType(IntEnum):
     REFUSAL = 14
     SEEK = 15
     SUPPORT = 16
+    REPORT_REQUEST = 17
+    REPORT = 18
+    REPORT_CHANGED = 19
     SYNC_HELLO = 32
     SYNC_WANT = 33
     SYNC_BATCHES = 34
@@ -156,6 +159,9 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.REFUSAL: Spec((Channel.PRIORITY,), 4 * KIB, _LINK, stranger=True),
     MessageType.SEEK: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.SUPPORT: Spec((Channel.MESH,), 1 * KIB, "queen key"),
+    MessageType.REPORT_REQUEST: Spec((Channel.MESH,), 128, _LINK),
+    MessageType.REPORT: Spec((Channel.MESH,), 128 * KIB, _LINK),
+    MessageType.REPORT_CHANGED: Spec((Channel.MESH,), 128, _LINK),
     MessageType.SYNC_HELLO: Spec((Channel.SYNC,), 1 * MIB, _LINK),
     MessageType.SYNC_WANT: Spec((Channel.SYNC,), 1 * MIB, _LINK),
     MessageType.SYNC_BATCHES: Spec((Channel.SYNC,), 640 * KIB, "queen key of each (swarm, term)"),

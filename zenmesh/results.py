@@ -680,6 +680,82 @@ class Work(TypedDict):
     draining: bool
 
 
+class _Aged(TypedDict):
+    age_s: Annotated[float, _doc("seconds since the member said so")]
+
+
+class MemberActivity(_Aged):
+    """What a member's node does."""
+
+    lifecycle: str
+    height: int
+    uptime_s: int
+    load: Annotated[float, _doc("the share of its agents that are busy, 0 to 1")]
+    agents: int
+    agents_busy: int
+    draining: bool
+    tasks_queued: int
+    tasks_running: int
+    lent: Annotated[dict[str, int], _doc("how many of its agents each borrower has")]
+    links: int
+    carried: Annotated[dict[str, str], _doc("the swarms that it reaches through a carrier, and that carrier")]
+    unlinked: list[str]
+
+
+class AvailablePool(TypedDict):
+    """Agents of one type."""
+
+    type: str
+    total: int
+    free: int
+
+
+class MemberAvailability(_Aged):
+    """The pools of a member that this swarm may borrow from."""
+
+    pools: list[AvailablePool]
+
+
+class MemberMetrics(_Aged):
+    """Totals of the tasks that a member submitted, and of its tokens."""
+
+    tasks_done: int
+    tasks_failed: int
+    tokens_borrowed: int
+    tokens_lent: int
+
+
+class MemberReport(Swarm):
+    """What a member says about itself."""
+
+    answer: Annotated[
+        Literal["ok", "asking", "refused", "unreachable", "unsupported"],
+        _doc("refused: this swarm may not read; unsupported: its node is too old"),
+    ]
+    status: MemberActivity | None
+    availability: MemberAvailability | None
+    metrics: MemberMetrics | None
+
+
+class FederationTotals(TypedDict):
+    """Sums over the members that answered."""
+
+    agents: int
+    agents_busy: int
+    tasks_queued: int
+    tasks_running: int
+    tasks_done: int
+    tasks_failed: int
+    tokens: int
+
+
+class FederationStatus(TypedDict):
+    """The reports of all members."""
+
+    members: list[MemberReport]
+    totals: FederationTotals
+
+
 class Status(Swarm):
     """The whole visible state of a node."""
 
@@ -693,6 +769,7 @@ class Status(Swarm):
     role: Annotated[Literal["queen", "backup", "observer", "applicant"], _doc("applicant: in no federation yet")]
     term: int
     read_only: Annotated[str | None, _doc("why this node does not write")]
+    federation: NotRequired[Annotated[FederationStatus, _doc("with `zenmesh status --all`")]]
     members: list[MemberStatus]
     pools: NotRequired[list[PoolStatus]]
     peers: list[Peer]
@@ -757,6 +834,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "vote": (Voted,),
     "decisions": (Decisions, ProvenDecision),
     "status": (Status,),
+    "federation/status": (FederationStatus,),
     "peers": (Peers,),
     "members": (Members,),
     "invite": (Invitation,),

@@ -13,6 +13,14 @@ from bootstrap.cli.health_text import duration_text, health_text, quorum_facts
 from bootstrap.cli.options import HomeOption, JsonOption
 from bootstrap.run_options import LogFormat, RunOptions
 
+_ANSWERS_S = 3
+_SILENT = {
+    "asking": "no answer yet",
+    "unreachable": "unreachable",
+    "unsupported": "old version",
+    "refused": "refused",
+}
+
 
 def run(
     listen: Annotated[
@@ -48,9 +56,18 @@ def run(
     become_node(Order(home=str(home_of(home).path), options=options, log_format=log_format, as_json=as_json))
 
 
-def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show who this node is, whom it belongs to, and how it does."""
-    hand_over(ask(home, "status"), as_json, show_status)
+def status(
+    everyone: Annotated[
+        bool, typer.Option("--all", help="Ask all members for their load, agents, tasks and tokens.")
+    ] = False,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the state of this node, or with --all of the whole federation."""
+    result = ask(home, "status")
+    if everyone:
+        result["federation"] = ask(home, "federation/status", {"wait_s": _ANSWERS_S})
+    hand_over(result, as_json, show_federation if everyone else show_status)
 
 
 def peers(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -87,6 +104,39 @@ def show_status(status: Result) -> None:
         say(without_vote_text(member, own=member["swarm"] == status["swarm"]))
     for warning in [*status["warnings"], *(f"mDNS: {problem}" for problem in status["mdns_problems"])]:
         say(f"warning: {warning}")
+
+
+def show_federation(status: Result) -> None:
+    """One line for each member, and the totals."""
+    from bootstrap.cli.console import say, table
+
+    members, totals = status["federation"]["members"], status["federation"]["totals"]
+    columns = ["swarm", "state", "busy", "free", "queued", "running", "done", "failed", "tokens used", "lent", "age"]
+    table(columns, [(cells + [None] * len(columns))[: len(columns)] for cells in map(_report_cells, members)])
+    tasks = ", ".join(f"{totals[f'tasks_{state}']} {state}" for state in ("queued", "running", "done", "failed"))
+    say("")
+    say(f"{totals['agents_busy']} of {totals['agents']} agents busy; tasks: {tasks}; {totals['tokens']:,} tokens")
+    if any(row["answer"] == "refused" for row in members):
+        say("The federation's policy does not let this swarm read the status of others: see `zenmesh decisions`.")
+
+
+def _report_cells(row: dict[str, Any]) -> list[object]:
+    parts = status, offered, metrics = row["status"], row["availability"], row["metrics"]
+    if None in parts:
+        return [row["swarm"], _SILENT.get(row["answer"])]
+    return [
+        row["swarm"],
+        status["lifecycle"] + (", draining" if status["draining"] else ""),
+        f"{status['agents_busy']}/{status['agents']}",
+        ", ".join(f"{pool['free']} {pool['type']}" for pool in offered["pools"]) or None,
+        status["tasks_queued"],
+        status["tasks_running"],
+        metrics["tasks_done"],
+        metrics["tasks_failed"],
+        f"{metrics['tokens_borrowed']:,}",
+        f"{metrics['tokens_lent']:,}",
+        duration_text(round(max(part["age_s"] for part in parts))),
+    ]
 
 
 def without_vote_text(member: dict[str, str], *, own: bool) -> str:

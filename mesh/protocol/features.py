@@ -22,6 +22,7 @@ class Feature(StrEnum):
     CONVERSATIONS = "conversations"
     CALLS = "calls"  # of the task socket
     DEPENDENCIES = "dependencies"  # checks what a moving agent needs
+    REPORTS = "reports"  # answers REPORT_REQUEST
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

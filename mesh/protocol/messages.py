@@ -24,6 +24,7 @@ Addresses = Annotated[tuple[Address, ...], Meta(max_length=16)]
 
 PROTOCOL_VERSION = 1
 MAX_SOUGHT = 64
+MAX_REPORTED = 128  # rows of a list in a report
 MAX_CHUNKS = 8  # that one node asks another for, before it has any of them
 
 
@@ -205,6 +206,52 @@ class Chunk(Struct, frozen=True, array_like=True):
         data = b"\xf6" if self.data is None else cbor.head(2, len(self.data)) + self.data
         name_size = cbor.head(2, HASH_SIZE)
         return b"".join((cbor.head(4, 3), name_size, self.root, name_size, self.name, data))
+
+
+class ReportParts(Struct, frozen=True, array_like=True):
+    """The body of REPORT_REQUEST and REPORT_CHANGED: names of fields of `Report`. Unknown names are ignored."""
+
+    parts: Annotated[tuple[Annotated[str, Meta(max_length=16)], ...], Meta(max_length=6)]
+
+
+class ReportedStatus(Struct, frozen=True, array_like=True):
+    """What a node does now. Swarms are given by name."""
+
+    lifecycle: Name
+    started_ms: Natural
+    agents: Natural
+    agents_busy: Natural
+    draining: bool
+    tasks_queued: Natural
+    tasks_running: Natural
+    lent: Annotated[tuple[tuple[Name, Natural], ...], Meta(max_length=MAX_REPORTED)]  # borrower, agents
+    links: Natural
+    carried: Annotated[tuple[tuple[Name, Name], ...], Meta(max_length=MAX_REPORTED)]  # swarm, carrier
+    unlinked: Annotated[tuple[Name, ...], Meta(max_length=MAX_REPORTED)]
+
+
+class ReportedAvailability(Struct, frozen=True, array_like=True):
+    """The pools that the asker may borrow from: type, agents, free agents."""
+
+    pools: Annotated[tuple[tuple[Name, Natural, Natural], ...], Meta(max_length=MAX_REPORTED)]
+
+
+class ReportedMetrics(Struct, frozen=True, array_like=True):
+    """Totals of a node: of the tasks that it submitted, and of its ledger of tokens."""
+
+    tasks_done: Natural
+    tasks_failed: Natural
+    tokens_borrowed: Natural
+    tokens_lent: Natural
+
+
+class Report(Struct, frozen=True, array_like=True):
+    """The answer to REPORT_REQUEST: the parts that were asked for, or a refusal by policy."""
+
+    refused: bool
+    status: ReportedStatus | None = None
+    availability: ReportedAvailability | None = None
+    metrics: ReportedMetrics | None = None
 
 
 MESSAGE_STRUCTS: tuple[type[msgspec.Struct], ...] = (

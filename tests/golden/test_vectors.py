@@ -58,6 +58,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.HELD: messages.Held,
     MessageType.REFUSAL: messages.Refusal,
     MessageType.SEEK: messages.Seek,
+    **dict.fromkeys((MessageType.REPORT_REQUEST, MessageType.REPORT_CHANGED), messages.ReportParts),
+    MessageType.REPORT: messages.Report,
     MessageType.HEARD: bft.Heard,
     MessageType.ACCUSE: Accusation,
     MessageType.PROBE_REQUEST: messages.ProbeRequest,

@@ -38,6 +38,9 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # by the page that has them
         MessageType.HELD: "Held",
         MessageType.REFUSAL: "Refusal",
         MessageType.SEEK: "Seek",
+        MessageType.REPORT_REQUEST: "ReportParts",
+        MessageType.REPORT: "Report",
+        MessageType.REPORT_CHANGED: "ReportParts",
     },
     "[Logs](logs.md)": {
         MessageType.BATCH: "a batch",

@@ -30,8 +30,10 @@ from mesh.protocol.members.admission import Admission
 from mesh.protocol.members.queens_rule import QueensRule
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.node.compaction import Compaction
+from mesh.protocol.node.federation_status import FederationStatus
 from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
 from mesh.protocol.node.penalties import Penalties
+from mesh.protocol.node.reporting import Reporting
 from mesh.protocol.node.status import Status
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.memory import Memory
@@ -97,7 +99,9 @@ def make_services(
         LifecycleTracker(context, signing, sync),
     ]
     status = Status(context, announcing, HealthBook(context, detector), services)
-    return [*services, status, Compaction(context, services)]  # a compaction covers all records of its step
+    reporting = Reporting(context, next(one for one in services if isinstance(one, Lending)), status.work)
+    compaction = Compaction(context, services)  # the last one, so that it covers all records of its step
+    return [*services, status, reporting, FederationStatus(context, reporting), compaction]
 
 
 def _work_services(context: Context, writer: Writer, archive: TaskArchive | None) -> tuple[Service, ...]:

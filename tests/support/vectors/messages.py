@@ -34,6 +34,11 @@ from mesh.protocol.messages import (
     ProbeReport,
     ProbeRequest,
     Refusal,
+    Report,
+    ReportedAvailability,
+    ReportedMetrics,
+    ReportedStatus,
+    ReportParts,
     Seek,
     Sought,
 )
@@ -198,6 +203,17 @@ def _bodies() -> dict[MessageType, list[Struct]]:
         MessageType.HELD: [Held((held,)), Held(())],
         MessageType.REFUSAL: [Refusal("not-a-member", "this node serves members of acme only")],
         MessageType.SEEK: [Seek((Sought(bytes(range(16)), _NOW), Sought(_OTHER, 0))), Seek(())],
+        MessageType.REPORT_REQUEST: [ReportParts(("status", "availability", "metrics"))],
+        MessageType.REPORT: [
+            Report(
+                False,
+                ReportedStatus("OPERATIONAL", _NOW, 2, 1, False, 0, 3, (("beta", 1),), 2, (("gamma", "beta"),), ()),
+                ReportedAvailability((("indexer", 2, 1),)),
+                ReportedMetrics(40, 1, 120_000, 0),
+            ),
+            Report(True),
+        ],
+        MessageType.REPORT_CHANGED: [ReportParts(("status",))],
         MessageType.JOIN_REQUEST: [request, JoinRequest(None, None, None, None)],
         MessageType.JOIN_RESPONSE: [
             accepted,

@@ -1,0 +1,123 @@
+"""A node asks the other members about their work, caches the answers, and hears when they change."""
+
+from __future__ import annotations
+
+import pytest
+
+from mesh.protocol.messages import Report, ReportedMetrics, ReportParts
+from mesh.protocol.node.federation_status import PATIENCE, GetFederationStatus
+from mesh.protocol.node.report_cache import ReportCache
+from mesh.protocol.outbox import pack
+from tests.support import governed
+from tests.support.small_swarms import Town
+from tests.unit.node.test_tasks import ask, pool, submit, town_of
+from wire.frame import unpack_message
+from wire.time import SECOND
+from wire.types import Channel, MessageType
+
+PARTS = ("status", "availability", "metrics")
+
+
+def rows(town: Town, name: str = "alpha", wait_s: float = 10) -> dict:
+    return {row["swarm"]: row for row in ask(town, name, GetFederationStatus(wait_s=wait_s))["members"]}
+
+
+@pytest.fixture
+def town() -> Town:
+    return town_of({"beta": (pool(count=2),)})[0]
+
+
+def test_a_third_member_follows_a_task_without_seeing_it() -> None:
+    town, agents = town_of({"beta": (pool(count=2),)})
+    agents.takes = 6 * SECOND
+    assert rows(town, "gamma")["beta"]["availability"]["pools"] == [{"type": "indexer", "total": 2, "free": 2}]
+    submit(town, input=b'"a secret"')
+    town.world.run(3 * SECOND)
+    seen = rows(town, "gamma")
+    assert (seen["beta"]["status"]["load"], seen["beta"]["status"]["lent"]) == (0.5, {"alpha": 1})
+    assert seen["beta"]["availability"]["pools"][0]["free"] == 1
+    assert seen["alpha"]["status"]["tasks_running"] == 1
+    assert "secret" not in str(seen)
+    town.world.run(6 * SECOND)
+    totals = ask(town, "gamma", GetFederationStatus(wait_s=5))["totals"]
+    assert (totals["tasks_done"], totals["tasks_running"], totals["agents"], totals["agents_busy"]) == (1, 0, 2, 0)
+
+
+def test_each_part_is_cached_for_its_lifetime(town: Town) -> None:
+    rows(town)
+    for later_s, ages in [(29, [29, 29, 29]), (2, [0, 31, 31]), (30, [0, 0, 61]), (238, [0, 0, 299]), (2, [2, 2, 0])]:
+        town.world.run(later_s * SECOND)
+        beta = rows(town)["beta"]
+        assert [round(beta[part]["age_s"]) for part in PARTS] == ages
+    assert town.node("beta").context.counters["received_report_request"] == 5
+
+
+def test_without_waiting_the_answers_are_there_the_next_time(town: Town) -> None:
+    first = rows(town, wait_s=0)
+    assert (first["alpha"]["answer"], first["beta"]["answer"], first["beta"]["status"]) == ("ok", "asking", None)
+    town.world.run(SECOND)
+    assert rows(town, wait_s=0)["beta"]["status"]["agents"] == 2
+
+
+def test_the_report_of_a_lost_member_is_dropped(town: Town) -> None:
+    rows(town)
+    town.world.crash(town["beta"])
+    town.world.run(2 * SECOND)
+    seen = rows(town)
+    assert (seen["beta"]["answer"], seen["beta"]["metrics"]) == ("unreachable", None)
+    assert seen["gamma"]["status"]["unlinked"] == ["beta"]
+
+
+def test_a_member_that_does_not_answer_holds_nobody_up(town: Town) -> None:
+    def lose(host, peer, sent):
+        return None if host.name == "beta" and unpack_message(sent.message)[0] == MessageType.REPORT else sent.message
+
+    town.world.tamper, began = lose, town.world.now
+    assert [row["answer"] for row in rows(town, wait_s=1).values()] == ["ok", "asking", "ok"]
+    assert rows(town, wait_s=30)["beta"]["answer"] == "unreachable"
+    assert town.world.now == began + PATIENCE
+
+
+def test_an_old_node_is_not_asked(town: Town) -> None:
+    town.node("alpha").context.links.get(town["beta"].peer).features = ()
+    assert rows(town)["beta"]["answer"] == "unsupported"
+    assert not town.node("beta").context.counters["received_report_request"]
+
+
+def test_floods_of_questions_and_unasked_reports_are_ignored(town: Town) -> None:
+    rows(town)
+    report = pack(MessageType.REPORT, Report(False, metrics=ReportedMetrics(9, 9, 9, 9)))
+    town.world.hear(town["alpha"], town["beta"], Channel.MESH, report)
+    assert rows(town)["beta"]["metrics"]["tasks_done"] == 0
+    for _ in range(100):
+        request = pack(MessageType.REPORT_REQUEST, ReportParts(("status", "refused", "unknown")))
+        town.world.hear(town["alpha"], town["beta"], Channel.MESH, request)
+    town.world.run(SECOND)
+    assert 0 < town.node("beta").context.counters["received_report"] < 20
+
+
+def test_a_swarm_without_read_is_refused_until_it_gets_it_back() -> None:
+    town = governed.town_of(3)
+    rows(town)
+    for read, answer in [(False, "refused"), (True, "ok")]:
+        governed.result(
+            governed.propose(town, "beta", "set_policy", swarm=governed.swarm_hex(town, "alpha"), read=read)
+        )
+        town.world.run(2 * SECOND)
+        seen = rows(town)
+        assert [row["answer"] for row in seen.values()] == ["ok", answer, answer]
+        assert [seen["beta"][part] is not None for part in PARTS] == [read] * 3
+        assert rows(town, "beta")["alpha"]["answer"] == "ok"
+
+
+def test_both_levels_of_the_cache_keep_their_size_and_what_is_in_use() -> None:
+    cache = ReportCache(hot_bytes=1_000, warm_bytes=5_000)
+    for number in range(100):
+        cache.put(f"peer {number}", ReportedMetrics(number, 0, 0, 0), now=number)
+        assert cache.get(f"peer {number}", ReportedMetrics) is cache.get(f"peer {number}", ReportedMetrics)
+        assert cache.get("peer 0", ReportedMetrics) is not None
+        assert cache.hot.size <= 1_000
+        assert cache.warm.size <= 5_000
+    assert cache.hot.get(("peer 90", ReportedMetrics)) is None
+    assert cache.get("peer 90", ReportedMetrics) == (ReportedMetrics(90, 0, 0, 0), 90)
+    assert cache.get("peer 1", ReportedMetrics) is None
