@@ -37,6 +37,7 @@ class RecordKind(IntEnum):
     MOVE = 12
     ARRIVAL = 13
     ARCHIVED = 14
+    OUTPUT = 15
     USAGE = 18
     CONVERSATION = 19
     DRAIN = 20

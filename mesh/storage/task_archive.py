@@ -12,7 +12,7 @@ import sqlite3
 import zlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -194,7 +194,7 @@ class SqliteArchive:
                 after = _totals(database)
                 _expire(database, order)
                 evicted = _evict(database, order)
-                return ArchiveWritten(
+                written = ArchiveWritten(
                     totals=_totals(database),
                     removed=sum(before.tasks.values()) - sum(after.tasks.values()),
                     removed_bytes=sum(before.sizes) - sum(after.sizes),
@@ -202,6 +202,10 @@ class SqliteArchive:
                 )
         except StoreError as error:
             return ArchiveWritten(error=str(error))
+        if written.removed:
+            with suppress(sqlite3.Error):  # else the next checkpoint frees the room
+                database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        return written
 
 
 class MemoryArchive(SqliteArchive):

@@ -12,15 +12,12 @@ back before that, the task takes up its run again. The first good result counts,
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.borrower.live import Live
 from mesh.protocol.work.borrower.offers import Offers, Want
 from mesh.protocol.work.borrower.queue import Group, Queue, want_of
 from mesh.protocol.work.borrower.store import TaskStore
@@ -64,16 +61,13 @@ class Tasks(Service):
         self.borrowing = Borrowing(context, direct, lending, offers, self)
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
-        self._live: dict[str, Live] = {}
         self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
-        files.keep_found("tasks", self._roots)
+        files.keep_found("tasks", store.roots)
 
     def begin(self, now: Instant, out: Outbox) -> None:
         """Tasks that ran go on where they are, if their lender says so within the time of a lease."""
         wall_ms = self._context.wall_ms(now)
         for task in self._store.all_active():
-            if task.attempt:
-                self._live[task.id] = Live(seq=wall_ms * 1000)
             if task.state is TaskState.RUNNING:
                 self._adopt(task, now, out)
             elif task.on is not None:
@@ -106,17 +100,10 @@ class Tasks(Service):
         """Every task with its result, the oldest first. It reads the whole archive, so it suits checks only."""
         return list(filter(None, map(self._store.whole, reversed(self._store.search(Search(), 1 << 62)))))
 
-    def live(self, task: Task) -> Live:
-        """The progress and output of a task. Only a task that has started and not ended has any."""
-        return self._live.get(task.id) or Live()
-
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
         """Tell the requests that wait for news of it."""
         task.revision += 1
         self.waiters.changed(task, now, out)
-
-    def _roots(self, now: Instant) -> Iterable[bytes]:
-        return self._store.roots(now) + [root for live in self._live.values() for root in live.fetching]
 
     # waiting
 
@@ -251,7 +238,7 @@ class Tasks(Service):
 
     def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
         task = self._running_on(loan)
-        if task is not None and not self.live(task).fetching:
+        if task is not None and not self._store.live(task).fetching:
             self.give_up(task, why, now, out)
 
     def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
@@ -284,7 +271,6 @@ class Tasks(Service):
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
         task.warning = self._offers.warning(want_of(task), [loan.lender]) or task.warning
-        self._live[task.id] = self.live(task)
         self.borrowing.start(loan, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
@@ -415,7 +401,7 @@ class Tasks(Service):
         else:
             self._cut_off.pop(task.id, None)
             task.on = None
-        live = self.live(task)
+        live = self._store.live(task)
         live.permille, live.note, task.not_before_ms = 0, "", wall_ms + delay // MILLISECOND
         self._enqueue(task, now, delay)
         self._store.save(task, now)
@@ -444,11 +430,12 @@ class Tasks(Service):
 
     def _end(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
         wall_ms = self._context.wall_ms(now)
+        live = self._store.live(task)
+        task.lines, task.permille, task.note = live.lines(), live.permille, live.note
         self._step(task, state, out, **({"why": error[:200]} if error else {}))
         task.leave(error or state.lower(), wall_ms)
-        task.error, task.ended_ms, task.input, task.lines = error, wall_ms, b"", self.live(task).lines()
+        task.error, task.ended_ms, task.input = error, wall_ms, b""
         task.revision += 1
-        self._live.pop(task.id, None)
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1
         self._store.save(task, now)

@@ -92,7 +92,7 @@ class Answers:
 
     def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> Row:
         """A task for people and programs (`zenmesh.results`). With `results` it must be whole."""
-        live, done, failed = self._tasks.live(task), task.state is TaskState.DONE, task.state is TaskState.FAILED
+        live, done, failed = self._store.live(task), task.state is TaskState.DONE, task.state is TaskState.FAILED
         kept = task.roots if self._store.has_files(task, now) else []
         tail = output_of(task)[-OUTPUT_TAIL:] if results and failed else b""
 

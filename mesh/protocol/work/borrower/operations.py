@@ -113,7 +113,7 @@ class TaskOperations(Service):
 
     def _lines(self, task: Task) -> tuple[Line, ...]:
         if not task.ended:
-            return self._tasks.live(task).lines()
+            return self._store.live(task).lines()
         # An old lender sends no live output, only the log at the end.
         return task.lines or tuple(Line(seq, "stderr", text) for seq, text in enumerate(task.log.splitlines(), 1))
 
@@ -122,7 +122,7 @@ class TaskOperations(Service):
         revision = self._answers.revision(task)
 
         def has_news() -> bool:
-            return self._tasks.live(task).has_lines_after(operation.after) or self._answers.revision(task) != revision
+            return self._store.live(task).seq > operation.after or self._answers.revision(task) != revision
 
         def events(then: Instant) -> Row:
             lines = [line for line in self._lines(task) if line.seq > operation.after]

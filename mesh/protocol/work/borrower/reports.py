@@ -8,8 +8,11 @@ This node grants each effect once for the key of a task, whatever became of the 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
+from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -20,11 +23,13 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import (
+    MAX_TOKENS,
     EffectAnswer,
     EffectRequest,
     OutputAck,
@@ -45,8 +50,10 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 
-MAX_NATURAL = (1 << 63) - 1
+MAX_NESTING = 400  # levels of a result: Python programs cannot read or print much deeper JSON
 FETCHES = 3  # of the files of a result, from a lender that is reachable
+
+_NO_BRACKET = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++')  # in valid JSON: a string, or other text
 
 
 class Reports(Service):
@@ -104,7 +111,7 @@ class Reports(Service):
         task, stay = held
         self._book(task, stay, progress.usage, now, out)
         if task.state is TaskState.RUNNING and task.run == progress.run:
-            live = self._tasks.live(task)
+            live = self._store.live(task)
             live.permille, live.note = progress.permille, progress.note
             self._tasks.changed(task, now, out)
         elif not stay.answered and not self._is_current(progress.run):
@@ -119,7 +126,7 @@ class Reports(Service):
         stay.usage, task.usage = stay.usage + more, task.usage + more
         self._store.save(task, now)
         for ancestor in self._store.ancestors(task):
-            ancestor.subtask_tokens = min(MAX_NATURAL, ancestor.subtask_tokens + more.total)
+            ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)
             self._store.save(ancestor, now)
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(stay.lender), task.type, more, now, out)
@@ -133,17 +140,18 @@ class Reports(Service):
 
     def _on_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
         task = self._store.active(task_of(output.run))
-        if task is not None:
-            self._tasks.live(task).take(output)
+        if task is None:
+            self._acknowledge_output(peer, output, now, out)
+        else:
+            self._store.save_output(task, output, now, partial(self._acknowledge_output, peer, output))
             self._tasks.waiters.changed(task, now, out)
-        self._acknowledge_output(peer, output, now, out)
 
     def _turn_away_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
         if not self._is_current(output.run):
             self._acknowledge_output(peer, output, now, out)
 
     def _acknowledge_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
-        ack = OutputAck(run=output.run, stream=output.stream, next=min(MAX_NATURAL, output.first + len(output.lines)))
+        ack = OutputAck(run=output.run, stream=output.stream, next=next_line(output))
         self._direct.send(peer, MessageType.OUTPUT_ACK, ack, now, out)
 
     # results
@@ -156,7 +164,7 @@ class Reports(Service):
         self._book(task, stay, result.usage, now, out)
         if task.ended or stay.answered:
             self._acknowledge(peer, result, now, out)
-        elif not (live := self._tasks.live(task)).fetching:  # else the lender repeats it
+        elif not (live := self._store.live(task)).fetching:  # else the lender repeats it
             wanted = task.want_files or task.repo
             result = _readable(result if wanted else replace(result, files=None))
             live.fetching = [] if result.lost else list(filter(None, (result.files, result.output_files)))
@@ -188,19 +196,19 @@ class Reports(Service):
 
     def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
         """The lender is away. It sends its result again on the next link."""
-        live = self._tasks.live(task)
+        live = self._store.live(task)
         live.fetching, live.note = [], f"it is done, but its files did not come: {error}"
         self._tasks.changed(task, now, out)
         self._check_lease(task, live.note, now, out)
 
     def _take(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
-        self._tasks.live(task).fetching = []
+        self._store.live(task).fetching = []
         self._tasks.finish(task, stay, result, now, out)
         self._check_lease(task, "its lease has ended", now, out)
         self._limit_tokens(task, now, out)
         peer = PeerId(stay.lender)
         if task.batch:  # many results share one sync, and the agent does not wait for it
-            self._store.save(task, now, lambda then, late: self._acknowledge(peer, result, then, late))
+            self._store.save(task, now, partial(self._acknowledge, peer, result))
         else:
             self._acknowledge(peer, result, now, out)
 
@@ -273,10 +281,18 @@ def _readable(result: TaskResult) -> TaskResult:
     """Turn a value that is not JSON into an error. Rows embed values as they are."""
     try:
         if result.value is not None:
-            msgspec.json.decode(result.value.decode(), type=msgspec.Raw)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            _check_json(result.value)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
         return replace(result, value=None, output=result.value, error=f"its answer cannot be read: {error}")
     return result
+
+
+def _check_json(text: bytes) -> None:
+    msgspec.json.decode(text.decode(), type=msgspec.Raw)
+    if text.count(b"[") + text.count(b"{") > MAX_NESTING:
+        brackets = _NO_BRACKET.sub(b"", text)
+        if max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > MAX_NESTING:
+            raise ValueError(f"it is nested deeper than {MAX_NESTING} levels")
 
 
 def _despite_damage(handle: Handle) -> Handle:

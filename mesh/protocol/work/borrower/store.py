@@ -29,8 +29,10 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.live import Live, SavedOutput
 from mesh.protocol.work.borrower.task import Effect, Line, Task
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import TaskOutput
 from wire import cbor
 from wire.time import Instant, seconds
 from wire.types import MIB
@@ -71,11 +73,13 @@ class TaskStore(Service):
         self._tasks: dict[str, Task] = {}
         self._by_key: dict[str, Task] = {}  # the newest
         self._effects: dict[tuple[str, str], Effect] = {}
+        self._live: dict[str, Live] = {}
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and bytes of tasks that `_totals` lacks
         self._states: Counter[TaskState] = Counter()
         self._bytes = 0
         # on the way to the journal
         self._unsaved: dict[str, Task] = {}
+        self._unsaved_lines: dict[str, int] = {}  # by task: the last line that is saved
         self._when_saved: list[Call] = []
         # on the way to the archive
         self._unarchived: dict[str, Task] = {}
@@ -99,6 +103,9 @@ class TaskStore(Service):
             case RecordKind.EFFECT:
                 effect = cbor.decode_as(body, Effect)
                 self._effects[effect.task_key, effect.key] = effect
+            case RecordKind.OUTPUT:
+                output = cbor.decode_as(body, SavedOutput)
+                self._live.setdefault(output.task, Live()).restore(output)
             case RecordKind.ARCHIVED:
                 self._forget(cbor.decode_as(body, Archived, len(body)))
             case _:
@@ -110,6 +117,8 @@ class TaskStore(Service):
             yield RecordKind.TASK, cbor.encode_struct(task)
         for effect in self._effects.values():
             yield RecordKind.EFFECT, cbor.encode_struct(effect)
+        for id_, live in self._live.items():
+            yield RecordKind.OUTPUT, cbor.encode_struct(live.saved(id_, 0))
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for task in sorted(self._tasks.values(), key=lambda task: task.number):
@@ -136,7 +145,7 @@ class TaskStore(Service):
             cause = (task.error or task.state.lower()) if task.ended else "no result"
             task.leave(cause, task.ended_ms or task.submitted_ms)
         if task.ended:
-            task.input = b""
+            task.input, task.files_known = b"", False
 
     def workload(self) -> Mapping[str, int]:
         archived = self._totals.tasks
@@ -171,6 +180,12 @@ class TaskStore(Service):
         """The task, if it has not ended. Never reads the archive."""
         task = self._tasks.get(id_)
         return None if task is None or task.ended else task
+
+    def live(self, task: Task) -> Live:
+        """The progress and output of a task. Those of an ended task are in its own fields."""
+        if task.ended or not task.attempt:
+            return Live(task.permille, task.note)
+        return self._live.setdefault(task.id, Live())
 
     def all_active(self) -> list[Task]:
         return [task for task in self._tasks.values() if not task.ended]
@@ -227,7 +242,12 @@ class TaskStore(Service):
     def roots(self, now: Instant) -> list[bytes]:
         """All directories that tasks still need."""
         archived = [] if self._archive is None else self._archive.roots(self._context.wall_ms(now) - KEEP_FILES_MS)
-        return archived + [root for task in self._tasks.values() if self.has_files(task, now) for root in task.roots]
+        arriving = [root for live in self._live.values() for root in live.fetching]
+        return (
+            archived
+            + arriving
+            + [root for task in self._tasks.values() if self.has_files(task, now) for root in task.roots]
+        )
 
     # the journal
 
@@ -239,10 +259,19 @@ class TaskStore(Service):
 
     def save(self, task: Task, now: Instant, then: Call | None = None) -> None:
         """Write a whole task with the next commit, and call `then` after it."""
-        if not self._unsaved:
-            self._context.timers.set("save tasks", now + SAVE_WITHIN, self.commit)
         self._tasks[task.id] = self._unsaved[task.id] = task
         self._note(task, now)
+        self._commit_soon(now, then)
+
+    def save_output(self, task: Task, output: TaskOutput, now: Instant, then: Call) -> None:
+        """The same for lines of live output."""
+        self._unsaved_lines.setdefault(task.id, self.live(task).seq)
+        self.live(task).take(output)
+        self._commit_soon(now, then)
+
+    def _commit_soon(self, now: Instant, then: Call | None) -> None:
+        if self._context.timers.when("save tasks") is None:
+            self._context.timers.set("save tasks", now + SAVE_WITHIN, self.commit)
         if then is not None:
             self._when_saved.append(then)
 
@@ -251,7 +280,10 @@ class TaskStore(Service):
         self._context.timers.cancel("save tasks")
         for task in self._unsaved.values():
             out.persist(RecordKind.TASK, cbor.encode_struct(task))
-        calls, self._when_saved, self._unsaved = self._when_saved, [], {}
+        for id_, after in self._unsaved_lines.items():
+            if id_ in self._live and self._live[id_].seq > after:
+                out.persist(RecordKind.OUTPUT, cbor.encode_struct(self._live[id_].saved(id_, after)))
+        calls, self._when_saved, self._unsaved, self._unsaved_lines = self._when_saved, [], {}, {}
         for call in calls:
             call(now, out)
 
@@ -267,11 +299,13 @@ class TaskStore(Service):
     def _note(self, task: Task, now: Instant) -> None:
         """Keep the counts right, and send an ended task on its way to the archive."""
         size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log)
+        size += sum(len(line.text) for line in task.lines)
         if self._uncount(task.id):
             self._counted[task.id] = task.state, size
             self._states[task.state] += 1
             self._bytes += size
         if task.ended:
+            self._live.pop(task.id, None)
             self._unarchived[task.id] = task
             self._unarchived_bytes += size
             self._write_by(now + (1 if self._unarchived_bytes >= ARCHIVE_AT_BYTES else ARCHIVE_WITHIN))
@@ -365,6 +399,7 @@ class TaskStore(Service):
     def _forget(self, archived: Archived) -> None:
         for id_ in archived.tasks:
             task = self._tasks.pop(id_, None)
+            self._live.pop(id_, None)
             if task is not None and self._by_key.get(task.key) is task:
                 del self._by_key[task.key]
         for key in archived.effects:

@@ -237,7 +237,7 @@ def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
 def _other_work(known: Task, asked: Task) -> str:
     if known.digest != asked.digest:
         differs = "another type or input"
-    elif known.files not in (None, asked.files):  # earlier versions forgot the files of an ended task
+    elif known.files_known and known.files != asked.files:
         differs = "other files"
     else:
         return ""

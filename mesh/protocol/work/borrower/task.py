@@ -121,6 +121,10 @@ class Task(Struct, array_like=True, kw_only=True):
     subtasks: Natural = 0  # at all levels below it
     subtask_tokens: Natural = 0
 
+    permille: Natural = 0  # the last progress of a task that has ended
+    note: str = ""
+    files_known: bool = True  # earlier versions forgot `files` when a task ended
+
     @property
     def ended(self) -> bool:
         return self.state in ENDED

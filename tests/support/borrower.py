@@ -1,0 +1,76 @@
+"""Steps for tests of the borrower, which is always the swarm alpha of a small world."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from chaos.workers import Run
+from mesh.protocol.commands import GetStatus
+from mesh.protocol.outbox import pack
+from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmitMany, TaskWait
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import Town
+from tests.unit.node.test_tasks import ask, pool, refused, submit, town_of
+from wire.frame import unpack_message
+from wire.time import SECOND
+from wire.types import Channel, MessageType
+
+__all__ = ["ask", "pool", "refused", "submit", "town_of"]
+
+Row = dict[str, Any]
+
+
+def show(town: Town, task: Row) -> Row:
+    return ask(town, "alpha", TaskShow(task=task["id"]))
+
+
+def wait(town: Town, task: Row) -> Row:
+    return ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))
+
+
+def status(town: Town) -> Row:
+    return ask(town, "alpha", GetStatus())
+
+
+def batch(count: int, prefix: str = "k", **fields: Any) -> TaskSubmitMany:
+    items = tuple(TaskItem(input=msgspec.Raw(b"%d" % number), key=f"{prefix}{number}") for number in range(count))
+    return TaskSubmitMany(type="indexer", items=items, **fields)
+
+
+def running(town: Town, agents: SimulatedAgents, takes_s: int = 100, **fields: Any) -> tuple[Row, str]:
+    """Start a long task. Return its row, and the name of its run."""
+    agents.takes, before = takes_s * SECOND, len(agents.runs)
+    task = submit(town, **fields)
+    town.world.run_until(lambda: len(agents.runs) > before)
+    town.world.run(SECOND // 10)
+    return task, name_of(agents.runs[-1])
+
+
+def name_of(run: Run) -> str:
+    return run.order.run.partition("@")[0]
+
+
+def restart(town: Town, name: str = "alpha") -> None:
+    town.world.crash(town[name])
+    town.world.start(town[name])
+
+
+def says(town: Town, sender: str, kind: MessageType, body: msgspec.Struct) -> None:
+    """The borrower gets this message from `sender`."""
+    town.world.hear(town["alpha"], town[sender], Channel.MESH, pack(kind, body))
+
+
+def overhear(town: Town, kind: MessageType) -> list[bytes]:
+    """A list that gets the body of each message of this kind from now on."""
+    heard: list[bytes] = []
+
+    def tamper(host: object, peer: object, effect: Any) -> bytes:
+        code, body = unpack_message(effect.message)
+        if code == kind:
+            heard.append(body)
+        return effect.message
+
+    town.world.tamper = tamper
+    return heard

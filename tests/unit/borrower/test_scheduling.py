@@ -1,0 +1,211 @@
+"""When and where the borrower starts an attempt: backoff, failing lenders, batches, sleep, and its demands."""
+
+from __future__ import annotations
+
+import sys
+from itertools import pairwise
+
+import pytest
+
+from mesh.protocol.effects import Persist, Reply
+from mesh.protocol.events import Command, PeerDown
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.commands import ReleaseAgent, RequestAgents, TaskList, TaskSubmit, TaskWaitMany
+from mesh.protocol.work.messages import LeaseRequest
+from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, submit, town_of, wait
+from tests.support.small_swarms import Town
+from wire import cbor
+from wire.time import SECOND
+from wire.types import MessageType
+
+
+def pauses_ms(task: dict) -> list[int]:
+    return [later["started_ms"] - earlier["ended_ms"] for earlier, later in pairwise(task["attempts"])]
+
+
+def test_retries_back_off_with_jitter_and_are_listed() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    agents.fails = lambda run: f"error {len(agents.runs)}"
+    first, second = (submit(town, retries=4, wait_s=60) for _ in range(2))
+    assert [(row["swarm"], row["cause"]) for row in first["attempts"]] == [
+        ("beta", f"error {n + 1}") for n in range(5)
+    ]
+    assert all(250 << n <= pause <= (500 << n) + 50 for n, pause in enumerate(pauses_ms(first)))
+    assert abs(sum(pauses_ms(first)) - sum(pauses_ms(second))) > 50
+
+
+def test_retry_after_outlives_a_restart_and_holds_up_no_other_task() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
+    task = submit(town, retries=1, priority="critical", wait_s=1)
+    assert task["reason"] == "it pauses before the next attempt; again, since indexer-1 of beta: later"
+    restart(town)
+    assert submit(town, wait_s=5)["state"] == "DONE"
+    assert 20_000 <= pauses_ms(wait(town, task))[0] < 21_000
+
+
+def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
+    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    running(town, agents, 1000, swarm="beta")
+    agents.takes, agents.fails = SECOND // 10, lambda run: "no credit"
+    task = submit(town, retries=1, wait_s=30)
+    assert (task["attempt"], "passed over after failures: gamma" in task["reason"]) == (1, True)
+    agents.fails = lambda run: ""
+    assert wait(town, task)["state"] == "DONE"
+
+
+def test_a_lender_that_fails_what_others_finish_is_passed_over_until_it_recovers() -> None:
+    town, agents = town_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
+    agents.fails = lambda run: "no credit" * (run.host == "gamma")
+    ask(town, "alpha", batch(40))
+    town.world.run(12 * SECOND)
+    assert [row["state"] for row in ask(town, "alpha", TaskList())["tasks"]].count("DONE") == 37
+    agents.fails = lambda run: ""
+    assert submit(town, wait_s=30)["swarm"] == "gamma"
+
+
+def test_tasks_that_fail_everywhere_close_no_lender() -> None:
+    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    agents.fails = lambda run: "bad input" * (run.order.input != b"null")
+    ask(town, "alpha", batch(10, retries=5))
+    assert submit(town, wait_s=2)["state"] == "DONE"
+
+
+def test_a_lenders_trouble_uses_no_retry() -> None:
+    town, agents = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    agents.ends = lambda run: (
+        {"error": "bad key", "trouble": True, "retry_after_s": 600} if run.host == "beta" else {}
+    )
+    task = submit(town, wait_s=5)
+    assert (task["state"], [row["swarm"] for row in task["attempts"]]) == ("DONE", ["beta", "gamma"])
+    waits = submit(town, swarm="beta", wait_s=5)
+    assert (waits["state"], "bad key" in waits["reason"]) == ("QUEUED", True)
+
+
+def test_a_batch_is_written_in_one_step_before_it_is_answered() -> None:
+    town, _ = town_of({"beta": (pool(),)})
+    effects = town.node("alpha").handle(Command(request_id=0, operation=batch(50)), town.world.now)
+    assert [type(effect) for effect in effects if isinstance(effect, Persist | Reply)] == [Persist] * 50 + [Reply]
+
+
+def test_a_batch_that_does_not_fit_is_refused_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.work.borrower.submission.MAX_QUEUE", 5)
+    town, _ = town_of({"beta": (pool(),)})
+    assert refused(town, "alpha", batch(6)).retry_after_s
+    assert ask(town, "alpha", TaskList())["tasks"] == []
+
+
+def test_waiting_for_many_returns_those_that_have_ended() -> None:
+    town, agents = town_of({"beta": (pool(count=2),)})
+    agents.takes = SECOND
+    ids = tuple(row["id"] for row in ask(town, "alpha", batch(5))["tasks"])
+    assert ask(town, "alpha", TaskWaitMany(tasks=ids, wait_s=0))["tasks"] == []
+    assert [row["key"] for row in ask(town, "alpha", TaskWaitMany(tasks=ids))["tasks"]] == ["k0", "k1"]
+
+
+def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
+    def calls(queued: int) -> int:
+        town, agents = town_of({"beta": (pool(),)})
+        agents.takes, events = SECOND // 100, []
+        ask(town, "alpha", batch(queued, swarm="beta", budget=1.0))
+        sys.setprofile(lambda frame, event, argument: events.append("/protocol/work/" in frame.f_code.co_filename))
+        try:
+            town.world.run_until(lambda: len(agents.runs) == 20)
+        finally:
+            sys.setprofile(None)
+        return sum(events)
+
+    assert calls(1000) < 1.1 * calls(30)
+
+
+def test_a_request_carries_the_priority_of_its_task() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    running(town, agents)
+    requests = overhear(town, MessageType.LEASE_REQUEST)
+    for priority in ("low", "low", "critical"):
+        submit(town, priority=priority)
+    assert [cbor.decode_as(body, LeaseRequest).priority for body in requests] == [0, 3]
+
+
+def test_tasks_and_leases_leave_their_story() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    agents.fails = lambda run: "no paper" * (len(agents.runs) == 1)
+    submit(town, retries=1, wait_s=30)
+
+    def story(kind: TraceKind) -> str:
+        return " ".join(str(record.fields["state"]) for record in town["alpha"].trace if record.kind is kind)
+
+    assert story(TraceKind.TASK) == "QUEUED RUNNING QUEUED RUNNING DONE"
+    assert story(TraceKind.LEASE) == "IDLE BUSY IDLE ENDED IDLE BUSY IDLE ENDED"
+
+
+def sleep(town: Town, seconds: int) -> None:
+    """The borrower stands still. It wakes without a network, and finds its links broken."""
+    alpha = town["alpha"]
+    machine, peers = alpha.machine, list(alpha.links)
+    town.world.crash(alpha)
+    town.world.partition([alpha], [town["beta"], town["gamma"]])
+    town.world.run(seconds * SECOND)
+    alpha.machine = machine
+    for peer in peers:
+        town.world.deliver(alpha, PeerDown(peer=peer, reason="reset"))
+
+
+@pytest.mark.parametrize(("takes_s", "fields"), [(70, {}), (20, {}), (20, {"deadline_s": 30})])
+def test_a_borrower_that_wakes_asks_before_it_starts_anew(takes_s: int, fields: dict) -> None:
+    town, agents = town_of({"alpha": (pool(),), "beta": (pool(),)})
+    running(town, agents, 1)
+    task, _ = running(town, agents, takes_s, **fields)
+    town.world.run(2 * SECOND)  # its own agent is free again
+    sleep(town, 45)
+    town.world.run(10 * SECOND)
+    town.world.heal()
+    done = wait(town, task)
+    assert (done["state"], done["swarm"], len(agents.runs)) == ("DONE", "beta", 2)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_borrower_that_was_offline_takes_up_its_run_again(restarts: bool) -> None:
+    town, agents = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    task, _ = running(town, agents, 50)
+    town.world.partition([town["alpha"]], [town["beta"], town["gamma"]])
+    town.world.run(40 * SECOND)
+    assert show(town, task)["state"] == "QUEUED"
+    if restarts:
+        restart(town)
+    town.world.cut = {frozenset((town["alpha"].peer, town["beta"].peer))}  # the other lender is back first
+    town.world.run(3 * SECOND)
+    town.world.heal()
+    assert ([row["cause"] for row in wait(town, task)["attempts"]], len(agents.runs)) == (["done"], 1)
+
+
+def test_several_swarms_can_be_named_and_hold_through_retries() -> None:
+    town, agents = town_of(dict.fromkeys(("alpha", "beta", "gamma"), (pool(),)))
+    agents.fails = lambda run: "no paper"
+    submit(town, swarm="beta", swarms=("gamma",), retries=3, wait_s=60)
+    assert {run.host for run in agents.runs} == {"beta", "gamma"}
+    assert "'gama'" in refused(town, "alpha", TaskSubmit(type="indexer", swarms=("gama",))).message
+
+
+def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
+    town, agents = town_of({"beta": (pool(cost_milli=5000),)})
+    (held,) = ask(town, "alpha", RequestAgents(type="indexer"))["leases"]
+    task = submit(town, budget=1.0, lease=held["lease"], wait_s=3)
+    assert ("more than its budget" in task["reason"], agents.runs) == (True, [])
+    ask(town, "alpha", ReleaseAgent(lease=held["lease"]))
+    assert wait(town, task)["error"] == "the lease that it was for has ended"
+
+
+def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
+    town, _ = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    town.world.run(5 * SECOND)
+    link = town.node("alpha").context.links.get(town["beta"].peer)
+    link.features = frozenset()
+    assert [submit(town, wait_s=30, **new)["swarm"] for new in ({}, {"max_tokens": 9}, {"data": b""})] == [
+        *("beta", "gamma", "gamma")
+    ]
+    assert (
+        "newer zenmesh at beta" in refused(town, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
+    )
+    assert "beta is too old to honour --to" in submit(town, swarm="beta")["warnings"][0]
+    assert submit(town, swarm="gamma")["warnings"] == []

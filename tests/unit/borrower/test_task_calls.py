@@ -1,0 +1,143 @@
+"""A task acts for its borrower within what it was given: one prefix of the memory, and its own subtasks."""
+
+from __future__ import annotations
+
+import pytest
+
+from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from mesh.protocol.commands import GetStatus, Invite, MemoryPut
+from mesh.protocol.events import Command, Notice
+from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut, SharedRemove
+from mesh.protocol.work.commands import Drain, TaskList, TaskRemove, TaskShow, TaskStop, TaskSubmit, TaskWaitMany
+from mesh.protocol.work.messages import TaskCall, TaskProgress, Usage
+from tests.support.borrower import (
+    ask,
+    batch,
+    name_of,
+    overhear,
+    pool,
+    refused,
+    restart,
+    running,
+    says,
+    show,
+    submit,
+    town_of,
+)
+from tests.support.small_swarms import Town
+from wire.time import SECOND
+from wire.types import MessageType
+
+
+def call(town: Town, run: str, operation: object) -> dict:
+    return ask(town, "alpha", ForTask(run=run, operation=operation))
+
+
+def denied(town: Town, run: str, operation: object) -> str:
+    return refused(town, "alpha", ForTask(run=run, operation=operation)).message
+
+
+def subtask(**fields: object) -> TaskSubmit:
+    return TaskSubmit(type="indexer", **fields)
+
+
+def test_a_task_uses_the_memory_under_its_prefix_only() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    ask(town, "alpha", SharedPut(key="secret", value=b"1"))
+    task, run = running(town, agents, memory_prefix="job/")
+    call(town, run, SharedPut(key="job/a", value=b"2"))
+    assert call(town, run, SharedList(prefix="job/"))["keys"]["value"] == ["job/a"]
+    for operation in (SharedGet(key="secret"), SharedList(), SharedRemove(key="secret"), SharedGet(key="job")):
+        assert "keys that begin with 'job/'" in denied(town, run, operation)
+    for operation in (Invite(), GetStatus(), Drain(), TaskRemove(all=True), MemoryPut(key="job/a", value=b"1")):
+        assert "may only use" in denied(town, run, operation)
+    assert "may not submit subtasks" in denied(town, run, subtask())
+    ask(town, "alpha", TaskStop(task=task["id"]))
+    assert "has ended" in denied(town, run, SharedGet(key="job/a"))
+
+
+def test_a_subtask_gets_no_more_than_its_parent() -> None:
+    town, agents = town_of({"alpha": (pool(),), "beta": (pool(count=2),), "gamma": (pool(cost_milli=2000),)})
+    parent, run = running(town, agents, subtask_depth=1, swarms=("beta", "gamma"), budget=1.0, memory_prefix="job/")
+    for more in (
+        {"swarm": "alpha"},
+        {"subtask_depth": 1},
+        {"memory_prefix": "j"},
+        {"files": "ab" * 32},
+        {"lease": "a"},
+    ):
+        assert "the subtask was not taken" in denied(town, run, subtask(**more))
+    assert "budget" in call(town, run, subtask(swarm="gamma", budget=9.0, wait_s=1))["reason"]
+    child = call(town, run, subtask(priority="critical", wait_s=1))
+    assert (child["swarm"], child["priority"], child["parent"]) == ("beta", "normal", parent["id"])
+    assert "may not submit subtasks" in denied(town, name_of(agents.runs[-1]), subtask())
+
+
+def test_a_task_sees_no_task_but_its_subtasks() -> None:
+    town, agents = town_of({"beta": (pool(count=2),)})
+    other = submit(town, key="report", wait_s=30)["id"]
+    _, run = running(town, agents, subtask_depth=1)
+    for operation in (
+        TaskShow(task=other),
+        TaskStop(task=other),
+        TaskWaitMany(tasks=(other,)),
+        subtask(continues=other),
+    ):
+        assert "has no subtask" in denied(town, run, operation)
+    child = call(town, run, subtask(key="report"))["id"]
+    assert call(town, run, subtask(key="report"))["id"] == child != other
+    assert [row["id"] for row in call(town, run, TaskList())["tasks"]] == [child]
+
+
+def test_cancelling_a_parent_cancels_all_below_it() -> None:
+    town, agents = town_of({"beta": (pool(count=3),)})
+    parent, run = running(town, agents, subtask_depth=2)
+    call(town, run, subtask(subtask_depth=1, wait_s=1))
+    call(town, name_of(agents.runs[1]), batch(3))
+    assert "1000 subtasks in all" in denied(town, run, batch(997))
+    town.world.run(SECOND)
+    restart(town)
+    town.world.run(3 * SECOND)
+    ask(town, "alpha", TaskStop(task=parent["id"]))
+    town.world.run(3 * SECOND)
+    assert [row["state"] for row in ask(town, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 5
+    assert [run.ended is not None for run in agents.runs] == [True] * 3
+
+
+def test_subtasks_spend_the_tokens_of_their_parent() -> None:
+    town, agents = town_of({"beta": (pool(count=3),)})
+    parent, run = running(town, agents, subtask_depth=1, max_tokens=100)
+    call(town, run, batch(2))
+    town.world.run(SECOND)
+    for child in agents.runs[1:]:
+        assert show(town, parent)["state"] == "RUNNING"
+        says(town, "beta", MessageType.TASK_PROGRESS, TaskProgress(name_of(child), 0, "", Usage(60, 0)))
+    assert "has used its 100 tokens" in show(town, parent)["error"]
+
+
+@pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])
+def test_the_youngest_parent_of_a_deadlock_gets_an_error(count: int, parents: int) -> None:
+    """A member may hold five agents of one lender."""
+    town, agents = town_of({"beta": (pool(count=count),)})
+    *older, youngest = (running(town, agents, subtask_depth=1)[1] for _ in range(parents))
+    for number, run in enumerate(older, 10_000):
+        town.world.deliver(
+            town["alpha"], Command(request_id=number, operation=ForTask(run=run, operation=subtask(wait_s=60)))
+        )
+    town.world.run(5 * SECOND)
+    assert call(town, youngest, subtask(wait_s=10))["error"].startswith("deadlock")
+    town.world.run(5 * SECOND)
+    assert not town["alpha"].replies, "the others wait for an agent that can become free"
+
+
+def test_a_call_is_executed_once_and_only_for_the_lender_of_the_run() -> None:
+    town, agents = town_of({"beta": (pool(count=2),)})
+    (_, plain), (_, run) = running(town, agents), running(town, agents, memory_prefix="job/")
+    orders: list[ExecuteCall] = []
+    town.world.instruct = lambda host, order: orders.append(order)
+    answers = overhear(town, MessageType.CALL_ANSWER)
+    for sender, name in (("gamma", run), ("beta", plain), ("beta", run), ("beta", run)):
+        says(town, sender, MessageType.TASK_CALL, TaskCall(name, 1, "shared/increment", b"{}"))
+    town.world.deliver(town["alpha"], Notice(body=CallExecuted(call=orders[0], result=b"{}")))
+    says(town, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/increment", b"{}"))
+    assert ([(order.peer, order.run) for order in orders], len(answers)) == ([(town["beta"].peer, run)], 2)

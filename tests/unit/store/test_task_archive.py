@@ -1,0 +1,104 @@
+"""The archive of ended tasks as a file: it lasts, shrinks, survives damage, and stays quick when it is large."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from mesh.protocol.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
+from mesh.storage.task_archive import ROW_BYTES, MemoryArchive, SqliteArchive
+from wire.errors import StoreError
+
+
+def task(number: int, body: bytes = b"result", retention: Retention = Retention.UNFETCHED) -> ArchivedTask:
+    state, id_ = ("DONE", "FAILED")[number % 2], f"{number:032x}"
+    return ArchivedTask(
+        id_, number, f"k{number}", "t", state, "beta", None, None, number, retention, None, id_.encode(), body
+    )
+
+
+def order(*tasks: ArchivedTask, max_bytes: int = 1 << 40, **more: object) -> WriteArchive:
+    return WriteArchive(tasks=tasks, max_bytes=max_bytes, **more)
+
+
+def test_the_file_is_private_lasts_and_shrinks(tmp_path: Path) -> None:
+    path = tmp_path / "my tasks?.db"
+    with closing(SqliteArchive.open(path)) as archive:
+        archive.write(order(task(1, bytes(1_000_000))))
+        assert {file.stat().st_mode & 0o777 for file in tmp_path.iterdir()} == {0o600}
+    with closing(SqliteArchive.open(path)) as archive:
+        assert archive.body(task(1).id) == bytes(1_000_000)
+        assert archive.write(order(remove=(Search(),))).removed == 1
+        assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 200_000
+
+
+def test_a_flipped_bit_is_never_a_result(tmp_path: Path) -> None:
+    path = tmp_path / "tasks.db"
+    with closing(SqliteArchive.open(path)) as archive:
+        archive.write(order(task(1, b"pay 100")))
+    path.write_bytes(path.read_bytes().replace(b"pay 100", b"pay 900"))
+    with closing(SqliteArchive.open(path)) as archive, pytest.raises(StoreError, match="is damaged"):
+        archive.body(task(1).id)
+
+
+def test_a_file_that_is_no_database_is_set_aside(tmp_path: Path) -> None:
+    (tmp_path / "tasks.db").write_bytes(b"garbage" * 1000)
+    with closing(SqliteArchive.open(tmp_path / "tasks.db")) as archive:
+        assert "tasks.db.damaged" in archive.damage
+        assert archive.write(order(task(1))).totals.tasks == {"FAILED": 1}
+    assert (tmp_path / "tasks.db.damaged").read_bytes() == b"garbage" * 1000
+
+
+def test_a_write_that_does_not_fit_changes_nothing() -> None:
+    archive = MemoryArchive()
+    archive._writer.execute("PRAGMA max_page_count = 100")
+    assert "full" in archive.write(order(task(1), task(2, bytes(1_000_000)))).error
+    assert archive.heads(Search(), 9) == []
+
+
+def test_effects_outlast_a_full_archive_but_not_their_time() -> None:
+    archive = MemoryArchive()
+    archive.write(order(task(1), effects=(ArchivedEffect("k1", "mail", 1, b"granted"),)))
+    assert (archive.write(order(max_bytes=1)).evicted, archive.effect("k1", "mail")) == (1, b"granted")
+    archive.write(order(oldest_ms=2))
+    assert archive.effect("k1", "mail") is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_totals_follow_any_writes(seed: int) -> None:
+    rng, archive = random.Random(seed), MemoryArchive()
+    for _ in range(100):
+        a, b, c, d = (
+            task(rng.randrange(30), bytes(rng.randrange(999)), rng.choice(list(Retention))) for _ in range(4)
+        )
+        write = order(
+            a, b, fetched=(c.id,), remove=(Search(prefix=d.id),), max_bytes=9000, oldest_ms=rng.randrange(5)
+        )
+        totals, ids = archive.write(write).totals, [head.decode() for head in archive.heads(Search(), 99)]
+        assert +Counter(totals.tasks) == Counter(task(int(id_, 16)).state for id_ in ids)
+        assert sum(totals.sizes) == sum(ROW_BYTES + len(id_) + len(archive.body(id_)) for id_ in ids)
+
+
+def test_everyday_reads_and_writes_scan_no_table() -> None:
+    def steps(count: int) -> int:
+        archive, taken = MemoryArchive(), []
+        archive.write(order(*map(task, range(count))))
+        archive._reader.set_progress_handler(lambda: taken.append(1), 1)
+        for fields in (
+            {},
+            {"prefix": task(3).id},
+            {"key": "k"},
+            {"state": "QUEUED"},
+            {"parent": "a"},
+            {"before": 20},
+        ):
+            archive.heads(Search(**fields), 10)
+        archive.roots(0)
+        archive.write(order(task(count), fetched=(task(3).id,), max_bytes=sum(archive.totals().sizes)))
+        return len(taken)
+
+    assert steps(2000) < 1.1 * steps(50)
