@@ -21,7 +21,7 @@ from benchmarks.bare_round import Pattern, rounds
 from benchmarks.federations import cpu_seconds
 from benchmarks.floor import floor
 from benchmarks.report import Figure, milliseconds, percentile
-from consensus.bft.desk import ReplicaConfig
+from consensus.bft.replica_state import ReplicaConfig
 from tests.support.processes import Federation, Home
 
 SIZES = {4: 200, 7: 100, 10: 60}  # nodes, decisions

@@ -8,3 +8,5 @@
 Everything in the world follows from the scenario: the same file gives the same trace digest, in any process, under
 any `PYTHONHASHSEED`. Nothing here imports trio, libp2p or the runtime.
 """
+
+import zenmesh._renamed  # noqa: F401  imports of earlier releases keep working

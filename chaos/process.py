@@ -22,7 +22,7 @@ from chaos.scenario import Policy, Scenario
 from chaos.trace import Kind
 from chaos.trace import Trace as WorldTrace
 from chaos.workers import POOL, Seeded, Site, Workers
-from consensus.bft.desk import ReplicaConfig
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
 from mesh.protocol.commands import Failure, Outcome
@@ -44,9 +44,9 @@ from mesh.protocol.effects import (
     Trust,
 )
 from mesh.protocol.events import AddressesChanged, InEvent, Notice, PeerFound, WallClock
-from mesh.protocol.node.assembly import Recovered, assemble
+from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
-from mesh.storage.store import Doubt, Record, Store
+from mesh.storage.store import Record, Store
 from wire.errors import StoreError
 from wire.keys import Verify
 from wire.rng import Rng
@@ -130,14 +130,7 @@ class Process:
             config=_config(world, host),
             me=host.home.identity(rng.bytes(16)),
             genesis=world.colony.genesis,
-            recovered=Recovered(
-                records=[(record.kind, record.body) for record in found.records],
-                snapshots=found.snapshots,
-                clean_mark=found.clean_body if found.clean else None,
-                cut=bool(found.doubt),
-                torn=found.torn,
-                damaged=found.doubt is Doubt.DAMAGE,
-            ),
+            recovered=recovered_of(found),
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),

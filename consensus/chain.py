@@ -22,7 +22,7 @@ The last block of an epoch, appended like any other, makes the voters of the nex
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from consensus import image, takeover
@@ -34,8 +34,10 @@ from consensus.blocks import (
     Block,
     Core,
     ProposalTx,
+    TakeoverTx,
     block_hash,
     decode_tx,
+    encode_tx,
     sign_core,
 )
 from consensus.checkpoint import Saved
@@ -50,7 +52,7 @@ from consensus.tickets import Anchor
 from consensus.transactions import PROMOTE_HEIGHTS
 from wire import cbor, keys
 from wire.errors import DecodeError, Equivocation, Offence, ProtocolViolation, RemoteError
-from wire.ids import Digest, FederationId
+from wire.ids import Digest, FederationId, SwarmId
 from wire.time import Instant
 
 _HEADROOM = 4096  # bytes of a block that are not transactions
@@ -411,3 +413,10 @@ class Chain(Reader):
         if height == self.first - 1:
             return self._base
         return hash_of(self._history.at(height))
+
+
+def draft_takeover(chain: Chain, supports: Mapping[SwarmId, bytes]) -> bytes:
+    """The block by which these take over, each with its queen's statement; raises RemoteError when it may not be."""
+    tx = encode_tx(TakeoverTx(tuple(raw for _, raw in sorted(supports.items()))))
+    chain.check_transaction(tx, time_ms=0)
+    return chain.draft([tx], time_ms=0).block

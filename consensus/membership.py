@@ -26,12 +26,14 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from functools import cached_property
 
+from msgspec.structs import astuple
+
 from consensus.certificates import Backup, MemberCert
 from consensus.quorum import SMALL_FEDERATION, QuorumRule, QuorumSetting, clamped
-from consensus.state_hash import hash_of
 from consensus.validators import Validator, ValidatorSet
+from wire import cbor
 from wire.errors import Offence, ProtocolViolation, RemoteError, Stale
-from wire.ids import Digest, PeerId, PublicKey, SwarmId
+from wire.ids import Digest, PeerId, PublicKey, SwarmId, tagged_hash
 
 
 class MemberState(IntEnum):
@@ -160,8 +162,18 @@ class Membership:
 
     @cached_property
     def state_hash(self) -> Digest:
-        """A hash of everything here; equal on every node at one height."""
-        return hash_of(self)
+        """A hash of everything here; equal on every node at one height.
+
+        A value that most chains never have (more members once than now, backups) is hashed only where there is one,
+        so a chain without it keeps its hashes.
+        """
+        everyone = [member for _, member in sorted(self.everyone.items())]
+        grown: list[object] = [self.peak] if self.peak > self.electorate else []
+        spares = [[m.swarm, [[*astuple(backup)] for backup in m.backups]] for m in everyone if m.backups]
+        if spares:
+            grown.append(spares)
+        parts = [self.setting.value, [_row(m) for m in everyone], sorted(self.consumed), *grown]
+        return tagged_hash("zenmesh/membership", cbor.encode(parts))
 
     # changing
 
@@ -308,24 +320,9 @@ class Membership:
             raise ProtocolViolation("a node of this certificate speaks for another member already")
 
     def _with(self, member: Member, consumed: Mapping[bytes, None] | None = None) -> Membership:
-        """This with `member` as it is now, weights aside; the look-ups follow, instead of being worked out anew."""
-        changed = Membership(
-            setting=self.setting,
-            everyone={**self.everyone, member.swarm: member},
-            consumed=self.consumed if consumed is None else consumed,
-            peak=self.peak,
-        )
-        before = self.member(member.swarm)
-        names, peers, backups = dict(self._by_name), dict(self._by_peer), dict(self._by_backup)
-        if before is not None:
-            del names[before.name], peers[before.peer]
-            for backup in before.backups:
-                del backups[PeerId(backup.peer)]
-        if member.state not in _GONE:
-            names[member.name] = peers[member.peer] = member
-            backups.update({PeerId(backup.peer): member for backup in member.backups})
-        changed.__dict__.update(_by_name=names, _by_peer=peers, _by_backup=backups)
-        return changed
+        """This with `member` as it is now, weights aside."""
+        everyone = {**self.everyone, member.swarm: member}
+        return replace(self, everyone=everyone, consumed=self.consumed if consumed is None else consumed)
 
     def weighed(self) -> Membership:
         """With the weights that are in force: the certified ones, 1 in a small federation, cut where too large."""
@@ -356,3 +353,20 @@ def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]
     """`member` in a later term, the present one closed."""
     ended = replace(member.terms[member.term], close=close)
     return replace(member, term=number, terms={**member.terms, member.term: ended, number: term})
+
+
+def _row(member: Member) -> list[object]:
+    terms = [[number, term.queen_key, term.peer, term.close] for number, term in sorted(member.terms.items())]
+    return [
+        member.swarm,
+        member.name,
+        member.project,
+        member.root_key,
+        int(member.state),
+        member.weight,
+        member.certified_weight,
+        member.term,
+        member.inviter,
+        member.not_after_ms,
+        terms,
+    ]

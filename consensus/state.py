@@ -159,7 +159,7 @@ class Step:
     def _effect(self, entry: OpenProposal, tally: Tally) -> None:
         body = entry.proposal.body
         details = read_details(body.subject, body.action, body.details)
-        scene = ActionContext(
+        context = ActionContext(
             membership=self.membership,
             standing=self.standing,
             proposal=entry.proposal.id,
@@ -170,12 +170,12 @@ class Step:
         )
         void = ""
         try:
-            membership, standing = ACTIONS[body.action].effect(scene, details)
+            membership, standing = ACTIONS[body.action].effect(context, details)
             self._left(membership)
             if not self._within(membership):
                 return  # it stays open, and the next block tallies it again
             self.membership, self.standing = membership, standing
-            if goes_on(replace(scene, membership=membership), details):
+            if goes_on(replace(context, membership=membership), details):
                 self.decided += 1
                 return
         except RemoteError as error:

@@ -10,7 +10,7 @@ voters, or its only one.
 | with the creator's TERM_BUMP | the queen of that term: who lost its queen key could never go on otherwise |
 | with TAKEOVER | the root keys of more than two thirds of the members, the creator counted |
 
-    block = draft(chain, {swarm: support})           TAKEOVER alone; the same bytes wherever it is made
+    block = draft_takeover(chain, {swarm: support})  TAKEOVER alone; the same bytes wherever it is made
     core = chain.core(block_hash(block), view=0)
     certificate = roots(chain).certify(core, {swarm: sign_core(core, root_key, ContentType.TAKEOVER)})
     chain.append(block, certificate)
@@ -32,22 +32,17 @@ operator has to say that there are none, and no node does this by itself.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-from consensus.blocks import Block, Core, RestoreTx, TakeoverTx, decode_tx, encode_tx
+from consensus.blocks import Block, Core, RestoreTx, TakeoverTx, decode_tx
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.reader import Reader, alone
 from consensus.transactions import new_queen_of, restorer
 from consensus.validators import Validator, ValidatorSet
 from wire import cbor, cose, keys
 from wire.errors import BadSignature, Offence, ProtocolViolation
-from wire.ids import PublicKey, SwarmId
+from wire.ids import PublicKey
 from wire.types import ContentType
-
-if TYPE_CHECKING:
-    from consensus.chain import Chain
 
 
 def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[ValidatorSet, ContentType]:
@@ -96,10 +91,3 @@ def is_signed(core: Core, root: PublicKey, signature: bytes, verify: keys.Verify
         cose.check_signature(ContentType.TAKEOVER, raw, root, signature, core.federation, verify)
         return True
     return False
-
-
-def draft(chain: Chain, supports: Mapping[SwarmId, bytes]) -> bytes:
-    """The block by which these take over, each with its queen's statement; raises RemoteError when it may not be."""
-    tx = encode_tx(TakeoverTx(tuple(raw for _, raw in sorted(supports.items()))))
-    chain.check_transaction(tx, time_ms=0)
-    return chain.draft([tx], time_ms=0).block

@@ -44,6 +44,9 @@ MODULES = {
     "bootstrap.takeovers": "bootstrap.identity.takeovers",
     "bootstrap.trace_file": "bootstrap.daemon.trace_file",
     "bootstrap.verifying": "bootstrap.client.verify",
+    "consensus.bft.desk": "consensus.bft.replica_state",
+    "consensus.bft.heard": "consensus.bft.vote_recovery",
+    "consensus.bft.ordering": "consensus.bft.normal_case",
     "mesh.agents.directories": "zenmesh.files",
     "mesh.protocol.admission": "mesh.protocol.members.admission",
     "mesh.protocol.agent_files": "mesh.protocol.work.files",
@@ -118,6 +121,43 @@ MODULES = {
     "mesh.protocol.writer": "mesh.protocol.replication.writer",
 }
 
+# By present module: an old name in it, and the new one, with its module if that is another.
+NAMES = {
+    "chaos.canaries": {
+        "hunt": "chaos.hunting.hunt",
+        "noticed": "chaos.hunting.noticed",
+        "Catch": "chaos.hunting.Catch",
+        "MOST_SEEDS": "chaos.hunting.MOST_SEEDS",
+    },
+    "consensus.bft.normal_case": {"Ordering": "NormalCase"},
+    "consensus.bft.replica_state": {"Desk": "ReplicaState"},
+    "consensus.governance.actions": {"Scene": "ActionContext"},
+    "consensus.history": {"Landmarks": "CheckpointIndex"},
+    "consensus.reader": {"Moment": "HistoricalState"},
+    "consensus.takeover": {"draft": "consensus.chain.draft_takeover"},
+    "mesh.protocol.core.reachability": {"growing_pain": "quorum_loss"},
+    "mesh.protocol.discovery.address_query": {"Seeking": "AddressQuery"},
+    "mesh.protocol.discovery.handshake": {"Greeting": "Handshake"},
+    "mesh.protocol.discovery.state_sync": {"Leaping": "StateSync"},
+    "mesh.protocol.failover.backup": {"Understudy": "BackupQueen"},
+    "mesh.protocol.failover.failure_evidence": {"Charge": "FailureEvidence"},
+    "mesh.protocol.failover.probes": {"Watching": "Probes"},
+    "mesh.protocol.governance.decision_waiters": {"Askers": "DecisionWaiters"},
+    "mesh.protocol.governance.equivocation": {"Witness": "EquivocationDetector"},
+    "mesh.protocol.governance.evidence_pool": {"Docket": "EvidencePool"},
+    "mesh.protocol.governance.replica_driver": {"Deciding": "ReplicaDriver"},
+    "mesh.protocol.governance.vote_recovery": {"Reminding": "VoteRecovery"},
+    "mesh.protocol.node.services": {"Services": "mesh.protocol.node.registry.Services"},
+    "mesh.protocol.peers.addresses": {"Places": "KnownAddresses"},
+    "mesh.protocol.peers.rate_limit": {"Allowance": "RateLimit"},
+    "mesh.protocol.replication.anti_entropy": {"Syncing": "AntiEntropy"},
+    "mesh.protocol.replication.own_log_check": {"Startup": "OwnLogCheck"},
+    "mesh.protocol.replication.quorum_contact": {"Fence": "QuorumContact"},
+    "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
+    "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
+    "wire.errors": {"Overtaken": "Stale"},
+}
+
 
 class _Alias(SourceFileLoader):
     """Loads a module under its old name: both names give the same object."""
@@ -143,11 +183,28 @@ class _Package(SourceFileLoader):
         vars(module)["__getattr__"] = find
 
 
+class _Renaming(SourceFileLoader):
+    """Loads a module, and finds its old names on demand."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        def find(name: str) -> object:
+            if name not in NAMES[self.name]:
+                raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
+            home, _, new = NAMES[self.name][name].rpartition(".")
+            return getattr(import_module(home or self.name), new)
+
+        super().exec_module(module)
+        vars(module)["__getattr__"] = find
+
+
 class _Finder:
-    """Answers for the names in `MODULES`, and for no others."""
+    """Answers for the names in `MODULES` and `NAMES`, and for no others."""
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name in NAMES and (spec := PathFinder.find_spec(name, path)) and spec.origin:
+            spec.loader = _Renaming(name, spec.origin)
+            return spec
         if name not in MODULES:
             return None
         package = PathFinder.find_spec(name, path)

@@ -35,7 +35,7 @@ from bootstrap.home.config import Config, override
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
-from bootstrap.home.stored import limits_of, recovered_of
+from bootstrap.home.stored import limits_of
 from bootstrap.identity.identity import Member, Outsider, intent_fields, load_member, load_standing, names_of
 from bootstrap.run_options import RunOptions
 from mesh.api.metrics import Metrics
@@ -49,7 +49,7 @@ from mesh.protocol.events import DamageFound, Notice
 from mesh.protocol.machine import Machine
 from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
-from mesh.protocol.node.assembly import assemble
+from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.work.commands import GetAgents
 from mesh.runtime import clock

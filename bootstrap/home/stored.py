@@ -6,21 +6,8 @@ from bootstrap.home.home import Home
 from consensus.chain import Chain
 from consensus.genesis import Genesis
 from crdt.owner_log import Limits
-from mesh.protocol.node.assembly import Recovered, load_chain
-from mesh.storage import store
-from mesh.storage.store import Doubt, Store
-
-
-def recovered_of(found: store.Recovered) -> Recovered:
-    """What `Store.open` found."""
-    return Recovered(
-        records=[(record.kind, record.body) for record in found.records],
-        snapshots=found.snapshots,
-        clean_mark=found.clean_body if found.clean else None,
-        cut=bool(found.doubt),
-        torn=found.torn,
-        damaged=found.doubt is Doubt.DAMAGE,
-    )
+from mesh.protocol.node.assembly import load_chain, recovered_of
+from mesh.storage.store import Store
 
 
 def limits_of(genesis: Genesis) -> Limits:

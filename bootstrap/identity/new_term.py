@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import queen, read_key
-from bootstrap.home.stored import limits_of, recovered_of
+from bootstrap.home.stored import limits_of
 from consensus.blocks import TermBumpTx, decode_tx, encode_tx, restore_tx, term_bump_tx
 from consensus.certificates import MemberCert
 from consensus.chain import Chain
@@ -20,7 +20,7 @@ from crdt.ops import Author
 from crdt.replica import Replica
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
-from mesh.protocol.node.assembly import Recovered, load_chain, load_logs
+from mesh.protocol.node.assembly import Recovered, load_chain, load_logs, recovered_of
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
 from mesh.storage.store import Record, Store
 from wire import cbor

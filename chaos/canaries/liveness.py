@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 
@@ -16,5 +17,5 @@ class Sleeping(Rules):
 
     def booted(self, process: Running) -> None:
         doubts = process.node.services.find(AntiEntropy).scheduler
-        doubts.certain = lambda peer: None  # type: ignore[method-assign]
-        doubts.differs = lambda peer, root, now, patient=False: None  # type: ignore[method-assign]
+        plant(doubts.certain, lambda _, peer: None)
+        plant(doubts.differs, lambda _, peer, root, now, patient=False: None)

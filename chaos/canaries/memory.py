@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from chaos.planting import plant
 from chaos.rules import Rules
 
 if TYPE_CHECKING:
@@ -20,10 +21,10 @@ class Hoarding(Rules):
         links = process.node.context.links
         answer_of = links.pong
 
-        def keeping(link: Link, pong: Ping, wall_ms: int, now: Instant) -> bool:
+        def keeping(_: object, link: Link, pong: Ping, wall_ms: int, now: Instant) -> bool:
             before = list(link.clock_offsets_ms)
             known = answer_of(link, pong, wall_ms, now)
             link.clock_offsets_ms[:0] = before[: len(before) + 1 - len(link.clock_offsets_ms)] if known else []
             return known
 
-        links.pong = keeping  # type: ignore[method-assign]
+        plant(links.pong, keeping)

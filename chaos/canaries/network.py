@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from crdt.ops import Author
 from crdt.owner_log import Limits
@@ -23,20 +24,20 @@ if TYPE_CHECKING:
     from chaos.host import Running
 
 
-class _Direct(ReplicaDriver):
+def _direct(
+    driver: ReplicaDriver, swarms: Iterable[SwarmId], channel: Channel, kind: MessageType, body: bytes, out: Outbox
+) -> None:
     """Knows of no carriers."""
-
-    def _send(self, swarms: Iterable[SwarmId], channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
-        links = ((swarm, self._context.links.of_swarm(swarm)) for swarm in swarms)
-        near = [swarm for swarm, link in links if link is not None and carrier_of(link.address) is None]
-        super()._send(near, channel, kind, body, out)
+    links = ((swarm, driver._context.links.of_swarm(swarm)) for swarm in swarms)
+    near = [swarm for swarm, link in links if link is not None and carrier_of(link.address) is None]
+    ReplicaDriver._send(driver, near, channel, kind, body, out)
 
 
 class Shortsighted(Rules):
     """What queens say to decide travels over direct links alone."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(ReplicaDriver).__class__ = _Direct
+        plant(process.node.services.find(ReplicaDriver)._send, _direct)
 
 
 class Attaching(Rules):
@@ -51,39 +52,35 @@ class Queueing(Rules):
     overtaking = False
 
 
-class _Single(Staging):
+def _single(
+    staging: Staging, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None
+) -> None:
     """One place for each log, whoever brings it."""
-
-    def add(self, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None) -> None:
-        if stream is not None and min(entries, default=b"\xff") <= (self.last_path(author) or b""):
-            raise ProtocolViolation("streamed entries that do not ascend")
-        super().add(author, entries, limits, stream)
+    if stream is not None and min(entries, default=b"\xff") <= (staging.last_path(author) or b""):
+        raise ProtocolViolation("streamed entries that do not ascend")
+    Staging.add(staging, author, entries, limits, stream)
 
 
-class _Unshared(Shares):
+def _unshared(shares: Shares, author: Author, session: object = None) -> bool:
     """Every session brings every log."""
-
-    def free(self, author: Author, session: object = None) -> bool:
-        return True
+    return True
 
 
 class Mingling(Rules):
     """What several peers send of one log is taken for the words of each."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(AntiEntropy)._staging.__class__ = _Single
-        process.node.services.find(AntiEntropy)._shares.__class__ = _Unshared
+        plant(process.node.services.find(AntiEntropy)._staging.add, _single)
+        plant(process.node.services.find(AntiEntropy)._shares.free, _unshared)
 
 
-class _Loyal(Dialer):
+def _loyal(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
     """Asks the carrier of the last link, whatever became of it."""
-
-    def _ways(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        return (through(contact.carrier),) if contact.carrier else super()._ways(peer, contact)
+    return (through(contact.carrier),) if contact.carrier else Dialer._ways(dialer, peer, contact)
 
 
 class Loyal(Rules):
     """Who was carried once is carried by the same member for ever."""
 
     def booted(self, process: Running) -> None:
-        process.node.context.dialer.__class__ = _Loyal
+        plant(process.node.context.dialer._ways, _loyal)

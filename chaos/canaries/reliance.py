@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from consensus.blocks import BallotTx, decode_tx
 from consensus.governance.proposals import peek_ballot
@@ -17,34 +18,29 @@ if TYPE_CHECKING:
     from chaos.host import Running
 
 
-class _Meek(OwnLogCheck):
+def _meek(check: OwnLogCheck, now: Instant) -> None:
     """Waits for whatever somebody claims to have."""
-
-    def _forget_claims(self, now: Instant) -> None:
-        pass
 
 
 class Meek(Rules):
     """A claim that nobody shows keeps a queen from signing, for as long as she runs."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(OwnLogCheck).__class__ = _Meek
+        plant(process.node.services.find(OwnLogCheck)._forget_claims, _meek)
 
 
-class _Sure(ReplicaDriver):
+def _sure(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
     """Takes what it knows for all that there is."""
-
-    def on_transaction(self, tx: bytes, now: Instant, out: Outbox) -> bool:
-        body = decode_tx(tx)
-        ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
-        known = None if ballot is None else self._context.chain.standing.open.get(ballot.proposal)
-        if ballot is not None and known is not None and known.proposal.hash != ballot.proposal_hash:
-            raise ProtocolViolation("a ballot on another proposal under this id")
-        return super().on_transaction(tx, now, out)
+    body = decode_tx(tx)
+    ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
+    known = None if ballot is None else driver._context.chain.standing.open.get(ballot.proposal)
+    if ballot is not None and known is not None and known.proposal.hash != ballot.proposal_hash:
+        raise ProtocolViolation("a ballot on another proposal under this id")
+    return ReplicaDriver.on_transaction(driver, tx, now, out)
 
 
 class Sure(Rules):
     """A ballot on a proposal that a node was not shown is an offence of the voter."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(ReplicaDriver).__class__ = _Sure
+        plant(process.node.services.find(ReplicaDriver).on_transaction, _sure)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from crdt.ops import Author
 from crdt.owner_log import OwnerLog, Undo
@@ -16,11 +17,9 @@ if TYPE_CHECKING:
     from chaos.host import Running
 
 
-class _Hoard(OwnerLog):
+def _hoard(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:
     """A log in which what was put stays."""
-
-    def _change(self, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:
-        return super()._change([op for op in ops if effect_of(op)[1]], seq, hlc)
+    return OwnerLog._change(log, [op for op in ops if effect_of(op)[1]], seq, hlc)
 
 
 class Forgetful(Rules):
@@ -30,14 +29,14 @@ class Forgetful(Rules):
         replica = process.node.context.replica
         room_for = replica.room_for
 
-        def hoard(author: Author) -> OwnerLog:
+        def hoard(_: object, author: Author) -> OwnerLog:
             log = room_for(author)
-            log.__class__ = _Hoard
+            plant(log._change, _hoard)
             return log
 
-        replica.room_for = hoard  # type: ignore[method-assign]
+        plant(replica.room_for, hoard)
         for log in replica.logs.values():
-            log.__class__ = _Hoard
+            plant(log._change, _hoard)
 
 
 class Repeating(Rules):
@@ -47,9 +46,9 @@ class Repeating(Rules):
         replica = process.node.context.replica
         receive = replica.receive
 
-        def gullible(raw: bytes) -> Receipt:
+        def gullible(_: object, raw: bytes) -> Receipt:
             receipt = receive(raw)
             known = receipt.status is ReceiptStatus.DUPLICATE
             return replace(receipt, status=ReceiptStatus.APPLIED) if known else receipt
 
-        replica.receive = gullible  # type: ignore[method-assign]
+        plant(replica.receive, gullible)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.failover.backup import BackupQueen
 
@@ -16,11 +17,11 @@ class Undead(Rules):
 
     def booted(self, process: Running) -> None:
         chain = process.node.context.chain
-        chain.close_of = lambda swarm, term: None  # type: ignore[method-assign]
+        plant(chain.close_of, lambda _, swarm, term: None)
 
 
 class Shy(Rules):
     """A backup never takes over."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(BackupQueen)._take_over = lambda *arguments: None  # type: ignore[method-assign]
+        plant(process.node.services.find(BackupQueen)._take_over, lambda _, *arguments: None)

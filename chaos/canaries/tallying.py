@@ -6,6 +6,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from consensus.blocks import BallotTx, Block, decode_tx
 from consensus.chain import Chain
@@ -24,29 +25,25 @@ _BOAST = 1_000
 _BOASTER = "s1"
 
 
-class _Otherwise(Chain):
-    """A chain whose blocks take other steps."""
+def _step_by(chain: Chain, kind: type[Step]) -> None:
+    """Let the blocks of `chain` take steps of another kind."""
 
-    step: type[Step] = Step
-
-    def next_step(self, time_ms: int) -> Step:
-        step = self._step(max(time_ms, self.time_ms + 1))
+    def next_step(chain: Chain, time_ms: int) -> Step:
+        step = kind(chain.state, chain.height + 1, max(time_ms, chain.time_ms + 1), chain._context)
         step.expire()
         return step
 
-    def _judge(self, block: Block, digest: Digest) -> State:
-        known = self._judged.get(digest)
-        if known is None:
-            step = self._step(block.time_ms)
-            step.expire()
+    def judged(chain: Chain, block: Block, digest: Digest) -> State:
+        if digest not in chain._judged:
+            step = next_step(chain, block.time_ms)
             for raw in block.txs:
                 step.transact(raw)
             step.tally()
-            known = self._judged[digest] = step.done()
-        return known
+            chain._judged[digest] = step.done()
+        return chain._judged[digest]
 
-    def _step(self, time_ms: int) -> Step:
-        return self.step(self.state, self.height + 1, time_ms, self._context)
+    plant(chain.next_step, next_step)
+    plant(chain._judge, judged)
 
 
 class _Patient(Step):
@@ -60,15 +57,11 @@ class _Patient(Step):
         super().expire()
 
 
-class _Unpunctual(_Otherwise):
-    step = _Patient
-
-
 class Unpunctual(Rules):
     """A ballot counts after the deadline of its proposal."""
 
     def booted(self, process: Running) -> None:
-        process.node.context.chain.__class__ = _Unpunctual
+        _step_by(process.node.context.chain, _Patient)
 
 
 class _Believing(Step):
@@ -101,15 +94,11 @@ class _Believing(Step):
 _CLAIMS: dict[tuple[bytes, SwarmId], int] = {}  # of ballots, wherever they were read
 
 
-class _Gullible(_Otherwise):
-    step = _Believing
-
-
 class Gullible(Rules):
     """What a ballot weighs is what it says; and one queen boasts."""
 
     def booted(self, process: Running) -> None:
-        process.node.context.chain.__class__ = _Gullible
+        _step_by(process.node.context.chain, _Believing)
         if process.host.name == _BOASTER:
             voting: Any = process.node.services.find(Voting)
             deciding = voting._driver

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from msgspec import structs
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from crdt.replica import Receipt
 from crdt.sync.messages import Hello, VectorRow, Want, Wants
@@ -36,31 +37,30 @@ class Timeless(Rules):
         replica, clock = process.node.context.replica, process.node.services.find(Writer)._clock
         receive = replica.receive
 
-        def adopting(raw: bytes) -> Receipt:
+        def adopting(_: object, raw: bytes) -> Receipt:
             receipt = receive(raw)
             head = replica.head(receipt.author)
             clock.observe(0 if head is None else head.hlc)
             return receipt
 
-        replica.receive = adopting  # type: ignore[method-assign]
+        plant(replica.receive, adopting)
 
 
-class _Numb(SyncSession):
-    """A session in which logs of one length are one log, as far as is compared and as far as is served."""
+def _numb_hello(session: SyncSession, hello: Hello) -> None:
+    SyncSession._on_hello(session, structs.replace(hello, rows=tuple(_taken(session, row) for row in hello.rows)))
 
-    def _on_hello(self, hello: Hello) -> None:
-        super()._on_hello(structs.replace(hello, rows=tuple(map(self._taken, hello.rows))))
 
-    def _on_message(self, message: _Heard) -> list[SyncEvent]:
-        if isinstance(message, Wants):
-            message = structs.replace(message, wants=tuple(map(self._taken, message.wants)))
-        return super()._on_message(message)
+def _numb_message(session: SyncSession, message: _Heard) -> list[SyncEvent]:
+    if isinstance(message, Wants):
+        message = structs.replace(message, wants=tuple(_taken(session, want) for want in message.wants))
+    return SyncSession._on_message(session, message)
 
-    def _taken(self, said: Said) -> Said:
-        """What a peer said of a log, with our hash at that place."""
-        log = self._replica.logs.get(said.author)
-        mine = log.head_at(said.seq) if log is not None else None
-        return said if mine is None else structs.replace(said, hash=mine.hash)
+
+def _taken(session: SyncSession, said: Said) -> Said:
+    """What a peer said of a log, with our hash at that place."""
+    log = session._replica.logs.get(said.author)
+    mine = log.head_at(said.seq) if log is not None else None
+    return said if mine is None else structs.replace(said, hash=mine.hash)
 
 
 class Numb(Rules):
@@ -70,9 +70,10 @@ class Numb(Rules):
         syncing = process.node.services.find(AntiEntropy)
         prepared = syncing._prepared
 
-        def numb(peer: PeerId, now: Instant) -> _Active:
+        def numb(_: object, peer: PeerId, now: Instant) -> _Active:
             active = prepared(peer, now)
-            active.session.__class__ = _Numb
+            plant(active.session._on_hello, _numb_hello)
+            plant(active.session._on_message, _numb_message)
             return active
 
-        syncing._prepared = numb  # type: ignore[method-assign]
+        plant(syncing._prepared, numb)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar
 
+from chaos.planting import plant
 from chaos.rules import Rules
 from consensus.bft.messages import Phase
-from consensus.bft.ordering import NormalCase
+from consensus.bft.normal_case import NormalCase
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.replica import Replica
 from consensus.bft.safety import SafetyRules
@@ -43,19 +44,15 @@ class Hasty(Rules):
             yield Commit(compact=None, records=late, rest=())
 
 
-class _Careless(Elections):
+def _careless(elections: Elections, changes: Iterable[Change]) -> Plan:
     """A view is bound to nothing."""
-
-    def plan(self, changes: Iterable[Change]) -> Plan:
-        return replace(super().plan(changes), forced=None)
+    return replace(Elections.plan(elections, changes), forced=None)
 
 
-class _Heedless(Views):
+def _heedless(views: Views) -> None:
     """Remains careless in all epochs that follow."""
-
-    def begin_epoch(self) -> None:
-        super().begin_epoch()
-        self._elections.__class__ = _Careless
+    Views.begin_epoch(views)
+    plant(views._elections.plan, _careless)
 
 
 class Oblivious(Rules):
@@ -63,29 +60,25 @@ class Oblivious(Rules):
 
     def booted(self, process: Running) -> None:
         views = process.node.services.find(ReplicaDriver).replica._views
-        views.__class__ = _Heedless
-        views._elections.__class__ = _Careless
+        plant(views.begin_epoch, _heedless)
+        plant(views._elections.plan, _careless)
 
 
-class _Lax(SafetyRules):
+def _lax(rules: SafetyRules, phase: Phase, core: Core) -> bool:
     """Views that were left are not over."""
-
-    def allows(self, phase: Phase, core: Core) -> bool:
-        return core.epoch == self.epoch and self.voted(phase, core.view, core.height) in (None, core.block_hash)
+    return core.epoch == rules.epoch and rules.voted(phase, core.view, core.height) in (None, core.block_hash)
 
 
-class _Stubborn(NormalCase):
+def _stubborn(normal_case: NormalCase, now: Instant) -> None:
     """A quorum that prepared in a view that was left is still answered."""
-
-    def count(self, now: Instant) -> None:
-        desk = self._desk
-        for view in desk.votes.views(Phase.PREPARE, desk.height):
-            agreed = desk.agreed(Phase.PREPARE, view)
-            if view < desk.view and agreed and desk.rules.voted(Phase.COMMIT, view, desk.height) is None:
-                block = desk.round.bodies.get(Digest(agreed[0].block_hash))
-                if block is not None:
-                    self._cast(Phase.COMMIT, agreed[0], desk.rules.commit(agreed[0], agreed[1], block))
-        super().count(now)
+    state = normal_case._state
+    for view in state.votes.views(Phase.PREPARE, state.height):
+        agreed = state.agreed(Phase.PREPARE, view)
+        if view < state.view and agreed and state.rules.voted(Phase.COMMIT, view, state.height) is None:
+            block = state.round.bodies.get(Digest(agreed[0].block_hash))
+            if block is not None:
+                normal_case._cast(Phase.COMMIT, agreed[0], state.rules.commit(agreed[0], agreed[1], block))
+    NormalCase.count(normal_case, now)
 
 
 class Clinging(Rules):
@@ -93,24 +86,22 @@ class Clinging(Rules):
 
     def booted(self, process: Running) -> None:
         replica = process.node.services.find(ReplicaDriver).replica
-        replica._ordering.__class__ = _Stubborn
-        replica._desk.rules.__class__ = _Lax
+        plant(replica._normal_case.count, _stubborn)
+        plant(replica._state.rules.allows, _lax)
 
 
-class _Tired(Pacemaker):
+def _tired(pacemaker: Pacemaker, took: int | None) -> None:
     """What failed once makes all views longer, for ever."""
-
-    def decided(self, took: int | None) -> None:
-        failed = self.failed
-        super().decided(took)
-        self.failed = failed
+    failed = pacemaker.failed
+    Pacemaker.decided(pacemaker, took)
+    pacemaker.failed = failed
 
 
 class Dragging(Rules):
     """The timer of views never begins anew."""
 
     def booted(self, process: Running) -> None:
-        process.node.services.find(ReplicaDriver).replica._desk.pacemaker.__class__ = _Tired
+        plant(process.node.services.find(ReplicaDriver).replica._state.pacemaker.decided, _tired)
 
 
 # who decides
@@ -123,21 +114,20 @@ class _OneLess(QuorumRule):
         return weight > 0 and super().reached(weight + 1, total)
 
 
-class _Lenient(Chain):
+def _lenient(chain: Chain) -> ValidatorSet:
     """Asks for one weight less than a quorum."""
-
-    def validators(self) -> ValidatorSet:
-        found = super().validators()
-        return replace(found, rule=_OneLess(found.rule.setting, found.rule.members))
+    found = Chain.validators(chain)
+    return replace(found, rule=_OneLess(found.rule.setting, found.rule.members))
 
 
 class Undercounting(Rules):
     """One weight less than a quorum decides."""
 
     def booted(self, process: Running) -> None:
-        _take_over(process, _Lenient)
+        _count_by(process, _lenient)
 
 
+@dataclass(frozen=True, kw_only=True)
 class _Near(ValidatorSet):
     """Whoever is out of reach does not count."""
 
@@ -147,20 +137,6 @@ class _Near(ValidatorSet):
     def total(self) -> int:
         near = self.reachable()
         return max(1, sum(voter.weight for voter in self.validators if voter.swarm in near))
-
-
-class _Shrinking(Chain):
-    """Counts those in reach."""
-
-    reachable: Callable[[], set[SwarmId]]
-
-    def validators(self) -> ValidatorSet:
-        found = super().validators()
-        if not self.governed:
-            return found
-        near = _Near(found.epoch, found.validators, found.rule, 0)
-        near.__dict__["reachable"] = self.reachable
-        return near
 
 
 class Splitting(Rules):
@@ -173,27 +149,22 @@ class Splitting(Rules):
             linked = {link.swarm for link in context.links.members() if link.swarm is not None}
             return linked | {context.me.swarm}
 
-        context.chain.__dict__["reachable"] = reachable
-        _take_over(process, _Shrinking)
+        def near(chain: Chain) -> ValidatorSet:
+            found = Chain.validators(chain)
+            return (
+                _Near(found.epoch, found.validators, found.rule, 0, reachable=reachable) if chain.governed else found
+            )
+
+        _count_by(process, near)
 
 
-class _Stale(Chain):
-    """Who voted in the epoch before certifies."""
+def _stale_core(chain: Chain, digest: Digest, view: int) -> Core:
+    return Core(chain.federation_id, chain.validators().epoch, view, chain.height + 1, digest)
 
-    sets: list[ValidatorSet]
 
-    def validators(self) -> ValidatorSet:
-        found = super().validators()
-        if found.epoch != self.sets[-1].epoch:
-            self.sets.append(found)
-        return self.sets[-2] if len(self.sets) > 1 and self.governed else found
-
-    def core(self, digest: Digest, view: int) -> Core:
-        return Core(self.federation_id, self.validators().epoch, view, self.height + 1, digest)
-
-    def _check_certificate(self, at: Reader, block: Block, digest: Digest, certificate: bytes) -> None:
-        validators, content = certifiers(at, block, self._verify)
-        validators.open(certificate, content, self.federation_id, self._verify)
+def _any_epoch(chain: Chain, at: Reader, block: Block, digest: Digest, certificate: bytes) -> None:
+    validators, content = certifiers(at, block, chain._verify)
+    validators.open(certificate, content, chain.federation_id, chain._verify)
 
 
 class Belated(Rules):
@@ -201,13 +172,22 @@ class Belated(Rules):
 
     def booted(self, process: Running) -> None:
         chain = process.node.context.chain
-        chain.__dict__["sets"] = [chain.validators()]
-        _take_over(process, _Stale)
+        sets = [chain.validators()]
+
+        def earlier(chain: Chain) -> ValidatorSet:
+            found = Chain.validators(chain)
+            if found.epoch != sets[-1].epoch:
+                sets.append(found)
+            return sets[-2] if len(sets) > 1 and chain.governed else found
+
+        plant(chain.core, _stale_core)
+        plant(chain._check_certificate, _any_epoch)
+        _count_by(process, earlier)
 
 
-def _take_over(process: Running, chain: type[Chain]) -> None:
-    """The node's chain is of another kind, and its replica counts by that from now on."""
-    process.node.context.chain.__class__ = chain
+def _count_by(process: Running, validators: Callable[[Chain], ValidatorSet]) -> None:
+    """The node's chain names other validators, and its replica counts by them from now on."""
+    plant(process.node.context.chain.validators, validators)
     replica: Replica = process.node.services.find(ReplicaDriver).replica
-    desk = replica._desk
-    desk.validators = desk.votes.validators = replica._views._elections._validators = desk.chain.validators()
+    state = replica._state
+    state.validators = state.votes.validators = replica._views._elections._validators = state.chain.validators()

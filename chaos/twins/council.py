@@ -13,9 +13,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from chaos.colony import TERM, Home, found
+from chaos.planting import plant_again
 from chaos.rules import Rules
-from consensus.bft.desk import ReplicaConfig
 from consensus.bft.replica import Replica
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
 from consensus.blocks import ProposalTx, encode_tx
 from consensus.chain import Chain
@@ -88,7 +89,7 @@ class Council:
     def copy_of(self, chain: Chain) -> Chain:
         """A chain to go on with, by the same rules."""
         copy = chain.copy(self.verify)
-        copy.__class__ = chain.__class__
+        plant_again(chain, copy)
         return copy
 
     def wish(self, process: int) -> bytes:

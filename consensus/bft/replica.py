@@ -19,9 +19,7 @@ from __future__ import annotations
 
 import msgspec
 
-from consensus.bft.desk import ReplicaConfig, ReplicaState, Round
 from consensus.bft.effects import Blame, Effect, Submit
-from consensus.bft.heard import remembered
 from consensus.bft.messages import (
     MAX_HEARD,
     CertificateNews,
@@ -32,9 +30,11 @@ from consensus.bft.messages import (
     Vote,
     open_core,
 )
-from consensus.bft.ordering import NormalCase
+from consensus.bft.normal_case import NormalCase
+from consensus.bft.replica_state import ReplicaConfig, ReplicaState, Round
 from consensus.bft.safety import SafetyRules, Signed
 from consensus.bft.views import Views
+from consensus.bft.vote_recovery import remembered
 from consensus.chain import Chain
 from consensus.validators import Validator, ValidatorSet
 from wire import cbor, keys
@@ -61,9 +61,9 @@ class Replica:
     def __init__(
         self, chain: Chain, me: SwarmId, rules: SafetyRules, config: ReplicaConfig, verify: keys.Verify
     ) -> None:
-        self._desk = ReplicaState(chain, me, rules, config, verify)
-        self._ordering = NormalCase(self._desk)
-        self._views = Views(self._desk)
+        self._state = ReplicaState(chain, me, rules, config, verify)
+        self._normal_case = NormalCase(self._state)
+        self._views = Views(self._state)
         self._height = chain.height
         self._repeat_at: Instant | None = None
         self._judged_at: tuple[int, int, bool] | None = None  # where what is held was judged last
@@ -74,37 +74,37 @@ class Replica:
     @property
     def view(self) -> int:
         """The view that this replica is in, or wants to be in."""
-        return self._desk.view
+        return self._state.view
 
     @property
     def entered(self) -> bool:
         """The present view's leader may propose: no change of view is under way."""
-        return self._desk.entered
+        return self._state.entered
 
     @property
     def voting(self) -> bool:
         """This queen has her swarm's vote in the present epoch, and uses it."""
-        return self._desk.voting
+        return self._state.voting
 
     @property
     def abstains(self) -> bool:
         """It signs nothing."""
-        return self._desk.abstains
+        return self._state.abstains
 
     @property
     def validators(self) -> ValidatorSet:
         """Of the present epoch."""
-        return self._desk.validators
+        return self._state.validators
 
     @property
     def patience(self) -> int:
         """How long a view gets that has no failed one before it, in microseconds."""
-        return self._desk.pacemaker.base
+        return self._state.pacemaker.base
 
     @property
     def pending(self) -> int:
         """Transactions that wait to be ordered."""
-        return len(self._desk.pool)
+        return len(self._state.pool)
 
     @property
     def opening(self) -> bytes | None:
@@ -113,32 +113,32 @@ class Replica:
 
     def records(self) -> list[bytes]:
         """What we signed that must survive a restart, in order."""
-        return self._desk.rules.records()
+        return self._state.rules.records()
 
     def leader(self, ahead: int = 0) -> Validator:
         """Who proposes next in this view, or `ahead` views later."""
-        return self._desk.leader(ahead)
+        return self._state.leader(ahead)
 
     def waits_for(self, tx: bytes, time_ms: int) -> bool:
         """`tx` is here, not ordered yet, and still may be at `time_ms` of the chain."""
-        if tx in self._desk.pool:
-            self._desk.pool.renew(time_ms)
-        return tx in self._desk.pool
+        if tx in self._state.pool:
+            self._state.pool.renew(time_ms)
+        return tx in self._state.pool
 
     def heard_of(self, peer: SwarmId) -> list[bytes]:
         """What a validator said here of what is not decided yet, under its seal."""
-        return [*self._views.change_of(peer), *self._desk.votes.of(peer)][:MAX_HEARD]
+        return [*self._views.change_of(peer), *self._state.votes.of(peer)][:MAX_HEARD]
 
     def remembers(self, statement: bytes) -> bool:
         """A vote or change of view under our own seal is known here, or binds nobody any more. Raises RemoteError for
         one that is forged or something else."""
-        return remembered(statement, self._desk.rules, self._desk.chain, self._desk.verify)
+        return remembered(statement, self._state.rules, self._state.chain, self._state.verify)
 
     # events
 
     def abstain(self, abstains: bool) -> None:
         """Sign nothing, whatever comes, while `abstains`. It follows the chain all the same."""
-        self._desk.abstains = abstains
+        self._state.abstains = abstains
 
     def submit(self, tx: bytes, now: Instant, wall_ms: int) -> list[Effect]:
         """A transaction to be ordered.
@@ -147,7 +147,7 @@ class Replica:
             RemoteError: it can be in no block that follows.
             Overloaded: too many wait.
         """
-        self._desk.pool.add(tx, now, self._desk.chain.clock(now, wall_ms))
+        self._state.pool.add(tx, now, self._state.chain.clock(now, wall_ms))
         return self._done(now, wall_ms)
 
     def receive(self, sender: SwarmId, message: MessageType, body: bytes, now: Instant, wall_ms: int) -> list[Effect]:
@@ -157,17 +157,17 @@ class Replica:
             try:
                 self._dispatch(sender, message, body, now, wall_ms)
             except RemoteError as error:
-                self._desk.add(Blame(sender, error))
+                self._state.add(Blame(sender, error))
         return self._done(now, wall_ms)
 
     def met(self, peer: SwarmId) -> list[Effect]:
         """A link to a validator stands anew: say again what matters there."""
-        desk = self._desk
-        if self.voting and desk.validators.position(peer) is not None:
+        state = self._state
+        if self.voting and state.validators.position(peer) is not None:
             for signed in self._said():
-                desk.say(signed, peer)
+                state.say(signed, peer)
             self._views.show(peer)
-        return desk.take()
+        return state.take()
 
     def chain_grew(self, now: Instant, wall_ms: int) -> list[Effect]:
         """Blocks came by another way."""
@@ -176,12 +176,12 @@ class Replica:
     def tick(self, now: Instant, wall_ms: int) -> list[Effect]:
         """What is due by `now`."""
         self._follow(now, wall_ms)
-        desk = self._desk
+        state = self._state
         if self.voting:
-            if desk.pacemaker.due(now):
-                time_ms = desk.chain.clock(now, wall_ms)
-                desk.pool.renew(time_ms)  # what can be no more is no reason to leave
-                if desk.busy(time_ms):
+            if state.pacemaker.due(now):
+                time_ms = state.chain.clock(now, wall_ms)
+                state.pool.renew(time_ms)  # what can be no more is no reason to leave
+                if state.busy(time_ms):
                     self._views.give_up(now)
             if self._repeat_at is not None and now >= self._repeat_at:
                 self._repeat_at = None
@@ -192,9 +192,9 @@ class Replica:
         """When `tick` has something to do."""
         if not self.voting:
             return None
-        due = [self._desk.pacemaker.deadline, self._repeat_at, self._ordering.batch_deadline()]
-        expiry_ms = self._desk.chain.state.next_expiry_ms()
-        time_ms = self._desk.chain.clock(now, wall_ms)
+        due = [self._state.pacemaker.deadline, self._repeat_at, self._normal_case.batch_deadline()]
+        expiry_ms = self._state.chain.state.next_expiry_ms()
+        time_ms = self._state.chain.clock(now, wall_ms)
         if expiry_ms is not None and expiry_ms > time_ms:
             due.append(now + (expiry_ms - time_ms) * 1_000)
         return min((at for at in due if at is not None), default=None)
@@ -204,17 +204,17 @@ class Replica:
     @property
     def _place(self) -> tuple[int, int, bool]:
         """Where we stand: what can be judged depends on it alone."""
-        return self._desk.chain.height, self._desk.view, self._desk.entered
+        return self._state.chain.height, self._state.view, self._state.entered
 
     def _dispatch(self, sender: SwarmId, kind: MessageType, body: bytes, now: Instant, wall_ms: int) -> None:
         match cbor.decode_as(body, BODIES[kind]):
             case PrePrepare() as message:
-                self._ordering.on_pre_prepare(sender, message, body, now, wall_ms)
+                self._normal_case.on_pre_prepare(sender, message, body, now, wall_ms)
             case Vote() as message:
                 phase = Phase.PREPARE if kind is MessageType.PREPARE else Phase.COMMIT
-                self._ordering.on_vote(sender, phase, message, now)
+                self._normal_case.on_vote(sender, phase, message, now)
             case CertificateNews() as message:
-                self._ordering.on_certificate(sender, message, now)
+                self._normal_case.on_certificate(sender, message, now)
             case ViewChange() as message:
                 self._views.on_view_change(sender, message, now)
             case message:
@@ -223,45 +223,45 @@ class Replica:
 
     def _done(self, now: Instant, wall_ms: int) -> list[Effect]:
         """After every event: go on as far as it leads, mind the timers, hand the effects out."""
-        desk = self._desk
+        state = self._state
         place = None
         while place != (place := self._place):
             self._follow(now, wall_ms)
             if self.voting:
                 self._views.elect(now)
-                self._ordering.propose(now, wall_ms)
+                self._normal_case.propose(now, wall_ms)
                 self._release(now, wall_ms)
-                self._ordering.count(now)
-        pending = self.voting and desk.busy(desk.chain.clock(now, wall_ms))
-        desk.pacemaker.work(pending, now)
+                self._normal_case.count(now)
+        pending = self.voting and state.busy(state.chain.clock(now, wall_ms))
+        state.pacemaker.work(pending, now)
         if not pending:
             self._repeat_at = None
         elif self._repeat_at is None:
             size = sum(len(signed.body) for signed in self._said())
-            self._repeat_at = now + desk.config.pause(size)
-        return desk.take()
+            self._repeat_at = now + state.config.pause(size)
+        return state.take()
 
     def _follow(self, now: Instant, wall_ms: int) -> None:
         """The chain grew: what is about decided heights is over, and another set of voters begins anew."""
-        desk = self._desk
-        if self._height == desk.chain.height:
+        state = self._state
+        if self._height == state.chain.height:
             return
-        self._height = desk.chain.height
-        if desk.validators.epoch != desk.chain.epoch:
-            desk.begin_epoch()
+        self._height = state.chain.height
+        if state.validators.epoch != state.chain.epoch:
+            state.begin_epoch()
             self._views.begin_epoch()
-        desk.rules.decided(self._height)
-        desk.votes.decided(self._height)
-        desk.round = Round()
-        desk.pacemaker.decided(None)
-        desk.pool.renew(desk.chain.clock(now, wall_ms))
+        state.rules.decided(self._height)
+        state.votes.decided(self._height)
+        state.round = Round()
+        state.pacemaker.decided(None)
+        state.pool.renew(state.chain.clock(now, wall_ms))
 
     def _release(self, now: Instant, wall_ms: int) -> None:
         """Once we stand elsewhere, judge anew what was held. What turns out wrong is dropped: it was not said now."""
         if self._judged_at == self._place:
             return
         self._judged_at = self._place
-        for sender, kind, body in self._desk.held.take():
+        for sender, kind, body in self._state.held.take():
             try:
                 self._dispatch(sender, kind, body, now, wall_ms)
             except RemoteError:
@@ -270,9 +270,9 @@ class Replica:
     def _said(self) -> list[Signed]:
         """What we signed that others may still need. In a view that has begun nobody calls for it any more: each who
         heard that would show how it began. `Views.show` tells that, once."""
-        desk = self._desk
-        over = (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW) if desk.entered else ()
-        return [signed for signed in desk.rules.said(desk.height) if signed.message not in over]
+        state = self._state
+        over = (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW) if state.entered else ()
+        return [signed for signed in state.rules.said(state.height) if signed.message not in over]
 
     def _repeat(self, now: Instant) -> None:
         """Nothing was decided for a while: somebody may have missed what we said, or the leader what we wait for. Who
@@ -280,29 +280,29 @@ class Replica:
 
         A VIEW_CHANGE may hold a block, and everybody says one to everybody. The leader begins the view with it; the
         others only count it, and hear it again more and more rarely."""
-        desk, leader = self._desk, self._desk.leader().swarm
-        times = desk.round.repeated[desk.view] = desk.round.repeated.get(desk.view, 0) + 1
+        state, leader = self._state, self._state.leader().swarm
+        times = state.round.repeated[state.view] = state.round.repeated.get(state.view, 0) + 1
         for signed in self._said():
             rare = signed.message is MessageType.VIEW_CHANGE and times not in FOR_ALL
-            desk.say(signed, leader if rare else None)
-        if leader == desk.me:
+            state.say(signed, leader if rare else None)
+        if leader == state.me:
             self._views.show()
             return
-        handed = desk.round.handed
-        late = [tx for tx in desk.pool.overdue(now - desk.config.repeat) if (desk.view, tx) not in handed]
-        for tx in late[: desk.config.submit_again]:
-            handed[desk.view, tx] = None
-            desk.add(Submit(tx, leader))
+        handed = state.round.handed
+        late = [tx for tx in state.pool.overdue(now - state.config.repeat) if (state.view, tx) not in handed]
+        for tx in late[: state.config.submit_again]:
+            handed[state.view, tx] = None
+            state.add(Submit(tx, leader))
 
     def _resume(self) -> None:
         """After a restart: what we signed at this height counts again."""
-        desk = self._desk
-        for signed in desk.rules.said(desk.height):
+        state = self._state
+        for signed in state.rules.said(state.height):
             if signed.message in (MessageType.PREPARE, MessageType.COMMIT):
                 vote = cbor.decode_as(signed.body, Vote)
                 phase = Phase.PREPARE if signed.message is MessageType.PREPARE else Phase.COMMIT
-                desk.book(phase, open_core(vote.core, desk.federation), desk.me, vote.signature)
-        desk.round.bodies.update(desk.rules.bodies())
+                state.book(phase, open_core(vote.core, state.federation), state.me, vote.signature)
+        state.round.bodies.update(state.rules.bodies())
         self._views.resume()
-        desk.round.proposal = desk.rules.voted(Phase.PREPARE, desk.view, desk.height)
-        desk.take()
+        state.round.proposal = state.rules.voted(Phase.PREPARE, state.view, state.height)
+        state.take()

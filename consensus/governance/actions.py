@@ -177,76 +177,76 @@ class Action:
     effect: Callable[[ActionContext, Any], Changed]
 
 
-def _directive(scene: ActionContext, details: AllocateAgents | PreemptLease) -> Changed:
+def _directive(context: ActionContext, details: AllocateAgents | PreemptLease) -> Changed:
     if isinstance(details, AllocateAgents):
         for swarm in (details.lender, details.borrower):
-            _member(scene, swarm)
-    directive = Directive(action=type(details).__name__, details=encode_details(details), time_ms=scene.time_ms)
-    return scene.membership, scene.standing.directed(scene.proposal, directive)
+            _member(context, swarm)
+    directive = Directive(action=type(details).__name__, details=encode_details(details), time_ms=context.time_ms)
+    return context.membership, context.standing.directed(context.proposal, directive)
 
 
-def _priority(scene: ActionContext, details: SetPriority) -> Changed:
-    return scene.membership, scene.standing.prioritized((details.kind, details.target), details.priority.value)
+def _priority(context: ActionContext, details: SetPriority) -> Changed:
+    return context.membership, context.standing.prioritized((details.kind, details.target), details.priority.value)
 
 
-def _admit(scene: ActionContext, details: Admit) -> Changed:
-    cert = parse_member_cert(bytes.fromhex(details.certificate), scene.federation, scene.verify)
-    if cert.body.not_after_ms <= scene.time_ms:
+def _admit(context: ActionContext, details: Admit) -> Changed:
+    cert = parse_member_cert(bytes.fromhex(details.certificate), context.federation, context.verify)
+    if cert.body.not_after_ms <= context.time_ms:
         raise ProtocolViolation("the certificate has expired: make a new one with `zenmesh join`")
     inviter = None if details.inviter is None else SwarmId(bytes.fromhex(details.inviter))
-    weight = 1 if scene.standing.bounds_invitations else None
-    return scene.membership.join(cert, MemberState.LEARNER, inviter, None, weight), scene.standing
+    weight = 1 if context.standing.bounds_invitations else None
+    return context.membership.join(cert, MemberState.LEARNER, inviter, None, weight), context.standing
 
 
-def _expel(scene: ActionContext, details: Expel) -> Changed:
+def _expel(context: ActionContext, details: Expel) -> Changed:
     if not details.with_invited:
-        return scene.membership.put(_member(scene, details.swarm).swarm, MemberState.EXPELLED), scene.standing
-    if details.swarm == scene.creator.hex():
+        return context.membership.put(_member(context, details.swarm).swarm, MemberState.EXPELLED), context.standing
+    if details.swarm == context.creator.hex():
         raise ProtocolViolation("the creator brought in the first members: expel it alone, or them one by one")
-    group = _expelled_with(scene, details)
+    group = _expelled_with(context, details)
     if not group:
         raise ProtocolViolation(f"neither {details.swarm} nor anybody whom it brought in is a member")
     voting = [member for member in group if member.state in VOTING]
-    membership = scene.membership
+    membership = context.membership
     for member in [member for member in group if member not in voting] + voting[:1]:
         membership = membership.put(member.swarm, MemberState.EXPELLED)
-    return membership, scene.standing
+    return membership, context.standing
 
 
-def _expelled_with(scene: ActionContext, details: Expel) -> list[Member]:
+def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
     """Those of a group that belong still, the one who began it first."""
     first = SwarmId(bytes.fromhex(details.swarm))
-    group = brought_in(scene.membership, first, scene.creator)
-    found = [member for member in scene.membership.members() if member.swarm in group]
+    group = brought_in(context.membership, first, context.creator)
+    found = [member for member in context.membership.members() if member.swarm in group]
     return sorted(found, key=lambda member: member.swarm != first)
 
 
-def goes_on(scene: ActionContext, details: Details) -> bool:
+def goes_on(context: ActionContext, details: Details) -> bool:
     """An approved action has more to do in the next block: of a group that is expelled, one voter goes a block."""
-    return isinstance(details, Expel) and details.with_invited and bool(_expelled_with(scene, details))
+    return isinstance(details, Expel) and details.with_invited and bool(_expelled_with(context, details))
 
 
-def _reinstate(scene: ActionContext, details: Reinstate) -> Changed:
-    known = scene.membership.everyone.get(SwarmId(bytes.fromhex(details.swarm)))
+def _reinstate(context: ActionContext, details: Reinstate) -> Changed:
+    known = context.membership.everyone.get(SwarmId(bytes.fromhex(details.swarm)))
     if known is None or known.state not in (MemberState.SUSPENDED, MemberState.QUARANTINED, MemberState.EXPELLED):
         raise ProtocolViolation("only a member that was suspended, quarantined or expelled is reinstated")
-    return scene.membership.readmit(known.swarm), scene.standing
+    return context.membership.readmit(known.swarm), context.standing
 
 
-def _weight(scene: ActionContext, details: SetWeight) -> Changed:
-    return scene.membership.reweigh(_member(scene, details.swarm).swarm, details.weight), scene.standing
+def _weight(context: ActionContext, details: SetWeight) -> Changed:
+    return context.membership.reweigh(_member(context, details.swarm).swarm, details.weight), context.standing
 
 
-def _parameter(scene: ActionContext, details: SetParameter) -> Changed:
-    params = parameter_changed(scene.standing.params, details)
-    membership = scene.membership
+def _parameter(context: ActionContext, details: SetParameter) -> Changed:
+    params = parameter_changed(context.standing.params, details)
+    membership = context.membership
     if details.name == "quorum":
         membership = membership.reset_quorum(QuorumSetting(params.quorum))
-    return membership, scene.standing.parametrized(params)
+    return membership, context.standing.parametrized(params)
 
 
-def _policy(scene: ActionContext, details: SetPolicy) -> Changed:
-    swarm = None if details.swarm is None else _member(scene, details.swarm).swarm
+def _policy(context: ActionContext, details: SetPolicy) -> Changed:
+    swarm = None if details.swarm is None else _member(context, details.swarm).swarm
     policy = Policy(
         max_agents=details.max_agents,
         max_duration_ms=details.max_duration_ms,
@@ -254,13 +254,13 @@ def _policy(scene: ActionContext, details: SetPolicy) -> Changed:
         read=details.read,
         write=details.write,
     )
-    return scene.membership, scene.standing.ruled(swarm, policy)
+    return context.membership, context.standing.ruled(swarm, policy)
 
 
-def _version(scene: ActionContext, details: SetProtocolVersion) -> Changed:
-    if details.version <= scene.standing.protocol_version:
-        raise ProtocolViolation(f"the rules are of version {scene.standing.protocol_version} already")
-    return scene.membership, scene.standing.upgraded(details.version)
+def _version(context: ActionContext, details: SetProtocolVersion) -> Changed:
+    if details.version <= context.standing.protocol_version:
+        raise ProtocolViolation(f"the rules are of version {context.standing.protocol_version} already")
+    return context.membership, context.standing.upgraded(details.version)
 
 
 ACTIONS: Mapping[str, Action] = {
@@ -373,8 +373,8 @@ def parameter_changed(params: Params, change: SetParameter) -> Params:
         raise UsageError(f"{change.name} = {change.value!r} does not fit: {what}{rule}") from error
 
 
-def _member(scene: ActionContext, swarm: str) -> Member:
-    member = scene.membership.member(SwarmId(bytes.fromhex(swarm)))
+def _member(context: ActionContext, swarm: str) -> Member:
+    member = context.membership.member(SwarmId(bytes.fromhex(swarm)))
     if member is None:
         raise ProtocolViolation(f"no member has the id {swarm}")
     return member

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from consensus.bft.desk import ReplicaConfig
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from consensus.governance.standing import RULES
 from mesh.protocol.agent_io import Pool

@@ -98,6 +98,11 @@ class Recovered:
     damage: list[Damage] = field(default_factory=list)
     doubt: Doubt = Doubt.NONE
 
+    @property
+    def damaged(self) -> bool:
+        """More than the last write may be missing."""
+        return self.doubt is Doubt.DAMAGE
+
 
 class Store:
     """One directory, one process, one caller at a time (`scrub` may run beside it). All calls block."""

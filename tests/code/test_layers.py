@@ -5,8 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 import tomllib
+from collections import Counter
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 from tests.code.sources import PACKAGES, PURE, ROOT, modules
@@ -25,6 +28,19 @@ def test_every_package_but_the_interpreters_is_kept_from_trio() -> None:
     trio = next(contract for contract in CONTRACTS if contract["name"].startswith("trio"))
     everyone = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
     assert set(trio["source_modules"]) == everyone - set(INTERPRETERS)
+
+
+def test_no_modules_import_each_other_in_a_cycle() -> None:
+    """Imports inside functions and for type checking count too. A CycleError names the modules."""
+    graph = grimp.build_graph(*PACKAGES, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) - {module} for module in graph.modules}
+    order = list(TopologicalSorter(imports).static_order())
+    assert order.index("wire.cbor") < order.index("mesh.protocol.node.node")
+
+
+def test_no_folder_of_the_protocol_has_more_than_twenty_modules() -> None:
+    sizes = Counter(Path(source.path).parent for source in modules("mesh/protocol"))
+    assert {folder: size for folder, size in sizes.items() if size > 20} == {}
 
 
 def loaded_by(module: str) -> set[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from consensus import blocks, certificates, genesis, tickets
-from consensus.bft.desk import ReplicaConfig
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.history import SPACING
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync

@@ -42,13 +42,12 @@ from consensus.blocks import (
     support,
 )
 from consensus.certificates import Backup, make_member_cert, parse_member_cert
-from consensus.chain import Chain
+from consensus.chain import Chain, draft_takeover
 from consensus.genesis import parse_genesis
 from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Subject, seal_proposal
 from consensus.membership import MemberState
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.succession import fail_over
-from consensus.takeover import draft
 from consensus.validators import Validator, ValidatorSet
 from consensus.view import View
 from crdt import batch
@@ -127,7 +126,7 @@ def read_commit(envelope: bytes) -> None:
 def read_takeover(envelope: bytes) -> None:
     """In the certificate of a block by which the creator, alone, takes over from itself."""
     signed = cose.open_as(envelope, ContentType.TAKEOVER, FEDERATION, limit=1024)
-    block = draft(chain(0), {SWARM: SUPPORT})
+    block = draft_takeover(chain(0), {SWARM: SUPPORT})
     certificate = cbor.encode_struct(Certificate(signed.payload, b"\1", (signed.signature,)))
     chain(0).copy(keys.verify).append(block, certificate)
 
@@ -286,7 +285,7 @@ STATEMENTS: dict[ContentType, Statement] = {
     ),
     ContentType.TAKEOVER: Statement(
         key=ROOT,
-        payload=body(chain(0).core(block_hash(draft(chain(0), {SWARM: SUPPORT})), view=0)),
+        payload=body(chain(0).core(block_hash(draft_takeover(chain(0), {SWARM: SUPPORT})), view=0)),
         read=read_takeover,
     ),
     ContentType.PROPOSAL: Statement(

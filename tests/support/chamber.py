@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, TypeVar
 
-from consensus.bft.desk import ReplicaConfig
 from consensus.bft.effects import Blame, Effect, Say, Store
 from consensus.bft.messages import (
     CONTENT,
@@ -32,6 +31,7 @@ from consensus.bft.messages import (
     open_core,
 )
 from consensus.bft.replica import Replica
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
 from consensus.blocks import Block, Core, block_hash, sign_core
 from consensus.chain import Chain

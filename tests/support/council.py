@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from consensus.bft.desk import ReplicaConfig
 from consensus.bft.effects import Blame, Convict, Decided, Effect, Fetch, Note, Say, Serve, Store, Submit
 from consensus.bft.replica import Replica
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
 from consensus.blocks import BallotTx, GovernTx, ProposalTx, encode_tx, support
 from consensus.chain import Chain

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from consensus.blocks import Core, block_hash, make_certificate, sign_core, support
-from consensus.takeover import draft, roots
+from consensus.chain import draft_takeover
+from consensus.takeover import roots
 from consensus.validators import ValidatorSet
 from tests.support.realm import Realm, queen, root, swarm
 from wire.ids import SwarmId
@@ -35,7 +36,7 @@ def supports(realm: Realm, *names: str) -> dict[SwarmId, bytes]:
 
 def supported(realm: Realm, *names: str) -> bytes:
     """The block by which these take over."""
-    return draft(realm.chain, supports(realm, *names))
+    return draft_takeover(realm.chain, supports(realm, *names))
 
 
 def signatures(

@@ -14,8 +14,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from consensus.blocks import Core, block_hash
+from consensus.chain import draft_takeover
 from consensus.membership import MemberState
-from consensus.takeover import draft, is_signed, roots
+from consensus.takeover import is_signed, roots
 from consensus.validators import ValidatorSet
 from mesh.protocol.commands import (
     DraftTakeover,
@@ -66,7 +67,7 @@ class Takeover(Service):
             remedy = "have the members' nodes run, updated and without `govern = false`"
             return _no(f"{what}: no queen is ready to govern; {remedy}")
         try:
-            block = draft(chain, supports)
+            block = draft_takeover(chain, supports)
         except RemoteError as error:
             return _no(f"{what}: {error}")
         voters = roots(chain)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from consensus import checkpoint
 from consensus.bft import replica as consensus_replica
@@ -62,6 +62,33 @@ class Recovered:
     cut: bool = False
     torn: bool = False  # what was cut off was never durable
     damaged: bool = False
+
+
+class Opened(Protocol):
+    """What `mesh.storage.store.Store.open` returns. The protocol does not import the store."""
+
+    records: list[Any]
+    snapshots: dict[str, bytes]
+    clean: bool
+    clean_body: bytes | None
+    torn: bool
+
+    @property
+    def doubt(self) -> int: ...
+    @property
+    def damaged(self) -> bool: ...
+
+
+def recovered_of(found: Opened) -> Recovered:
+    """Translate what a store found, for the daemon and the simulated world alike."""
+    return Recovered(
+        records=[(record.kind, record.body) for record in found.records],
+        snapshots=found.snapshots,
+        clean_mark=found.clean_body if found.clean else None,
+        cut=bool(found.doubt),
+        torn=found.torn,
+        damaged=found.damaged,
+    )
 
 
 def assemble(

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from consensus.blocks import Core, TakeoverTx, TxKind, block_hash, encode_tx, make_certificate, sign_core, support
-from consensus.chain import Chain
-from consensus.takeover import draft
+from consensus.chain import Chain, draft_takeover
 from tests.support.protocol_examples import QUEEN, ROOT
 from tests.support.vectors.form import Vector
 from tests.support.vectors.scene import SWARM, genesis
@@ -21,7 +20,7 @@ def _support() -> bytes:
 
 def _core() -> Core:
     chain = Chain.from_genesis(genesis().raw)
-    return chain.core(block_hash(draft(chain, {SWARM: _support()})), view=0)
+    return chain.core(block_hash(draft_takeover(chain, {SWARM: _support()})), view=0)
 
 
 def transaction() -> Vector:

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from consensus.bft.desk import ReplicaConfig
 from consensus.bft.effects import Decided, Fetch, Note, NoteKind, Say, Submit
 from consensus.bft.messages import CertificateNews, Phase
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.blocks import Block
 from tests.support.chamber import Chamber
 from tests.support.realm import swarm

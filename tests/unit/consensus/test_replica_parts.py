@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from consensus import membership, quorum, state, transactions, validators
-from consensus.bft.desk import ReplicaConfig
 from consensus.bft.held import MAX_BYTES, MAX_MESSAGES, Held
 from consensus.bft.messages import CONTENT, Phase, check_vote
 from consensus.bft.pacemaker import Pace, Pacemaker
+from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.votes import VoteBook
 from consensus.blocks import Core, sign_core
 from consensus.evidence import convicted

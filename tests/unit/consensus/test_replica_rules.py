@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.bft.desk import ReplicaConfig
 from consensus.bft.effects import Decided, Fetch, Say, Serve
 from consensus.bft.messages import Phase
+from consensus.bft.replica_state import ReplicaConfig
 from tests.support.chamber import Chamber
 from tests.support.realm import swarm
 from wire.ids import sha256
@@ -92,7 +92,7 @@ def test_votes_on_a_decided_height_are_kept_no_longer() -> None:
     chamber = Chamber(at=1)
     height = chamber.height
     decide(chamber, chamber.block(1))
-    votes = chamber.replica._desk.votes
+    votes = chamber.replica._state.votes
     assert votes.views(Phase.PREPARE, height) == votes.views(Phase.COMMIT, height) == []
 
 

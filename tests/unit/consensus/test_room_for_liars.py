@@ -101,7 +101,7 @@ def test_a_block_by_which_a_member_adds_too_much_gets_no_vote(monkeypatch: pytes
     """A leader that lies may propose it; the view ends, and the next leader proposes less."""
     chamber = Chamber()
     block = chamber.block()
-    monkeypatch.setattr("consensus.bft.ordering.ACCEPTED", 10)
+    monkeypatch.setattr("consensus.bft.normal_case.ACCEPTED", 10)
     chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(block))
     assert chamber.says(MessageType.PREPARE) == []
     monkeypatch.undo()

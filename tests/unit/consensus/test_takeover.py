@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from consensus.blocks import block_hash, sign_core
-from consensus.chain import Chain
+from consensus.chain import Chain, draft_takeover
 from consensus.membership import MemberState
 from consensus.quorum import QuorumRule, QuorumSetting
-from consensus.takeover import draft, is_signed, roots
+from consensus.takeover import is_signed, roots
 from tests.support.chamber import Chamber
 from tests.support.leaps import SPACING
 from tests.support.realm import CREATOR, Realm, queen, root, swarm
@@ -94,7 +94,7 @@ def test_two_takeovers_share_more_than_a_third_of_the_members() -> None:
 
 def supported_by_creator(realm: Realm) -> bytes:
     """The rule of counting asks for no queen in particular."""
-    return draft(realm.chain, supports(realm, CREATOR))
+    return draft_takeover(realm.chain, supports(realm, CREATOR))
 
 
 def test_a_weight_is_no_voice() -> None:
@@ -114,7 +114,7 @@ def test_a_weight_is_no_voice() -> None:
 
 def test_whoever_drafts_it_and_whoever_signs_it_is_the_same_block(realm: Realm) -> None:
     block = supported(realm, "beta", "gamma")
-    assert draft(realm.chain.copy(), supports(realm, "gamma", "beta")) == block
+    assert draft_takeover(realm.chain.copy(), supports(realm, "gamma", "beta")) == block
     other = realm.chain.copy()
     realm.chain.append(block, certificate(realm, block, "beta", "gamma", "delta"))
     again = signatures_of(other, block, "alpha", "beta", "gamma")

@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping
 import pytest
 
 from consensus.blocks import Block, SupportStatement, TakeoverTx, encode_tx, make_certificate, sign_core
-from consensus.takeover import draft, roots
+from consensus.chain import draft_takeover
+from consensus.takeover import roots
 from tests.support.realm import CREATOR, Realm, key, queen, root, swarm
 from tests.support.takeovers import OTHERS, certificate, core, of_before, signatures, supported, supports, unweighed
 from wire import cbor, cose
@@ -169,11 +170,11 @@ def test_the_supporters_have_one_order_and_each_is_named_once(realm: Realm) -> N
 
 def test_nothing_is_drafted_that_may_not_be(realm: Realm) -> None:
     with pytest.raises(BadSignature):
-        draft(realm.chain, {swarm("beta"): statement(realm, "beta", term=2)})
+        draft_takeover(realm.chain, {swarm("beta"): statement(realm, "beta", term=2)})
 
 
 def test_there_is_one_takeover(realm: Realm) -> None:
     block = supported(realm, *OTHERS)
     realm.chain.append(block, certificate(realm, block, *OTHERS))
     with pytest.raises(Stale, match="govern already"):
-        draft(realm.chain, supports(realm, *OTHERS))
+        draft_takeover(realm.chain, supports(realm, *OTHERS))

@@ -1,0 +1,35 @@
+"""How a bug is planted: one method of one object is replaced. Its class, and every other object, stay honest.
+
+    def never_due(pacemaker: Pacemaker, now: Instant) -> bool: ...
+    plant(pacemaker.due, never_due)
+
+A bug reaches the honest code through the class: `Pacemaker.due(pacemaker, now)`. The type checker holds it to the
+method's signature, so a bug that no longer fits the product is an error, and does not silently do nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from types import MethodType
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+Arguments = ParamSpec("Arguments")
+Result = TypeVar("Result")
+
+
+class _Planted(partial[Any]):
+    """A bug, bound to its object. It can be pickled with it."""
+
+
+def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Arguments], Result]) -> None:
+    """From now on the object of `method` calls `bug` instead, with itself as the first argument."""
+    assert isinstance(method, MethodType), "a method takes one bug"
+    setattr(method.__self__, method.__name__, _Planted(bug, method.__self__))
+
+
+def plant_again(original: object, copy: object) -> None:
+    """Give `copy` the bugs of `original`."""
+    for name, value in vars(original).items():
+        if isinstance(value, _Planted):
+            plant(getattr(copy, name), value.func)
