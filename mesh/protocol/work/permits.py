@@ -16,8 +16,9 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Conversation, Run, TaskOrder
 from wire import cbor, cose
-from wire.errors import RemoteError
+from wire.errors import BadSignature, RemoteError
 from wire.ids import PeerId, sha256
+from wire.keys import Verify
 from wire.time import Instant
 from wire.types import ContentType
 
@@ -56,21 +57,29 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
         return "the borrower's permit has expired" if at_ms > self.until_ms + idle * CONVERSATION_S * 1000 else ""
 
 
-def with_permit(
-    context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
-) -> TaskOrder:
-    """Sign a complete order. `swarms` has the names of `--to`; if it is empty, any member may run the task."""
-    named = (context.chain.state.membership.by_name(name) for name in swarms)
-    permit = Permit(
+def permit_for(
+    order: TaskOrder, type_: str, swarms: tuple[bytes, ...] | None, budget_milli: int | None, at_ms: int
+) -> Permit:
+    """The permit for an order that is sent at `at_ms`."""
+    return Permit(
         run=order.run,
         lease=order.lease,
         type=type_,
         conversation=order.conversation,
         work=_digest(order),
-        swarms=tuple(member.swarm for member in named if member is not None) if swarms else None,
+        swarms=swarms,
         budget_milli=budget_milli,
-        until_ms=context.chain_ms(now) + order.duration_s * 1000,
+        until_ms=at_ms + order.duration_s * 1000,
     )
+
+
+def with_permit(
+    context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
+) -> TaskOrder:
+    """Sign a complete order. `swarms` has the names of `--to`; if it is empty, any member may run the task."""
+    named = (context.chain.state.membership.by_name(name) for name in swarms)
+    ids = tuple(member.swarm for member in named if member is not None) if swarms else None
+    permit = permit_for(order, type_, ids, budget_milli, context.chain_ms(now))
     sealed = cose.seal(ContentType.PERMIT, cbor.encode_struct(permit), context.me.queen_key, context.federation)
     return msgspec.structs.replace(order, permit=sealed)
 
@@ -78,13 +87,17 @@ def with_permit(
 def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:
     """Return the permit if the node `borrower` signed it. A bad one blames nobody: lenders only pass it on."""
     try:
-        envelope = cose.open_as(
-            sealed, ContentType.PERMIT, context.federation, limit=MAX_PERMIT, verify=context.verify
-        )
-        permit = cbor.decode_as(envelope.payload, Permit)
+        return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify)
     except RemoteError:
         return None
-    return permit if envelope.kid in _keys_of(context, borrower) else None
+
+
+def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], verify: Verify) -> Permit:
+    """Open the envelope. Raises RemoteError unless one of `signers` signed it."""
+    envelope = cose.open_as(sealed, ContentType.PERMIT, federation, limit=MAX_PERMIT, verify=verify)
+    if envelope.kid not in signers:
+        raise BadSignature("the permit is not signed by the borrower")
+    return cbor.decode_as(envelope.payload, Permit)
 
 
 def shown_by(context: Context, peer: PeerId, sealed: bytes) -> Permit | None:
