@@ -41,6 +41,7 @@ Conversation = Annotated[str, Meta(max_length=64)]  # the id of its first task; 
 Peer = Annotated[str, Meta(max_length=128)]
 Delay = Annotated[int, Meta(ge=0, le=366 * 24 * 3600)]  # seconds
 Tokens = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
+RunToken = Annotated[bytes, Meta(max_length=32)]  # the secret whose hash is in the permit
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
 
 
@@ -171,6 +172,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     resumes: bool = False  # start from the state of the conversation's last turn, or not at all
     max_tokens: Tokens | None = None  # for this run
     calls: bool = False  # the agent gets a task socket
+    token: RunToken = b""
 
     def needs(self) -> list[Feature]:
         """The features without which a lender would do something else than this order says."""
@@ -295,3 +297,4 @@ class TaskMoved(Struct, frozen=True, array_like=True):
     permit: SealedPermit
     epoch: Natural
     agent: Annotated[str, Meta(max_length=64)] = ""  # empty: a conversation between two turns
+    token: RunToken = b""

@@ -20,7 +20,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
-from mesh.protocol.work.messages import NO_USAGE, Delay, Lease, Sentence, TaskOrder, Usage
+from mesh.protocol.work.messages import NO_USAGE, Delay, Lease, RunToken, Sentence, TaskOrder, Usage
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):
@@ -77,6 +77,7 @@ class MoveHandoff(Struct, frozen=True, array_like=True):
     root: Bytes32
     epoch: Natural
     usage: Usage = NO_USAGE  # of the run so far
+    token: RunToken = b""
 
 
 class MoveActive(Struct, frozen=True, array_like=True):

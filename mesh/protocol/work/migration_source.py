@@ -129,6 +129,7 @@ class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
     back: bool = False
     usage: Usage = NO_USAGE
     conversation: str = ""
+    token: bytes = b""
 
 
 @dataclass(slots=True)
@@ -422,6 +423,7 @@ class Moves(Service):
             epoch=min(lease.epoch + 1, MAX_EPOCH),
             usage=work.usage if isinstance(work, Run) else NO_USAGE,
             conversation=move.conversation,
+            token=work.order.token if isinstance(work, Run) else work.token,
         )
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
         self._enter(move, Step.RELEASE, out)
@@ -442,7 +444,7 @@ class Moves(Service):
             move.cause = f"{move.to} does not answer"
             self._enter(move, MoveState.UNCERTAIN, out)
             self._tell(move, out)
-        message = MoveHandoff(move=move.id, root=handoff.root, epoch=handoff.epoch, usage=handoff.usage)
+        message = MoveHandoff(move.id, handoff.root, handoff.epoch, handoff.usage, handoff.token)
         self._direct.send(move.destination, MessageType.MOVE_HANDOFF, message, now, out)
         self._context.timers.set(
             ("handoff", move.id), now + AGAIN, lambda then, late: self._hand_over(move, then, late)

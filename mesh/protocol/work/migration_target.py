@@ -86,6 +86,7 @@ class Staged(Struct, frozen=True, array_like=True, kw_only=True):
     epoch: Natural = 0
     over: bool = False
     usage: Usage = NO_USAGE
+    token: bytes = b""
 
 
 @dataclass(slots=True)
@@ -384,25 +385,33 @@ class Arrivals(Service):
     def _on_handoff(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
         """From now on it is ours. That is durable before the source may forget the agent."""
         arrival = self._arrivals[handoff.move]
-        request, epoch = arrival.request, max(1, handoff.epoch)
         if arrival.staged is not None and not arrival.ours:
-            self._take_conversation(arrival, epoch, now, out)
-            self._enter(arrival, Stage.TAKEN, out)
-            self._context.counters["moves_taken"] += 1
-            if request.idle_s:
-                self._forget(arrival, "the conversation is here", now, out)
+            permit = self._permit(arrival.request)
+            if arrival.request.order.permit and (permit is None or not permit.is_token(handoff.token)):
+                self._forget(arrival, "its source never had the run", now, out)
             else:
-                self._save(arrival, msgspec.structs.replace(arrival.staged, epoch=epoch, usage=handoff.usage), out)
-                self._moves.back(request, out)
-                self._give_up_later(arrival, now)
-                if arrival.wanted or (request.order.permit and now < arrival.fresh_until):
-                    self._go_on(arrival, now, out)
+                news = {"epoch": max(1, handoff.epoch), "usage": handoff.usage, "token": handoff.token}
+                self._take(arrival, msgspec.structs.replace(arrival.staged, **news), now, out)
         self._say_active(peer, handoff, now, out)
+
+    def _take(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
+        request = arrival.request
+        self._take_conversation(arrival, staged, now, out)
+        self._enter(arrival, Stage.TAKEN, out)
+        self._context.counters["moves_taken"] += 1
+        if request.idle_s:
+            self._forget(arrival, "the conversation is here", now, out)
+            return
+        self._save(arrival, staged, out)
+        self._moves.back(request, out)
+        self._give_up_later(arrival, now)
+        if arrival.wanted or (request.order.permit and now < arrival.fresh_until):
+            self._go_on(arrival, now, out)
 
     def _say_active(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
 
-    def _take_conversation(self, arrival: Arrival, epoch: int, now: Instant, out: Outbox) -> None:
+    def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
         """Keep the state of the last whole turn. If a turn that moved with it is lost, it begins anew from there."""
         request, conversations = arrival.request, self._parts.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):
@@ -417,7 +426,8 @@ class Arrivals(Service):
             ends_ms=self._context.wall_ms(now) + min(request.idle_s or CONVERSATION_S, CONVERSATION_S) * 1000,
             run=request.order.run,
             permit=request.order.permit,
-            epoch=epoch,
+            token=staged.token,
+            epoch=staged.epoch,
             dependencies=request.dependencies,
             confined=request.confined,
         )
@@ -440,7 +450,7 @@ class Arrivals(Service):
                 return
             loan = self._lending.reserve(found, request.lease, arrival.borrower, now, out)
         self._cancel_timers(arrival)
-        agent, order = loan.agent, request.order
+        agent, order = loan.agent, msgspec.structs.replace(request.order, token=staged.token)
         agent.epoch = max(agent.epoch, staged.epoch)
         loan.lease, loan.budget_milli = msgspec.structs.replace(loan.lease, epoch=agent.epoch), request.budget_milli
         run = Run(
@@ -450,7 +460,7 @@ class Arrivals(Service):
             request.key or order.key,
             confined=request.confined,
             checkpoint=staged.root,
-            moved=TaskMoved(order.permit, agent.epoch, agent.name) if order.permit else None,
+            moved=TaskMoved(order.permit, agent.epoch, agent.name, order.token) if order.permit else None,
             spent_before=staged.usage,
         )
         self._lending.resume(run, now, out)

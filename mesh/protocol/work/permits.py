@@ -1,7 +1,10 @@
 """Permits: the borrower's signed word on who may run a task, at what cost, and until when.
 
 A permit travels with its run from lender to lender. Source and destination of a move both check it, so the borrower
-need not be awake. Only lenders of the run ever see it: showing it in TASK_MOVED proves that one of them passed it on.
+need not be awake.
+
+A node that is asked to take a run sees the permit, even if it refuses. So the permit has the hash of a secret token,
+which travels in TASK and MOVE_HANDOFF alone. Showing the token proves that a lender of the run handed it over.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from msgspec import Meta, Struct
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
-from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Conversation, Run, TaskOrder
+from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Conversation, Run, TaskMoved, TaskOrder
 from wire import cbor, cose
 from wire.errors import BadSignature, RemoteError
 from wire.ids import PeerId, sha256
@@ -23,6 +26,8 @@ from wire.time import Instant
 from wire.types import ContentType
 
 MAX_SWARMS = 64  # that one task may name
+
+_TOKEN_DOMAIN = b"zenmesh/run-token\0"
 
 
 class Permit(Struct, frozen=True, array_like=True, kw_only=True):
@@ -36,6 +41,11 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
     swarms: Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_SWARMS)] | None
     budget_milli: Natural | None
     until_ms: Natural
+    token_hash: Bytes32
+
+    def is_token(self, token: bytes) -> bool:
+        """Return True for the token of this run."""
+        return sha256(token) == self.token_hash
 
     def covers(self, order: TaskOrder) -> bool:
         """Return True if the borrower signed it for this order."""
@@ -70,6 +80,7 @@ def permit_for(
         swarms=swarms,
         budget_milli=budget_milli,
         until_ms=at_ms + order.duration_s * 1000,
+        token_hash=sha256(order.token),
     )
 
 
@@ -79,6 +90,8 @@ def with_permit(
     """Sign a complete order. `swarms` has the names of `--to`; if it is empty, any member may run the task."""
     named = (context.chain.state.membership.by_name(name) for name in swarms)
     ids = tuple(member.swarm for member in named if member is not None) if swarms else None
+    token = sha256(context.me.queen_key.sign(_TOKEN_DOMAIN + order.run.encode()))  # nobody else can work it out
+    order = msgspec.structs.replace(order, token=token)
     permit = permit_for(order, type_, ids, budget_milli, context.chain_ms(now))
     sealed = cose.seal(ContentType.PERMIT, cbor.encode_struct(permit), context.me.queen_key, context.federation)
     return msgspec.structs.replace(order, permit=sealed)
@@ -100,10 +113,12 @@ def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], veri
     return cbor.decode_as(envelope.payload, Permit)
 
 
-def shown_by(context: Context, peer: PeerId, sealed: bytes) -> Permit | None:
-    """Return the permit of a TASK_MOVED if this node signed it and it admits the sender."""
-    permit = open_permit(context, sealed, context.me.peer)
-    return permit if permit is not None and permit.admits(context.swarm_of(peer)) else None
+def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
+    """Return the permit of a TASK_MOVED if this node signed it, it admits the sender, and the sender has its token."""
+    permit = open_permit(context, moved.permit, context.me.peer)
+    if permit is None or not permit.is_token(moved.token):
+        return None
+    return permit if permit.admits(context.swarm_of(peer)) else None
 
 
 def _keys_of(context: Context, peer: PeerId) -> list[bytes]:

@@ -44,6 +44,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
     agent: str = ""  # empty: it has moved here, and had no turn since
     run: str = ""
     permit: bytes = b""
+    token: bytes = b""
     epoch: Natural = 0
     dependencies: tuple[str, ...] = ()
     confined: bool = False  # it may quote a lender's project
@@ -143,7 +144,9 @@ class Conversations(Service):
 
     def announce(self, one: Conversation, now: Instant, out: Outbox) -> None:
         """Tell the borrower that its conversation has moved here."""
-        self._direct.send(one.borrower, MessageType.TASK_MOVED, TaskMoved(one.permit, one.epoch), now, out)
+        self._direct.send(
+            one.borrower, MessageType.TASK_MOVED, TaskMoved(one.permit, one.epoch, "", one.token), now, out
+        )
 
     def _after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
         agent = run.loan.agent
@@ -158,6 +161,7 @@ class Conversations(Service):
             agent=agent.name,
             run=run.order.run,
             permit=run.order.permit,
+            token=run.order.token,
             epoch=run.loan.lease.epoch,
             dependencies=agent.dependencies,
             confined=run.confined,

@@ -123,7 +123,7 @@ class Departures:
             version=loan.agent.version,
             borrower=run.borrower,
             lease=replace(loan.lease, duration_s=loan.left_s(now)),
-            order=replace(order, files=None),
+            order=replace(order, files=None, token=b""),
             key=run.key,
             preset=run.pool.preset,
             dependencies=loan.agent.dependencies,
