@@ -27,6 +27,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -203,7 +204,8 @@ class Arrivals(Service):
         if order.lease != request.lease.id or order.files is not None or order.resumes != (request.state is not None):
             return False
         if not order.permit:  # only old nodes lose a permit, and with it all that they do not know
-            return not (order.needs() or order.conversation or request.idle_s)
+            old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, PeerId(request.borrower)))
+            return old and not (order.needs() or order.conversation or request.idle_s)
         permit = self._permit(request)
         if permit is None or permit.type != request.type or not permit.admits(self._context.swarm_of(peer)):
             return False

@@ -114,7 +114,7 @@ def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], veri
 
 
 def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
-    """Return the permit of a TASK_MOVED if this node signed it, it admits the sender, and the sender has its token."""
+    """Return the permit of a TASK_MOVED if this node signed it, it admits the sender, and the token is right."""
     permit = open_permit(context, moved.permit, context.me.peer)
     if permit is None or not permit.is_token(moved.token):
         return None

@@ -28,6 +28,7 @@ from wire.time import Instant, seconds
 from wire.types import MessageType
 
 MAX_CONVERSATIONS = 200  # of one borrower with one pool; the one with the oldest last turn ends first
+ANNOUNCE_AGAIN = seconds(5)  # and twice as long each time
 LOOK_FOR_OLD = seconds(600)
 
 
@@ -84,9 +85,7 @@ class Conversations(Service):
         self._expire(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        for one in self.between_turns():
-            if one.borrower == link.peer and not one.agent:
-                self.announce(one, now, out)
+        self._announce_all(link.peer, ANNOUNCE_AGAIN, now, out)
 
     def held(self, borrower: PeerId, id_: str) -> Conversation | None:
         """Return a conversation whose state is here."""

@@ -1,0 +1,135 @@
+"""Each turn starts from the state of the turn before, wherever that has moved; or the borrower is told."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from mesh.protocol.schedule import DAY_S
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.commands import Drain, MoveAgent
+from mesh.protocol.work.messages import (
+    LeaseRefusal,
+    LeaseRequest,
+)
+from tests.support.lenders import (
+    Row,
+    Tap,
+    ask,
+    ended,
+    forge,
+    lenders,
+    needed,
+    pool,
+    restart,
+    start_at,
+    submit,
+    traced,
+)
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import Town
+from wire.ids import sha256
+from wire.time import SECOND
+from wire.types import MessageType
+
+
+def state_of(task: Row) -> bytes:
+    return sha256(task["id"].encode())
+
+
+def after_one_turn(**terms: Any) -> tuple[Town, SimulatedAgents, Row]:
+    town, agents = lenders(beta=pool(), gamma=pool(**terms))
+    agents.takes = 4 * SECOND
+    agents.ends = lambda run: {"state": sha256(run.order.task.encode())}
+    return town, agents, ended(town, start_at(town, "beta"))
+
+
+def next_turn(town: Town, agents: SimulatedAgents, last: Row) -> Row:
+    turn = ended(town, submit(town, continues=last["id"]))
+    assert (turn["state"], agents.runs[-1].order.state) == ("DONE", state_of(last)), turn
+    return turn
+
+
+def test_a_conversation_outlives_a_restart_and_is_its_borrowers_alone() -> None:
+    town, agents, first = after_one_turn()
+    restart(town, "beta")
+    tap, request = Tap(town), LeaseRequest(bytes(16), "indexer", 1, 60, conversation=first["id"])
+    forge(town, "gamma", "beta", MessageType.LEASE_REQUEST, request)
+    assert tap.to("gamma", MessageType.LEASE_REFUSAL, LeaseRefusal)[0].gone
+    second = next_turn(town, agents, first)
+    town.world.run(SECOND)
+    assert needed(town, "beta") == {state_of(second)}
+
+
+def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
+    town, agents, first = after_one_turn()
+    town["beta"].clock_skew_ms = 8 * DAY_S * 1000
+    restart(town, "beta")
+    turn = ended(town, submit(town, continues=first["id"]))
+    assert (turn["state"], len(agents.runs), needed(town, "beta")) == ("FAILED", 1, set())
+    assert "no longer has the conversation" in turn["error"]
+
+
+def test_a_drain_carries_a_conversation_while_its_borrower_sleeps() -> None:
+    town, agents, first = after_one_turn()
+    town.world.crash(town["alpha"])
+    town.world.run(SECOND)
+    (move,) = ask(town, "beta", Drain(wait=True))["migrations"]
+    assert (move["state"], move["conversation"], needed(town, "beta")) == ("DONE", first["id"], set())
+    town.world.crash(town["beta"])
+    restart(town, "gamma")
+    town.world.start(town["alpha"])
+    assert next_turn(town, agents, first)["swarm"] == "gamma"
+
+
+def test_the_forwarding_address_leads_there_and_back() -> None:
+    town, agents, first = after_one_turn()
+    town.node("gamma").context.links.get(town["alpha"].peer).features = ()  # so no TASK_MOVED is sent
+    assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    restart(town, "beta")
+    second = next_turn(town, agents, first)
+    assert ask(town, "gamma", MoveAgent(agent=first["id"][:8], wait=True))["state"] == "DONE"
+    assert (second["swarm"], next_turn(town, agents, second)["swarm"]) == ("gamma", "beta")
+
+
+def test_a_conversation_moves_to_the_same_preset_only() -> None:
+    town, _, first = after_one_turn(preset="codex")
+    (stays,) = ask(town, "beta", Drain(wait=True))["staying"]
+    assert stays["conversation"] == first["id"]
+    assert "another preset" in stays["cause"]
+
+
+def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> None:
+    town, agents, first = after_one_turn()
+    second = submit(town, continues=first["id"])
+    ask(town, "beta", Drain(wait=True))
+    town.world.crash(town["beta"])
+    agents.ends = lambda run: {"lost": True, "error": "it died", "state": bytes(32)} if run.order.checkpoint else {}
+    assert ended(town, second)["state"] == "DONE"
+    assert (agents.runs[-1].host, agents.runs[-1].order.state) == ("gamma", state_of(first))
+
+
+@pytest.mark.parametrize("in_a_turn", [False, True])
+@pytest.mark.parametrize("victim", ["alpha", "beta", "gamma"])
+@pytest.mark.parametrize(
+    ("side", "step"), [("beta", "TRANSFER"), ("gamma", "STAGED"), ("beta", "RELEASE"), ("gamma", "TAKEN")]
+)
+def test_no_crash_in_a_move_loses_the_conversation(side: str, step: str, victim: str, in_a_turn: bool) -> None:
+    town, agents, last = after_one_turn()
+    if in_a_turn:
+        last = submit(town, continues=last["id"])
+    ask(town, "beta", MoveAgent(agent="indexer-1"))
+    town.world.run_until(lambda: any(one["state"] == step for one in traced(town, side, TraceKind.MOVE)))
+    restart(town, victim)
+    next_turn(town, agents, ended(town, last))
+
+
+def test_a_staged_conversation_waits_for_a_source_that_is_away_for_long() -> None:
+    town, agents, first = after_one_turn()
+    ask(town, "beta", MoveAgent(agent="indexer-1"))
+    town.world.run_until(lambda: traced(town, "beta", TraceKind.MOVE)[-1]["state"] == "RELEASE")
+    town.world.crash(town["beta"])
+    town.world.run(150 * SECOND)
+    town.world.start(town["beta"])
+    assert next_turn(town, agents, first)["swarm"] == "gamma"

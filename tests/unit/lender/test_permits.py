@@ -1,0 +1,207 @@
+"""What a borrower demanded holds through moves, and no other member can speak for it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from consensus.tickets import parse_ticket
+from mesh.protocol.agent_io import (
+    AgentReady,
+    Mode,
+    PoolsChanged,
+)
+from mesh.protocol.commands import GetStatus
+from mesh.protocol.members.intent import JoinIntent
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.commands import Drain, GetAgents, MoveAgent
+from mesh.protocol.work.messages import (
+    Lease,
+    LeaseRelease,
+    TaskCancel,
+    TaskMoved,
+    TaskOrder,
+)
+from mesh.protocol.work.migration_messages import MoveAnswer, MoveCopy, MoveHandoff, MoveRequest
+from mesh.protocol.work.permits import with_permit
+from mesh.protocol.work.senders import SENDERS
+from mesh.protocol.work.transfers import Transfers
+from tests.support.lenders import (
+    Row,
+    Tap,
+    ask,
+    ended,
+    forge,
+    lenders,
+    pool,
+    restart,
+    start_at,
+    submit,
+    tell,
+    traced,
+)
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import Swarm, Town
+from tests.unit.node.test_departures import leave
+from wire.time import SECOND
+from wire.types import MessageType
+
+
+@pytest.mark.parametrize(
+    ("demands", "terms", "why"),
+    [
+        ({"swarm": "beta"}, {}, "gamma: the borrower did not name it with --to"),
+        ({"budget": 1.0}, {}, "gamma: it costs 50 an hour, and the borrower's budget is 1"),
+        ({}, {"knows": "shop"}, "gamma: the agent has read a lender's project"),
+        ({}, {"move_to": ("alpha",)}, "gamma: move_to does not name it"),
+        ({}, {"mode": Mode.ONCE}, "a plain program cannot go on elsewhere"),
+    ],
+)
+def test_work_that_may_not_go_stays_unseen_and_the_drain_says_why(demands: Row, terms: Row, why: str) -> None:
+    town, _ = lenders(beta=pool(**terms), gamma=pool(cost_milli=50_000))
+    tap, task = Tap(town), start_at(town, "beta", **demands)
+    (stays,) = ask(town, "beta", Drain())["staying"]
+    assert stays["cause"].startswith(why)
+    assert ended(town, task)["result"] == {"by": "beta"}
+    assert tap.to("gamma", MessageType.MOVE_REQUEST, MoveRequest) == []
+
+
+@pytest.mark.parametrize(
+    ("demands", "terms"), [({"swarms": ("beta", "gamma")}, {}), ({}, {"knows": "shop", "move_to": ("gamma",)})]
+)
+def test_a_restriction_holds_for_the_second_move_too(demands: Row, terms: Row) -> None:
+    town, _ = lenders(beta=pool(**terms), gamma=pool(), delta=pool())
+    task = start_at(town, "beta", **demands)
+    town.world.run(3 * SECOND)
+    assert ask(town, "beta", Drain(wait=True))["migrations"][0]["to"] == "gamma"
+    assert ask(town, "gamma", MoveAgent(agent="indexer-1", swarm="delta", wait=True))["state"] == "ABORTED"
+    assert ended(town, task)["result"] == {"by": "gamma"}
+
+
+def running(**demands: Any) -> tuple[Town, SimulatedAgents, Tap, Row, MoveRequest]:
+    """A task at beta, and the request by which beta would move it."""
+    town, agents = lenders(beta=pool(), gamma=pool(cost_milli=5000, count=2), delta=pool())
+    tap, task = Tap(town), start_at(town, "beta", **demands)
+    (order,) = tap.to("beta", MessageType.TASK, TaskOrder)
+    lease = Lease(order.lease, "indexer-1", 1, 1, 0, 60)
+    return town, agents, tap, task, MoveRequest(bytes(16), "indexer", "", town["alpha"].peer, lease, order)
+
+
+@pytest.mark.parametrize(
+    ("sender", "demands", "change", "why"),
+    [
+        ("beta", {}, {}, ""),
+        ("beta", {"swarm": "beta"}, {}, "--to"),
+        ("beta", {"budget": 1.0}, {}, "budget"),
+        ("beta", {}, {"permit": b"", "conversation": ""}, "no valid permit"),
+        ("beta", {}, {"input": b'"other work"'}, "no valid permit"),
+        ("beta", {"max_tokens": 10}, {"max_tokens": None}, "no valid permit"),
+        ("delta", {"swarms": ("beta", "gamma")}, {}, "no valid permit"),
+    ],
+)
+def test_the_destination_checks_the_permit_itself(sender: str, demands: Row, change: Row, why: str) -> None:
+    town, _, tap, _, request = running(**demands)
+    forge(town, sender, "gamma", MessageType.MOVE_REQUEST, replace(request, order=replace(request.order, **change)))
+    (answer,) = tap.to(sender, MessageType.MOVE_ANSWER, MoveAnswer)
+    assert why in answer.reason
+    assert bool(answer.agent) == (not why)
+
+
+@pytest.mark.parametrize("permit", ["seen", "self-made", "none"])
+def test_a_bystander_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
+    town, agents, _, task, request = running()
+    order = replace(request.order, token=b"")
+    if permit == "self-made":
+        order = with_permit(town.node("delta").context, order, "indexer", (), None, town.world.now)
+    elif permit == "none":  # it poses as an old node
+        order = replace(order, permit=b"", conversation="")
+        town.node("gamma").context.links.get(town["delta"].peer).features = ()
+    forge(town, "delta", "gamma", MessageType.MOVE_REQUEST, replace(request, order=order))
+    forge(town, "delta", "gamma", MessageType.MOVE_COPY, MoveCopy(request.move, bytes(32), True))
+    forge(
+        town, "delta", "gamma", MessageType.MOVE_HANDOFF, MoveHandoff(request.move, bytes(32), 2, token=order.token)
+    )
+    town.world.run(40 * SECOND)
+    assert [run.host for run in agents.runs] == ["beta"]
+    assert ended(town, task)["result"] == {"by": "beta"}
+    assert {row["state"] for row in ask(town, "gamma", GetAgents())["agents"]} == {"free"}
+
+
+def test_a_node_that_refused_a_move_cannot_claim_the_run() -> None:
+    town, _ = lenders(beta=pool(), gamma=pool(lend_to=("beta",)))
+    tap, task = Tap(town), submit(town)
+    assert "to alpha" in ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["cause"]
+    (seen,) = tap.to("gamma", MessageType.MOVE_REQUEST, MoveRequest)
+    forge(town, "gamma", "alpha", MessageType.TASK_MOVED, TaskMoved(seen.order.permit, 9, "a", seen.order.token))
+    done = ended(town, task)
+    assert (done["swarm"], done["attempt"]) == ("beta", 1)
+
+
+def test_a_bystander_cannot_touch_a_lease_or_a_run() -> None:
+    town, agents, tap, task, request = running()
+    order = request.order
+    forge(town, "delta", "beta", MessageType.LEASE_RELEASE, LeaseRelease(order.lease))
+    forge(town, "delta", "beta", MessageType.TASK_CANCEL, TaskCancel(order.run))
+    forge(town, "delta", "beta", MessageType.TASK, replace(order, run="other"))
+    own = with_permit(town.node("delta").context, order, "indexer", (), None, town.world.now)
+    forge(town, "delta", "beta", MessageType.MOVE_REQUEST, replace(request, borrower=town["delta"].peer, order=own))
+    assert "not over here" in tap.to("delta", MessageType.MOVE_ANSWER, MoveAnswer)[0].reason
+    assert (ended(town, task)["state"], len(agents.runs)) == ("DONE", 1)
+
+
+def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
+    town, _ = lenders()
+    work = [one for one in town.node("alpha").services if ".work." in type(one).__module__]
+    assert {kind for one in work if not isinstance(one, Transfers) for kind in one.messages()} == set(SENDERS)
+
+
+def test_a_newcomer_does_not_inherit_what_was_lent_to_its_name() -> None:
+    town, _ = lenders(beta=pool(lend_to=("gamma",)))
+    assert ask(town, "gamma", GetAgents())["offers"]
+    town.world.crash(town["gamma"])
+    leave(town, "gamma")
+    town.world.run(2 * SECOND)
+    newcomer = Swarm("gamma", b"other keys", intent=JoinIntent(ticket=parse_ticket(town.ticket("alpha"))))
+    town.world.start(town.add(newcomer, "/ip4/10.0.0.9/tcp/4150"))
+    town.world.run(15 * SECOND)
+    assert ask(town, "gamma", GetAgents())["offers"] == []
+    its_id = town.node("gamma").context.me.swarm.hex()
+    assert any(its_id in line for line in ask(town, "beta", GetStatus())["warnings"])
+    tell(town, "beta", PoolsChanged(pools=(pool(lend_to=(its_id,)),)))
+    assert ended(town, submit(town, "gamma"), "gamma")["state"] == "DONE"
+
+
+@pytest.mark.parametrize(("environment", "state"), [((), "ABORTED"), (("TOKEN",), "DONE")])
+def test_a_destination_checks_dependencies_before_the_agent_stops(environment: tuple[str, ...], state: str) -> None:
+    town, agents = lenders(beta=pool(), gamma=pool(environment=environment))
+    tell(town, "beta", AgentReady(agent="indexer-1", type="indexer", dependencies=("variable:TOKEN",)))
+    start_at(town, "beta")
+    town.world.run(3 * SECOND)
+    move = ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
+    assert move["state"] == state
+    if state == "ABORTED":
+        assert (move["cause"], agents.runs[0].life) == ("gamma: it lacks what the agent needs: variable:TOKEN", 0)
+        assert ask(town, "gamma", GetAgents())["agents"][0]["state"] == "free"
+
+
+def test_a_move_needs_no_borrower_awake_and_leaves_its_story() -> None:
+    town, agents = lenders(beta=pool(), gamma=pool())
+    agents.takes = 60 * SECOND
+    task = start_at(town, "beta")
+    town.world.crash(town["alpha"])
+    town.world.run(40 * SECOND)
+    assert ask(town, "beta", Drain(wait=True))["migrations"][0]["state"] == "DONE"
+    town.world.crash(town["beta"])
+    town.world.run(60 * SECOND)
+    restart(town, "gamma")
+    town.world.start(town["alpha"])
+    assert (ended(town, task)["result"], len(agents.runs)) == ({"by": "gamma"}, 2)
+    for name, kind, story in [
+        ("beta", TraceKind.LEASE, "IDLE BUSY MOVED"),
+        ("beta", TraceKind.MOVE, "REQUEST VALIDATE ACCEPT PREPARE CHECKPOINT TRANSFER CONFIRM RELEASE ACTIVE DONE"),
+        ("gamma", TraceKind.MOVE, "RESERVED STAGED TAKEN OVER"),
+        ("gamma", TraceKind.LEASE, "RESERVED BUSY IDLE ENDED"),
+    ]:
+        assert [step["state"] for step in traced(town, name, kind)] == story.split()

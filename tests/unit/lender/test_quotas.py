@@ -1,0 +1,93 @@
+"""A borrower spends no more than its quota: not by parallel tasks, restarts, cancelling or moving."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.protocol.agent_io import (
+    PoolsChanged,
+    RunUsage,
+)
+from mesh.protocol.work.commands import Drain, TaskStop
+from mesh.protocol.work.usage import GetUsage
+from tests.support.lenders import (
+    ask,
+    ended,
+    lenders,
+    pass_days,
+    pool,
+    restart,
+    shown,
+    start_at,
+    submit,
+    tell,
+)
+from tests.support.small_swarms import Town
+from wire.time import SECOND
+
+METERED = pool(model_api="anthropic", tokens_per_day=1000, count=3)
+
+
+def spend(town: Town, run: Any, tokens: int) -> None:
+    tell(town, run.host, RunUsage(run=run.order.run, input_tokens=tokens - 1, output_tokens=1))
+
+
+def test_parallel_runs_of_a_borrower_share_one_quota() -> None:
+    town, agents = lenders(beta=METERED)
+    for name in ("alpha", "alpha", "gamma"):
+        submit(town, name)
+    assert [run.order.max_tokens for run in agents.runs] == [500, 500, 1000]
+    spend(town, agents.runs[0], 400)
+    assert [run.order.max_tokens for run in agents.runs] == [700, 300, 1000]
+
+
+def test_a_used_up_quota_outlives_a_restart_and_ends_with_the_day() -> None:
+    town, agents = lenders(beta=METERED)
+    agents.ends = lambda run: {"out_of_tokens": run is agents.runs[0]}
+    task = submit(town)
+    spend(town, agents.runs[0], 1000)
+    town.world.run(12 * SECOND)
+    restart(town, "beta")
+    town.world.run(20 * SECOND)
+    assert "the quota of 1,000 tokens a day is used up until Sat 00:00 UTC" in shown(town, task)["reason"]
+    (lent,), (borrowed,) = ask(town, "beta", GetUsage())["lent"], ask(town, "alpha", GetUsage())["borrowed"]
+    assert (lent["swarm"], lent["input_tokens"], lent["output_tokens"]) == ("alpha", 999, 1)
+    assert borrowed == lent | {"swarm": "beta", "tokens_per_day": None}
+    assert submit(town, "gamma")["state"] == "RUNNING"
+    pass_days(town, 1)
+    assert ended(town, task)["state"] == "DONE"
+
+
+def test_what_a_cancelled_run_spends_while_it_stops_counts() -> None:
+    town, agents = lenders(beta=METERED)
+    task = submit(town)
+    town.world.instruct = lambda host, order: None  # the agent is slow to stop
+    ask(town, "alpha", TaskStop(task=task["id"]))
+    town.world.run(SECOND)
+    spend(town, agents.runs[0], 301)
+    assert ask(town, "beta", GetUsage())["lent"][0]["input_tokens"] == 300
+
+
+def test_the_limit_of_a_task_moves_with_it_and_fails_it() -> None:
+    town, agents = lenders(beta=METERED, gamma=METERED)
+    agents.ends = lambda run: {"out_of_tokens": True}
+    task = start_at(town, "beta", max_tokens=100)
+    spend(town, agents.runs[0], 60)
+    ask(town, "beta", Drain(wait=True))
+    assert agents.runs[1].order.max_tokens == 40
+    spend(town, agents.runs[1], 40)
+    done = ended(town, task)
+    assert (done["state"], done["usage"]) == ("FAILED", {"input_tokens": 98, "output_tokens": 2})
+    assert "--max-tokens" in done["error"]
+
+
+def test_trouble_with_the_model_pauses_the_pool_until_a_reload() -> None:
+    town, agents = lenders(beta=METERED)
+    agents.ends = lambda run: {"trouble": True, "error": "the model refused the key", "retry_after_s": 3600}
+    task = submit(town)
+    town.world.run(40 * SECOND)
+    assert (shown(town, task)["state"], len(agents.runs)) == ("QUEUED", 1)
+    assert "the model refused the key" in shown(town, task)["reason"]
+    agents.ends = lambda run: {}
+    tell(town, "beta", PoolsChanged(pools=(METERED,)))
+    assert ended(town, task)["state"] == "DONE"

@@ -1,0 +1,157 @@
+"""What a lender relays and keeps: nothing that an agent says harms its node, and borrowers do not mix."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import Struct
+
+from mesh.protocol.agent_io import (
+    AnswerCall,
+    EffectAsked,
+    RunCall,
+    RunEnded,
+    RunOutput,
+    RunProgress,
+    RunUsage,
+)
+from mesh.protocol.core.sendable import sendable
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.commands import CancelMove, GetAgents, MoveAgent, TaskEvents, TaskStop
+from mesh.protocol.work.draining import GetDrain
+from mesh.protocol.work.messages import (
+    MAX_LINES,
+    MAX_VALUE,
+    TaskOutput,
+)
+from mesh.protocol.work.migration_messages import MoveAbort
+from tests.support.lenders import (
+    Row,
+    Tap,
+    ask,
+    ended,
+    lenders,
+    needed,
+    pool,
+    restart,
+    start_at,
+    submit,
+    tell,
+    traced,
+)
+from wire import cbor
+from wire.ids import sha256
+from wire.time import SECOND
+from wire.types import REGISTRY, MessageType
+
+WIDE = "\N{GRINNING FACE}"
+
+
+@pytest.mark.parametrize(
+    ("report", "fields", "error"),
+    [
+        (RunEnded, {"value": b"1" * (MAX_VALUE + 1)}, "the result cannot be sent: it has 1,048,577 bytes"),
+        (RunEnded, {"value": b'"%s"' % (b"1" * (MAX_VALUE - 2)), "log": WIDE * 40_000}, ""),
+        (RunEnded, {"error": "\ud800" + WIDE * 9000, "retry_after_s": float("inf")}, "?" + WIDE),
+        (RunEnded, {"exit_status": 1 << 70}, "the result cannot be sent"),
+        (RunProgress, {"permille": 5000, "note": "\ud800" * 9000}, ""),
+        (RunOutput, {"lines": (("k" * 99, WIDE * 300_000), ("text", "\ud800"))}, ""),
+        (RunUsage, {"input_tokens": 1 << 80, "output_tokens": -1}, ""),
+        (RunCall, {"call": 1, "operation": "", "body": bytes(2 * MAX_VALUE)}, ""),
+        (EffectAsked, {"key": WIDE * 256}, "the key of an effect cannot be sent"),
+    ],
+    ids=["value", "log", "error", "status", "note", "output", "usage", "call", "effect"],
+)
+def test_nothing_that_an_agent_says_is_an_offence(report: type[Struct], fields: Row, error: str) -> None:
+    town, agents = lenders(beta=pool())
+    task = submit(town, memory_prefix="notes/")
+    tell(town, "beta", report(run=agents.runs[0].order.run, **fields))
+    done = ended(town, task)
+    assert done["state"] == ("FAILED" if error else "DONE")
+    assert (done["error"] or "").startswith(error)
+    assert ended(town, submit(town))["state"] == "DONE"
+    assert traced(town, "alpha", TraceKind.OFFENCE) == []
+
+
+@given(st.text(st.characters(), max_size=20), st.integers(0, 600))
+def test_any_prose_is_made_to_fit(text: str, times: int) -> None:
+    body, payload = sendable(MessageType.MOVE_ABORT, MoveAbort(bytes(16), text * times))
+    assert cbor.decode_as(payload, MoveAbort, REGISTRY[MessageType.MOVE_ABORT].limit) == body
+
+
+def test_each_line_arrives_once_and_in_order_over_broken_links() -> None:
+    town, agents = lenders(beta=pool())
+    task = submit(town)
+    for number in range(20):
+        if number % 4 == 0:  # before, during or after its way
+            town.world.later(number * 500, lambda: town.world.unlink(town["alpha"].peer, town["beta"].peer))
+        tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", str(number)),)))
+    ended(town, task)
+    events = ask(town, "alpha", TaskEvents(task=task["id"]))["events"]
+    assert [event["text"] for event in events if event["kind"] == "text"] == [str(number) for number in range(20)]
+
+
+def test_the_lender_works_on_and_keeps_the_last_lines_while_the_borrower_is_away() -> None:
+    town, agents = lenders(beta=pool())
+    agents.takes = 80 * SECOND
+    tap, task = Tap(town), submit(town)
+    town.world.crash(town["alpha"])
+    town.world.run(SECOND)
+    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", "."),) * (MAX_LINES + 7)))
+    town.world.run(120 * SECOND)
+    assert ask(town, "beta", GetAgents())["agents"][0]["state"] == "free"
+    assert ask(town, "beta", GetDrain())["results"] == 1
+    town.world.start(town["alpha"])
+    assert (ended(town, task)["state"], len(agents.runs)) == ("DONE", 1)
+    assert {(one.first, len(one.lines)) for one in tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)} == {
+        (7, MAX_LINES)
+    }
+
+
+@pytest.mark.parametrize(("prefix", "failure"), [("notes/", ""), (None, "rejected")])
+def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure: str) -> None:
+    town, agents = lenders(beta=pool())
+    submit(town, memory_prefix=prefix)
+    orders: list[Struct] = []
+    town.world.instruct = lambda host, order: orders.append(order)
+    town.world.unlink(town["alpha"].peer, town["beta"].peer)
+    body = b'{"key": "notes/a", "value": 1}'
+    tell(town, "beta", RunCall(run=agents.runs[0].order.run, call=7, operation="shared/put", body=body))
+    town.world.run(6 * SECOND)
+    assert [(one.call, one.failure) for one in orders if isinstance(one, AnswerCall)] == [(7, failure)]
+
+
+def test_two_borrowers_never_share_a_key() -> None:
+    town, agents = lenders(beta=pool())
+    agents.takes, agents.fails = SECOND, lambda run: "so that the key can be used again"
+
+    def seen(name: str, key: str) -> str:
+        ended(town, submit(town, name, key=key), name)
+        return agents.runs[-1].order.key
+
+    assert seen("alpha", "nightly") == "nightly"
+    suffixed = seen("gamma", "nightly")
+    assert suffixed.startswith("nightly--")
+    restart(town, "beta")
+    assert (seen("gamma", "nightly"), seen("alpha", "nightly")) == (suffixed, "nightly")
+    assert seen("alpha", suffixed) != suffixed
+
+
+@pytest.mark.parametrize("end", ["result", "cancel", "move", "aborted move"])
+def test_no_copy_is_kept_after_a_task(end: str) -> None:
+    town, agents = lenders(beta=pool(), gamma=pool())
+    agents.ends = lambda run: {"files": sha256(b"made")}
+    task = start_at(town, "beta", files=sha256(b"sent").hex(), want_files=True)
+    town.world.run(3 * SECOND)
+    assert needed(town, "beta") == {sha256(b"sent")}
+    if end == "cancel":
+        ask(town, "alpha", TaskStop(task=task["id"]))
+    elif "move" in end:
+        move = ask(town, "beta", MoveAgent(agent="indexer-1"))
+        town.world.run_until(lambda: bool(needed(town, "gamma")))
+        if end == "aborted move":
+            ask(town, "beta", CancelMove(move=move["id"]))
+    ended(town, task)
+    town.world.run(SECOND)
+    assert needed(town, "beta") | needed(town, "gamma") == set()
