@@ -138,6 +138,8 @@ def _show_drained(result: Result) -> None:
             say(f"{_subject(row)} {_VERBS[row['state']]} {row['to']}")
     for row in result.get("staying", ()):
         say(_stays(row))
+    if result.get("results"):
+        say(f"{result['results']} result(s) wait here; their borrowers can fetch them only while this node runs")
 
 
 def _tell_waiting(line: str) -> None:

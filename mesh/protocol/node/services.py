@@ -115,6 +115,6 @@ def _work_services(context: Context, writer: Writer, archive: TaskArchive | None
     borrowing, *borrower = borrower_services(context, direct, lending, files, ledger, shared.commands(), archive)
     moves = Moves(context, direct, parts, lending, borrowing)
     arrivals = Arrivals(context, direct, parts, lending, moves)
-    draining = Draining(context, parts, lending, moves)
+    draining = Draining(context, parts, runs, lending, moves)
     lender = parts.keys, parts.conversations, runs, lending
     return files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining, shared

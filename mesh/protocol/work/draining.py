@@ -23,6 +23,7 @@ from mesh.protocol.work.lender.departures import Work
 from mesh.protocol.work.lender.offers import LOOK_AT_CLOCK
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run
+from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.migration_source import Move, Moves, MoveState
 from wire import cbor
@@ -67,10 +68,11 @@ class Draining(Service):
 
     name = "draining"
 
-    def __init__(self, context: Context, parts: Parts, lending: Lending, moves: Moves) -> None:
+    def __init__(self, context: Context, parts: Parts, runs: Runs, lending: Lending, moves: Moves) -> None:
         self._context = context
         self._parts = parts
         self._availability = parts.availability
+        self._runs = runs
         self._lending = lending
         self._moves = moves
         self._attempts: dict[Work, _Attempts] = {}
@@ -191,5 +193,6 @@ class Draining(Service):
             "working": len(self._parts.roster.runs),
             "moving": self._moving(),
             "staying": staying,
+            "results": self._runs.unfetched(),
         }
         out.add(Reply(request_id=request_id, outcome=Success(result=result)))

@@ -24,6 +24,7 @@ from mesh.protocol.work.commands import (
 from mesh.protocol.work.migration_source import Moves, Step
 from mesh.protocol.work.migration_target import Arrivals
 from mesh.protocol.work.transfers import Transfers
+from tests.support.lenders import start_at
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
 from tests.unit.node.test_tasks import ask, refused, submit, town_of
@@ -39,7 +40,7 @@ def busy_town(*lenders: str, pool: Pool = POOL) -> tuple[Town, SimulatedAgents, 
     names = dict.fromkeys(("alpha", "beta", "gamma", *lenders))
     town, agents = town_of(dict.fromkeys(lenders or ("beta", "gamma"), (pool,)), *names)
     agents.takes = 10 * SECOND
-    task = submit(town, swarm="beta")
+    task = start_at(town, "beta")
     town.world.run(3 * SECOND)
     assert ask(town, "alpha", TaskShow(task=task["id"]))["state"] == "RUNNING"
     return town, agents, task

@@ -7,6 +7,7 @@ its last turn. When it moves, it leaves a forwarding address for the rest of tha
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -50,6 +51,10 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
     dependencies: tuple[str, ...] = ()
     confined: bool = False  # it may quote a lender's project
     moved_to: str = ""
+
+    @property
+    def claim(self) -> TaskMoved:
+        return TaskMoved(self.permit, self.epoch, "", self.token)
 
 
 class Absent(NamedTuple):
@@ -143,9 +148,20 @@ class Conversations(Service):
 
     def announce(self, one: Conversation, now: Instant, out: Outbox) -> None:
         """Tell the borrower that its conversation has moved here."""
-        self._direct.send(
-            one.borrower, MessageType.TASK_MOVED, TaskMoved(one.permit, one.epoch, "", one.token), now, out
-        )
+        self._direct.send(one.borrower, MessageType.TASK_MOVED, one.claim, now, out)
+        self._announce_later(one.borrower, ANNOUNCE_AGAIN, now)
+
+    def _announce_all(self, borrower: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
+        arrived = [one for one in self.between_turns() if one.borrower == borrower and not one.agent]
+        for one in arrived:
+            self._direct.send(borrower, MessageType.TASK_MOVED, one.claim, now, out)
+        if arrived and self._direct.reaches(borrower):
+            self._announce_later(borrower, pause, now)
+
+    def _announce_later(self, borrower: PeerId, pause: Instant, now: Instant) -> None:
+        """A borrower cannot follow a conversation before it has the last turn's result from the source."""
+        again = partial(self._announce_all, borrower, 2 * pause)
+        self._context.timers.set(("announce to", borrower), now + pause, again)
 
     def _after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
         agent = run.loan.agent

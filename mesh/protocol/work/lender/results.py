@@ -68,6 +68,9 @@ class Results:
                 self._files.offer(root, kept.peer)
         self._expire(now, out)
 
+    def __len__(self) -> int:
+        return len(self._kept)
+
     def has(self, name: str) -> bool:
         """Return True while the result of a run is kept."""
         return name in self._kept

@@ -140,6 +140,10 @@ class Runs(Service):
         """Return True while a run works here, stops, or has a result that is not acknowledged."""
         return name in self._roster.runs or self._results.has(name) or self._parts.metering.has(name)
 
+    def unfetched(self) -> int:
+        """How many results wait for their borrowers."""
+        return len(self._results)
+
     def has_result(self, peer: PeerId, run: str) -> bool:
         """Return True while a result waits for its borrower."""
         return self._results.has(run_name(peer, run))
