@@ -68,7 +68,7 @@ def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
     restart(town, "beta")
     turn = ended(town, submit(town, continues=first["id"]))
     assert (turn["state"], len(agents.runs), needed(town, "beta")) == ("FAILED", 1, set())
-    assert "no longer has the conversation" in turn["error"]
+    assert "conversation has ended at beta" in turn["error"]
 
 
 def test_a_drain_carries_a_conversation_while_its_borrower_sleeps() -> None:
@@ -111,7 +111,7 @@ def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> No
 
 
 @pytest.mark.parametrize("in_a_turn", [False, True])
-@pytest.mark.parametrize("victim", ["alpha", "beta", "gamma"])
+@pytest.mark.parametrize("victim", [pytest.param("alpha", marks=pytest.mark.soak), "beta", "gamma"])
 @pytest.mark.parametrize(
     ("side", "step"), [("beta", "TRANSFER"), ("gamma", "STAGED"), ("beta", "RELEASE"), ("gamma", "TAKEN")]
 )

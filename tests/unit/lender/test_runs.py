@@ -114,7 +114,7 @@ def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure:
     town, agents = lenders(beta=pool())
     submit(town, memory_prefix=prefix)
     orders: list[Struct] = []
-    town.world.instruct = lambda host, order: orders.append(order)
+    town.world.instruct = lambda host, order: (orders.append(order), agents.take(host, order))
     town.world.unlink(town["alpha"].peer, town["beta"].peer)
     body = b'{"key": "notes/a", "value": 1}'
     tell(town, "beta", RunCall(run=agents.runs[0].order.run, call=7, operation="shared/put", body=body))

@@ -247,8 +247,7 @@ def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
     assert [run.host for run in agents.runs] == ["beta", "gamma", "beta"]
 
 
-def test_an_agent_that_moved_ends_with_its_lease() -> None:
-    """Its borrower was away for too long, comes back, and does not wait for it."""
+def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
     town, agents, task = busy_town()
     agents.runs[0].takes = 100 * SECOND
     assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
@@ -257,7 +256,7 @@ def test_an_agent_that_moved_ends_with_its_lease() -> None:
     town.world.run(60 * SECOND)
     agents.takes = 10 * SECOND
     town.world.start(town["alpha"])
-    assert (finished(town, task)["state"], len(agents.runs)) == ("DONE", 3)
+    assert (finished(town, task)["state"], len(agents.runs)) == ("DONE", 2)
 
 
 def test_a_place_is_not_kept_for_ever_for_an_agent_whose_node_is_lost() -> None:
@@ -280,7 +279,7 @@ def test_a_node_is_drained() -> None:
     waits = submit(town, swarm="beta", wait_s=5)
     assert (waits["state"], waits["reason"]) == (
         "QUEUED",
-        "whoever has agents of type indexer drains, and takes no new work: beta",
+        "every swarm with indexer agents drains, and takes no new work: beta",
     )
     assert ask(town, "beta", GetAgents())["draining"]
     offers = {row["swarm"]: row["total"] for row in ask(town, "alpha", GetAgents())["offers"]}

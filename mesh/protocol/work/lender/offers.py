@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+from msgspec.structs import replace
+
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
@@ -23,7 +25,7 @@ from wire.time import MILLISECOND, Instant, seconds
 from wire.types import MessageType
 
 HEAD_START = seconds(0.05)  # of a borrower over the next in rank
-OFFERS_PAUSE = seconds(2)  # between two AGENT_OFFERS to a member that does not wait
+OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
 
 
@@ -111,8 +113,13 @@ class Offers:
         awaited = any(offer.free and offer.type in self._waiting.get(peer, ()) for offer in offers.offers)
         if offers == last and not awaited:
             return
-        if not awaited and peer != self._context.me.peer and peer in self._told and now < at + OFFERS_PAUSE:
+        urgent = awaited or peer == self._context.me.peer or _terms(offers) != _terms(last)
+        if not urgent and now < at + OFFERS_PAUSE:
             self._context.timers.set(("offers", peer), at + OFFERS_PAUSE, again)
         elif self._direct.send(peer, MessageType.AGENT_OFFERS, offers, now, out):
             self._told[peer] = now, offers
             self._waiting.pop(peer, None)
+
+
+def _terms(offers: AgentOffers) -> list[Offer]:
+    return [replace(offer, free=0) for offer in offers.offers]
