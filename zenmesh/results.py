@@ -177,12 +177,25 @@ class Reloaded(TypedDict):
     removed: list[str]
 
 
+class RecentRun(TypedDict):
+    """One of the last 200 runs on this node's agents since it started."""
+
+    agent: str
+    type: str
+    borrower: str
+    task: str
+    started_ms: int
+    ended_ms: int | None
+    outcome: Annotated[str | None, _doc("done, failed, lost, stopped or moved; null while it runs")]
+
+
 class Agents(TypedDict):
     """This node's agents, and those that others offer it."""
 
     agents: list[Agent]
     draining: NotRequired[Annotated[bool, _doc("this node takes no new work")]]
     offers: list[Offer]
+    runs: NotRequired[list[RecentRun]]
     pools: NotRequired[list[PoolStatus]]
 
 
@@ -249,6 +262,7 @@ class Drain(Moves):
     working: Annotated[int, _doc("agents that still work here")]
     moving: NotRequired[Annotated[int, _doc("moves that have not ended")]]
     staying: NotRequired[list[Staying]]
+    results: NotRequired[Annotated[int, _doc("results that their borrowers have not fetched")]]
 
 
 class Spent(TypedDict):

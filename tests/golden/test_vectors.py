@@ -89,6 +89,11 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.MOVE_HANDOFF: migration_messages.MoveHandoff,
     MessageType.MOVE_ACTIVE: migration_messages.MoveActive,
     MessageType.MOVE_ABORT: migration_messages.MoveAbort,
+    MessageType.TASK_OUTPUT: work_messages.TaskOutput,
+    MessageType.OUTPUT_ACK: work_messages.OutputAck,
+    MessageType.TASK_CALL: work_messages.TaskCall,
+    MessageType.CALL_ANSWER: work_messages.CallAnswer,
+    MessageType.TASK_MOVED: work_messages.TaskMoved,
 }
 
 

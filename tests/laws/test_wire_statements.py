@@ -52,6 +52,8 @@ from consensus.validators import Validator, ValidatorSet
 from consensus.view import View
 from crdt import batch
 from mesh.protocol.messages import Capabilities, Discovery, Heartbeat
+from mesh.protocol.work.messages import TaskOrder
+from mesh.protocol.work.permits import permit_for, read_permit
 from tests.support.protocol_examples import CREATED_MS, JOINER_NODE, JOINER_QUEEN, JOINER_ROOT, QUEEN, ROOT, YEAR_MS
 from tests.support.replicas import flipped, rebuilt
 from tests.support.vectors.scene import STAMP, SWARM, genesis, raw, ticket, written
@@ -314,6 +316,11 @@ STATEMENTS: dict[ContentType, Statement] = {
         key=QUEEN,
         payload=body(Accusation(FEDERATION, 2, SWARM, JOINER, 1, 0, 3, HEAD, NOW_MS)),
         read=lambda one: open_accusation(one, VOTERS, FEDERATION, keys.verify),
+    ),
+    ContentType.PERMIT: Statement(
+        key=QUEEN,
+        payload=body(permit_for(TaskOrder(bytes(16), "a.1", "a", "a", b"null", 60), "coder", (SWARM,), 500, NOW_MS)),
+        read=lambda one: read_permit(one, FEDERATION, [QUEEN.public], keys.verify),
     ),
     ContentType.BATCH: Statement(key=QUEEN, payload=written()[1][0].signed.envelope.payload, read=read_header),
     ContentType.HEARTBEAT: Statement(

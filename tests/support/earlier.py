@@ -20,6 +20,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMIT = "HEAD~1"
+BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
 _PIP = [
     "-m",
     "pip",
@@ -70,18 +71,18 @@ class Earlier:
         ).stdout.strip()
 
 
-def build(directory: Path) -> Earlier:
+def build(directory: Path, commit: str = COMMIT) -> Earlier:
     """Build the wheel and install it, without a network."""
     source, packages, place = (directory / name for name in ("source", "packages", "place"))
     place.mkdir(parents=True)
     archive = directory / "source.tar"
-    subprocess.run(["git", "archive", "--output", str(archive), COMMIT], cwd=ROOT, check=True)
+    subprocess.run(["git", "archive", "--output", str(archive), commit], cwd=ROOT, check=True)
     with tarfile.open(archive) as files:
         files.extractall(source, filter="data")
     done = subprocess.run(
         [sys.executable, *_PIP, "--target", str(packages), str(source)], capture_output=True, text=True
     )
-    assert done.returncode == 0, f"no wheel of {COMMIT}:\n{done.stdout}\n{done.stderr}"
+    assert done.returncode == 0, f"no wheel of {commit}:\n{done.stdout}\n{done.stderr}"
     earlier = Earlier(packages, place)
     assert earlier.origin().startswith(str(packages)), earlier.origin()
     return earlier

@@ -42,7 +42,7 @@ from crdt import batch, ops
 from crdt.sync import messages as sync
 from mesh.protocol import messages
 from mesh.protocol.work import messages as work_messages
-from mesh.protocol.work import migration_messages
+from mesh.protocol.work import migration_messages, permits
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES
@@ -57,7 +57,7 @@ TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details}
 
 _SPOKEN = (
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
-    *(image, tickets, batch, ops, bft, proposals, accusations),
+    *(image, tickets, batch, ops, bft, proposals, accusations, permits),
 )
 _CALLED: dict[type, str] = {  # what has no name of its own
     genesis._Body: "Genesis",

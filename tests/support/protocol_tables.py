@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from mesh.protocol import config as node_config
 from mesh.protocol.peers import relaying, scores
+from mesh.protocol.work.senders import SENDERS
 from mesh.runtime import lanes, relay
 from mesh.runtime import network as links
 from mesh.runtime import reader as readers
@@ -99,6 +100,11 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # by the page that has them
         MessageType.MOVE_HANDOFF: "MoveHandoff",
         MessageType.MOVE_ACTIVE: "MoveActive",
         MessageType.MOVE_ABORT: "MoveAbort",
+        MessageType.TASK_OUTPUT: "TaskOutput",
+        MessageType.OUTPUT_ACK: "OutputAck",
+        MessageType.TASK_CALL: "TaskCall",
+        MessageType.CALL_ANSWER: "CallAnswer",
+        MessageType.TASK_MOVED: "TaskMoved",
     },
     "[Transfers](transfers.md)": {
         MessageType.CHUNK_REQUEST: "ChunkRequest",
@@ -165,9 +171,14 @@ def _content_types() -> str:
         ContentType.BATCH: ("queen key of (swarm, term)", "BatchHeader"),
         ContentType.HEARTBEAT: ("queen key of the current term", "Heartbeat"),
         ContentType.DISCOVERY: ("queen key of the current term", "Discovery"),
+        ContentType.PERMIT: ("queen key of the borrower", "Permit"),
     }
     assert all(kind.value == f"application/zenmesh.{name}+cbor;v=1" for kind, name in _NAMES.items())
     return aligned(["name", "signed by", "payload"], [[_NAMES[kind], *signers[kind]] for kind in ContentType])
+
+
+def _senders() -> str:
+    return aligned(["message", "who may send it"], [[kind.name, sender.value] for kind, sender in SENDERS.items()])
 
 
 def _offences() -> str:
@@ -241,6 +252,7 @@ PROTOCOL_TABLES: dict[str, Callable[[], str]] = {
     "registry": _registry,
     "lanes": _channels,
     "content-types": _content_types,
+    "senders": _senders,
     "offences": _offences,
     "bounds": _bounds,
     "profiles": _profiles,

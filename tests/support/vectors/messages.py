@@ -44,6 +44,7 @@ from mesh.protocol.messages import (
 )
 from mesh.protocol.work.messages import (
     AgentOffers,
+    CallAnswer,
     EffectAnswer,
     EffectRequest,
     Lease,
@@ -54,9 +55,14 @@ from mesh.protocol.work.messages import (
     LeaseRequest,
     LeaseState,
     Offer,
+    OutputAck,
+    OutputLine,
     TaskAck,
+    TaskCall,
     TaskCancel,
+    TaskMoved,
     TaskOrder,
+    TaskOutput,
     TaskProgress,
     TaskResult,
 )
@@ -69,6 +75,7 @@ from mesh.protocol.work.migration_messages import (
     MoveHandoff,
     MoveRequest,
 )
+from mesh.protocol.work.permits import permit_for
 from tests.support.protocol_examples import CREATED_MS, NODE, QUEEN
 from tests.support.vectors.form import File, Section, Vector
 from tests.support.vectors.scene import AUTHOR, STAMP, SWARM, fork_proof, genesis, raw, ticket, written
@@ -292,7 +299,20 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.MOVE_HANDOFF: [MoveHandoff(_OTHER, sha256(b"a directory"), 2)],
         MessageType.MOVE_ACTIVE: [MoveActive(_OTHER)],
         MessageType.MOVE_ABORT: [MoveAbort(_OTHER, "it was cancelled")],
+        MessageType.TASK_OUTPUT: [TaskOutput(run, 7, 0, (OutputLine("tool", "pytest"), OutputLine("text", "Done.")))],
+        MessageType.OUTPUT_ACK: [OutputAck(run, 7, 2)],
+        MessageType.TASK_CALL: [TaskCall(run, 5, "shared/get", b'{"key": "plan"}')],
+        MessageType.CALL_ANSWER: [
+            CallAnswer(run, 5, b'{"value": 1}'),
+            CallAnswer(run, 5, b"null", "usage", "no key"),
+        ],
+        MessageType.TASK_MOVED: [TaskMoved(_permit(task), 2, "indexer-2")],
     }
+
+
+def _permit(order: TaskOrder) -> bytes:
+    permit = permit_for(order, "indexer", (SWARM,), 500, _NOW)
+    return cose.seal(ContentType.PERMIT, cbor.encode_struct(permit), QUEEN, genesis().federation_id)
 
 
 def _sync_bodies() -> dict[MessageType, list[Struct]]:

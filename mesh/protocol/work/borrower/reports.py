@@ -81,7 +81,7 @@ class Reports(Service):
             },
             {
                 Sender.RUN_LENDER: lambda peer, body: self._was_given(peer, body.run),
-                Sender.PERMITTED: lambda peer, body: shown_by(self._context, peer, body.permit) is not None,
+                Sender.PERMITTED: lambda peer, body: shown_by(self._context, peer, body) is not None,
             },
             {MessageType.TASK_RESULT: self._turn_away_result, MessageType.TASK_OUTPUT: self._turn_away_output},
         )
@@ -252,7 +252,7 @@ class Reports(Service):
     # moves
 
     def _on_moved(self, peer: PeerId, moved: TaskMoved, now: Instant, out: Outbox) -> None:
-        permit = shown_by(self._context, peer, moved.permit)
+        permit = shown_by(self._context, peer, moved)
         found = None if permit is None else self._store.get(task_of(permit.run))
         task = None if found is None else self._store.whole(found)
         if permit is None or task is None:
