@@ -124,6 +124,7 @@ COMMANDS = _Commands(
         "chaos canaries": "chaos_hunts.canaries",
         "chaos twins": "chaos_twins.twins",
         "chaos live": "chaos_live.live",
+        "mcp": "mcp_server.mcp",
         "demo": "demo.demo",
         "version": "homes.version",
     }

@@ -60,7 +60,7 @@ def test_every_line_of_a_lock_is_pinned_and_hashed(lock: str) -> None:
     assert lines == hashed
 
 
-@pytest.mark.parametrize(("lock", "extras"), [(LOCKS[0], ()), (LOCKS[1], ("dev",))], ids=LOCKS)
+@pytest.mark.parametrize(("lock", "extras"), [(LOCKS[0], ()), (LOCKS[1], ("dev", "mcp"))], ids=LOCKS)
 def test_the_lock_covers_what_is_declared(lock: str, extras: tuple[str, ...]) -> None:
     assert declared(*extras) - pins(lock).keys() == set()
 
@@ -106,7 +106,7 @@ def test_what_is_imported_is_declared(folders: tuple[str, ...], extras: tuple[st
     distributions = packages_distributions()
     ours = {*PACKAGES, "tests", "benchmarks"}
     foreign = imported(*folders) - ours - sys.stdlib_module_names
-    known = declared(*extras) | (on_demand() if extras else set())
+    known = declared("mcp", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}
     assert undeclared == set()
 

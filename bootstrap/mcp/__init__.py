@@ -1,0 +1,1 @@
+"""`zenmesh mcp`: the federation as tools for coding agents, by the Model Context Protocol."""

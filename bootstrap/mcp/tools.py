@@ -1,0 +1,158 @@
+"""The tools. A model reads their docstrings.
+
+Text of other swarms can steer that model. So no tool votes, invites, lends or writes a file, and only repositories
+below one directory can be sent.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal
+
+from bootstrap.mcp.quoting import quoted
+from zenmesh import Client, Task, UsageError, WaitTimeout
+from zenmesh.files import origins
+
+MAX_WAIT_S = 40  # clients give up on a tool after 45 to 60 s
+_MISSING = object()
+
+
+class Tools:
+    """Each public method is one tool."""
+
+    def __init__(self, node: Client, root: Path) -> None:
+        self._node = node
+        self._root = root.resolve()
+
+    def status(self) -> str:
+        """Show this swarm, the members of its federation, and its ten newest tasks."""
+        status = self._node.status()
+        tasks = self._node.call("task/list", {"limit": 10, "results": False})["tasks"]
+        shown = _only(status, "swarm", "federation_name", "lifecycle", "work", "warnings")
+        shown["tasks"] = [_only(task, "id", "type", "state", "summary") for task in tasks]
+        shown["members"] = [_only(member, "swarm", "project", "connected") for member in status["members"]]
+        return quoted(shown)
+
+    def find_agents(self, type: str = "") -> str:
+        """List the agents that can take tasks: type, swarm, how many are free, cost an hour. `type` filters them."""
+        found = self._node.agents()
+        own = [_only(agent, "swarm", "type", "state") for agent in found["agents"] if type in agent["type"]]
+        return quoted({"offers": [offer for offer in found["offers"] if type in offer["type"]], "own": own})
+
+    def request_agents(
+        self, type: str, count: int = 1, minutes: int = 30, swarm: str = "", budget: float | None = None
+    ) -> str:
+        """Reserve agents for a series of tasks, and return their leases. submit_task needs no reservation."""
+        return quoted(self._node.lease(type, count, duration_s=60 * minutes, to=swarm or None, budget=budget))
+
+    def release_agent(self, lease: str) -> str:
+        """Give back an agent that request_agents reserved."""
+        self._node.release(lease)
+        return "The agent is released."
+
+    def submit_task(
+        self,
+        type: str,
+        text: str = "",
+        input: Any = None,
+        repo: str = "",
+        swarms: tuple[str, ...] = (),
+        lease: str = "",
+        max_tokens: int | None = None,
+        budget: float | None = None,
+    ) -> str:
+        """Give a task to an agent of `type` (see find_agents), and return its id for wait_task.
+
+        Give a prompt as `text`, or JSON as `input`. The agent knows nothing of your conversation. `repo` sends a
+        copy of a git repository without ignored files: "." or a directory below it. The other swarm can read all
+        that you send. `swarms` limits who may run the task, `budget` what the agent may cost an hour.
+        """
+        task = self._node.submit(
+            type,
+            input,
+            text=text or None,
+            repo=self._inside(repo) if repo else None,
+            to=swarms,
+            lease=lease or None,
+            max_tokens=max_tokens,
+            budget=budget,
+        )
+        return _submitted(task)
+
+    def continue_task(self, task: str, text: str, max_tokens: int | None = None) -> str:
+        """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
+        last = self._node.task(task)
+        repo = None
+        if sent := last.info.get("sent_files"):
+            origin = origins.recall(bytes.fromhex(sent))
+            if origin is None or not last.info["repo"]:
+                raise UsageError("that task did not get a repository from here: submit a new task")
+            repo = self._inside(origin.directory)
+        return _submitted(self._node.submit(text=text, continues=last.id, repo=repo, max_tokens=max_tokens))
+
+    def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0) -> str:
+        """Wait up to 40 seconds for a task. Return its result, or how far it is: then call this again."""
+        found = self._node.task(task)
+        with suppress(WaitTimeout):
+            found.wait(min(MAX_WAIT_S, seconds))
+        info = found.info
+        head = f"Task {found.id} is {info['state']}."
+        if info["state"] == "DONE":
+            changes = " task_diff shows its changes." if info.get("repo") else ""
+            return f"{head}{changes} Its result:\n{quoted(found.result(), max(0, offset))}"
+        if info["ended_ms"]:
+            report = {**_only(info, "swarm", "error", "exit_status", "output"), "log": found.logs()}
+            return f"{head}\n{quoted(report, max(0, offset))}"
+        return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
+
+    def task_diff(self, task: str, offset: int = 0) -> str:
+        """Show what the agent changed in its copy of the repository. Your files stay as they are."""
+        found = self._node.task(task)
+        if not (patch := found.diff()):
+            return "The agent changed nothing."
+        how = f"Review it first. The shell command `zenmesh task apply {found.id}` merges it into your files."
+        return f"{how}\n{quoted(patch.decode(errors='replace'), max(0, offset))}"
+
+    def cancel_task(self, task: str) -> str:
+        """Stop a task, wherever it runs."""
+        return "The task is cancelled." if self._node.task(task).cancel() else "The task had ended already."
+
+    def memory_get(self, key: str, swarm: str = "", offset: int = 0) -> str:
+        """Read a value, set or count that all swarms share; with `swarm`, that swarm's own value."""
+        value = self._node.memory.get(key, _MISSING, swarm=swarm or None)
+        return "There is no such key." if value is _MISSING else quoted(value, max(0, offset))
+
+    def memory_list(self, prefix: str = "", swarm: str = "", offset: int = 0) -> str:
+        """List the shared keys that begin with `prefix`; with `swarm`, that swarm's own keys."""
+        return quoted(self._node.memory.keys(prefix, swarm=swarm or None), max(0, offset))
+
+    def memory_write(
+        self, key: str, value: Any = None, action: Literal["put", "add", "discard", "incr", "remove"] = "put"
+    ) -> str:
+        """Write to the memory that all swarms can read.
+
+        put sets a JSON value; add and discard change a set; incr adds a number to a count; remove deletes the key.
+        """
+        memory = self._node.memory
+        if action == "incr":
+            return f"The count is {memory.incr(key, 1 if value is None else value)}."
+        if action == "remove":
+            memory.remove(key)
+        else:
+            getattr(memory, action)(key, value)
+        return "Done."
+
+    def _inside(self, directory: str) -> Path:
+        path = (self._root / directory).resolve()
+        if not path.is_relative_to(self._root):
+            raise UsageError(f"only repositories below {self._root} can be sent, and {directory} is outside of it")
+        return path
+
+
+def _submitted(task: Task) -> str:
+    return f"Task {task.id} is submitted. wait_task brings its result."
+
+
+def _only(row: Any, *names: str) -> dict[str, Any]:
+    return {name: row[name] for name in names if row.get(name) is not None}
