@@ -14,13 +14,18 @@ from tests.support.processes import ZENMESH
 
 TURNS = 15
 AIM = 2.0
+CONNECT = "import sys, zenmesh; zenmesh.connect(sys.argv[1])"
 IMPORTS = [sys.executable, "-c", "import typer, rich"]
 
 
 def run() -> Iterator[Figure]:
     """All figures of this module."""
     with tempfile.TemporaryDirectory() as home:
-        commands = {"version": [*ZENMESH, "version"], "status, without a node": [*ZENMESH, "status", "--home", home]}
+        commands = {
+            "zenmesh version": [*ZENMESH, "version"],
+            "zenmesh status, without a node": [*ZENMESH, "status", "--home", home],
+            "import zenmesh and connect, with the interpreter": [sys.executable, "-c", CONNECT, home],
+        }
         took: dict[str, list[float]] = {name: [] for name in ("", *commands)}
         for _ in range(TURNS):  # in turn, so that what else runs here slows down all of them
             for name, command in {"": IMPORTS, **commands}.items():
@@ -30,4 +35,4 @@ def run() -> Iterator[Figure]:
     base = statistics.median(took.pop(""))
     for name, times in took.items():
         ours = statistics.median(times)
-        yield Figure(name=f"zenmesh {name}", value=milliseconds(ours), ratio=ours / base, aim=f"{AIM:g} ×")
+        yield Figure(name=name, value=milliseconds(ours), ratio=ours / base, aim=f"{AIM:g} ×")

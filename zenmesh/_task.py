@@ -198,4 +198,4 @@ def _value_of(output: bytes) -> Any:
         value = json.loads(output.decode())
         encode(value)
         return value
-    return output.decode(errors="replace")
+    return output.decode(errors="replace").rstrip("\r\n")

@@ -19,12 +19,16 @@ BRIEF = 60  # characters in a list
 def show_result(task: Task) -> None:
     """Print a text so that it cannot steer a terminal, and other values as JSON. Warn if that changes the output."""
     value = task.result()
-    with redirect_stdout(io.StringIO()) as page:
-        show_text(value) if isinstance(value, str) else print_json(value)
-    shown = page.getvalue()
-    sys.stdout.write(shown) if isinstance(value, str) else print_json(value)
-    changed = isinstance(value, str) and shown not in (value, f"{value}\n")
-    if changed or not (task.info.get("output_exact", True) or _says_the_same(task.output(), shown, value)):
+    if isinstance(value, str):
+        with redirect_stdout(io.StringIO()) as page:
+            show_text(value)
+        sys.stdout.write(shown := page.getvalue())
+        same = shown in (value, f"{value}\n")
+    else:
+        print_json(value)
+        shown, same = "", True
+    plain_program = task.info.get("exit_status") is not None
+    if not same or (plain_program and not _says_the_same(task.output(), shown, value)):
         warn(f"this is not exactly what the agent printed: `zenmesh task wait {task.id[:8]} --raw` gives the bytes")
 
 
@@ -33,7 +37,7 @@ def _says_the_same(output: bytes, shown: str, value: object) -> bool:
     literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
     with suppress(ValueError, RecursionError):
         text = output.decode()
-        return shown in (text, f"{text}\n") or literally(text) == literally(json.dumps(value))
+        return shown.removesuffix("\n") == text.removesuffix("\n") or literally(text) == literally(json.dumps(value))
     return False
 
 

@@ -1,0 +1,154 @@
+"""`import zenmesh` against real nodes."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import site
+import subprocess
+import sys
+import threading
+import venv
+import zipfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import anyio
+import pytest
+
+import zenmesh
+from tests.support.documents import ROOT
+from tests.support.processes import Home
+from zenmesh._submission import MAX_DATA
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("client")]
+
+
+def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, tmp_path: Path) -> None:
+    """The project has modules of its own that are named like the node's packages."""
+
+    def run(*command: object, cwd: Path = repo) -> str:
+        environment = {**os.environ, "ZENMESH_HOME": str(alpha.directory), "PYTHONPATH": ""}
+        ran = subprocess.run(list(map(str, command)), cwd=cwd, env=environment, capture_output=True, text=True)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+        return ran.stdout
+
+    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path, cwd=ROOT)
+    venv.create(tmp_path / "venv", symlinks=True)
+    python, packages = tmp_path / "venv/bin/python", next(tmp_path.glob("venv/lib/*/site-packages"))
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        wheel.extractall(packages)
+    (packages / "dependencies.pth").write_text(site.getsitepackages()[0])
+    for name in ("mesh", "bootstrap", "wire"):
+        (repo / f"{name}.py").write_text("raise SystemExit('the module of the user was imported')\n")
+    assert run(python, "-c", "import zenmesh; print(zenmesh.__file__)").startswith(str(packages))
+    examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)
+    printed = ""
+    for number, example in enumerate(examples):
+        (repo / f"example{number}.py").write_text(example)
+        printed += run(python, f"example{number}.py")
+    assert (repo / "app.py").read_text() == "x = 1\n# fix the test\n"
+    assert "+# now add a test for the empty list" in printed
+    assert "APPROVED" in printed
+    (repo / "example_of_mistakes.py").write_text(  # strict mypy reports an ignore that is not needed
+        "import zenmesh\n"
+        "async def main() -> None:\n"
+        "    task = await zenmesh.AsyncClient().submit('count', retries='2')  # type: ignore[arg-type]\n"
+        "    (await task.wait())['sate']  # type: ignore\n"
+    )
+    run(sys.executable, "-m", "mypy", "--strict", "--python-executable", python, *repo.glob("example*.py"))
+
+
+def test_any_bytes_come_back_equal(node: zenmesh.Client) -> None:
+    rng = random.Random(7)
+    pieces = [b"\r\n", b"\n", b" ", b"1.10", b'"', b"null", b"\0", b"\xff", "ü".encode(), b"\xef\xbb\xbf", b"\\ud800"]
+    inputs = [b"".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(30)]
+    inputs += [rng.randbytes(size) for size in (MAX_DATA, MAX_DATA + 1, 3_000_000)]
+    for sent, task in zip(inputs, node.map_tasks("cat", inputs, timeout=120), strict=True):
+        assert task.output() == sent
+
+
+def test_a_large_json_value_travels_both_ways(node: zenmesh.Client) -> None:
+    value = {"text": "grüße " * 300_000}
+    assert node.submit("cat", value).result(60) == value
+
+
+def test_a_failed_task_keeps_its_report(node: zenmesh.Client, tmp_path: Path) -> None:
+    task = node.submit("shell", text="echo 1 failed; echo xml > report; exit 3", want_files=True)
+    with pytest.raises(zenmesh.TaskFailed) as failed:
+        task.result(60)
+    assert (failed.value.exit_status, node.task(failed.value.task_id).output()) == (3, b"1 failed\n")
+    task.download(tmp_path / "out")
+    assert (tmp_path / "out/report").read_text() == "xml\n"
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_a_wait_can_be_given_up_and_the_task_goes_on(alpha: Home, backend: str) -> None:
+    async def main() -> None:
+        async with zenmesh.AsyncClient(alpha.directory) as node:
+            task = await node.submit("shell", text="echo begun >&2; sleep 600")
+            events = task.events(60)
+            assert (await anext(events)).text == "begun"
+            with anyio.move_on_after(0.05):
+                await task.result()
+            with pytest.raises(zenmesh.WaitTimeout):
+                await task.result(timeout=0)
+            assert [await task.cancel(), await task.cancel()] == [True, False]
+            assert [event async for event in events] == []
+            with pytest.raises(zenmesh.TaskCancelled):
+                await task.result()
+
+    anyio.run(main, backend=backend)
+
+
+def test_a_hundred_threads_get_their_answers(alpha: Home) -> None:
+    start = threading.Barrier(100)
+
+    def count(words: int) -> object:
+        start.wait()
+        return zenmesh.connect(alpha.directory, reconnect_s=0).submit("count", text="a " * words).result(120)
+
+    with ThreadPoolExecutor(100) as pool:
+        assert list(pool.map(count, range(100))) == list(range(100))
+
+
+def test_a_map_that_fails_cancels_the_rest(node: zenmesh.Client) -> None:
+    with pytest.raises(zenmesh.TaskFailed):
+        list(node.map("shell", ["exit 1", "sleep 601", "sleep 601"]))
+    assert [task["state"] for task in node.tasks(type="shell") if task["summary"] == "sleep 601"] == ["CANCELLED"] * 2
+
+
+def test_memory_is_written_read_and_watched(node: zenmesh.Client) -> None:
+    memory, watch = node.memory, node.memory.watch("w/step", timeout=60, interval_s=0)
+    assert memory.get("w/step", "none") == "none"
+    for value in (1, True):
+        memory.put("w/step", value)
+        assert next(watch) is value
+    memory.remove("w/step")
+    assert next(watch) is None
+    assert [memory.incr("w/count", 2, once="a") for _ in range(2)] == [2, 2]
+    memory.put("w/own", 3, shared=False)
+    assert (memory.keys("w/"), memory.get("w/own", swarm="alpha")) == (["w/count"], 3)
+
+
+def test_a_node_is_drained_and_takes_work_again(node: zenmesh.Client) -> None:
+    assert node.drain(wait=True)["draining"]
+    assert not node.drain(undo=True)["draining"]
+
+
+def test_waits_and_batches_outlive_a_restart(alpha: Home, tmp_path: Path) -> None:
+    noticed = threading.Semaphore(0)
+    node = zenmesh.connect(alpha.directory, on_warning=lambda _: noticed.release())
+    gated = f"until [ -e {tmp_path}/gate ]; do sleep 0.05; done; echo"
+    task = node.submit("shell", text=f"{gated} 7")
+    batch = node.map("shell", ["echo 0", f"{gated} 1", "echo 2"], timeout=120)
+    assert next(batch) == 0
+    address = alpha.addresses()[0].partition("/p2p/")[0]
+    with ThreadPoolExecutor() as pool:
+        waits = pool.submit(task.result, 120), pool.submit(list, batch)
+        alpha.kill()
+        assert all(noticed.acquire(timeout=60) for _ in waits)
+        (tmp_path / "gate").touch()
+        alpha.run(listen=[address]).wait_ready(60)
+        assert [wait.result() for wait in waits] == [7, [1, 2]]

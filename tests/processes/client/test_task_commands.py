@@ -1,0 +1,134 @@
+"""The `task` commands against real nodes: repositories, exact bytes and batches."""
+
+from __future__ import annotations
+
+import gzip
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from bootstrap.home.home import Home as HomeOnDisk
+from tests.support.commands import Machine
+from tests.support.processes import ZENMESH, Home
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("client")]
+
+
+@pytest.fixture
+def cli(alpha: Home) -> Machine:
+    return Machine(HomeOnDisk(alpha.directory))
+
+
+def piped(alpha: Home, *arguments: str, stdin: bytes = b"") -> bytes:
+    return subprocess.check_output([*ZENMESH, "task", *arguments, "--home", str(alpha.directory)], input=stdin)
+
+
+def test_two_turns_change_a_repository(cli: Machine, repo: Path) -> None:
+    first = cli.json("task", "submit", "--type", "coder", "--repo", str(repo), "--text", "one", "--wait", "--apply")
+    assert {row["path"]: row["status"] for row in first["applied"]} == {"app.py": "modified", "unused.py": "deleted"}
+    (repo / "app.py").write_text("x = 2\n# one\n")
+    second = cli("task", "submit", "--continue", first["id"][:8], "--text", "two", "--wait", "--apply")
+    assert (second.code, second.out) == (0, "changed app.py\n")
+    assert "modified  app.py" in second.err
+    assert (repo / "app.py").read_text() == "x = 2\n# one\n# two\n"
+
+
+def test_a_patch_fits_git_and_a_conflict_changes_nothing(cli: Machine, alpha: Home, repo: Path) -> None:
+    task = cli.json("task", "submit", "--type", "coder", "--repo", str(repo), "--text", "grüße", "--wait")["id"]
+    subprocess.run(["git", "apply", "--check"], input=piped(alpha, "diff", task), cwd=repo, check=True)
+    assert "+# grüße" in cli.json("task", "diff", task)["diff"]
+    (repo / "app.py").write_text("x = 1\n# mine\n")
+    refused = cli("task", "apply", task)
+    assert (refused.code, "conflict in app.py" in refused.err, (repo / "unused.py").exists()) == (1, True, True)
+    (repo / "app.py").write_text("x = 1\n")
+    assert len(cli.json("task", "apply", task)["changes"]) == 2
+
+
+def test_a_directory_tells_what_it_sends_and_what_was_deleted(cli: Machine, repo: Path, tmp_path: Path) -> None:
+    submit = ("task", "submit", "--type", "shell", "--dir", str(repo), "--wait", "--text", "rm unused.py; ls -A")
+    assert ".env" in cli(*submit).err
+    task = cli.json(*submit, "--exclude", ".env", "--exclude", ".git*", "--out", str(tmp_path / "out"))
+    assert (task["result"].split(), task["deleted"]) == (["app.py"], ["unused.py"])
+
+
+def test_raw_bytes_go_through_pipes(alpha: Home) -> None:
+    data = gzip.compress(b"report")
+    assert piped(alpha, "submit", "--type", "cat", "--input-file", "-", "--raw", stdin=data) == data
+    assert piped(alpha, "submit", "--type", "cat", "--text", "-", "--raw", stdin=b"a\r\nb") == b"a\r\nb"
+
+
+@pytest.mark.parametrize(
+    ("output", "changed"),
+    [
+        *((output, False) for output in (b"", b"a\nb\n", b"a", b"  6\n", b'{\n "a": 1}', b'"a"')),
+        *((output, True) for output in (b"a\r\n", b"K\xf6ln", b"\x1b[2J", b"3.10\n", b"a\n\n", b'{"a": 1, "a": 2}')),
+    ],
+)
+def test_output_is_never_changed_in_silence(cli: Machine, tmp_path: Path, output: bytes, changed: bool) -> None:
+    (tmp_path / "input").write_bytes(output)
+    ran = cli("task", "submit", "--type", "cat", "--input-file", str(tmp_path / "input"), "--wait")
+    assert (ran.code, "--raw" in ran.err, "\x1b" in ran.out) == (0, changed, False)
+
+
+def test_a_failure_shows_its_report_and_attempts(cli: Machine) -> None:
+    ran = cli("task", "submit", "--type", "shell", "--text", "echo test_$((1+1)) broke; exit 3", "--wait")
+    assert (ran.code, ran.out, "test_2 broke" in ran.err) == (6, "", True)
+    (row,) = cli.json("task", "list", "--state", "failed", "--type", "shell", "--limit", "1")["tasks"]
+    assert " of beta, " in cli("task", "show", row["id"]).out
+    assert cli("task", "logs", row["id"], "--follow").out == "test_2 broke\n"
+    assert cli.json("task", "rm", row["id"][:8])["removed"] == 1
+    assert cli("task", "show", row["id"]).code == 2
+
+
+def test_a_batch_keeps_its_order_and_retries_only_failures(cli: Machine, tmp_path: Path) -> None:
+    (tmp_path / "lines").write_bytes(
+        f"\ufeffecho x >> {tmp_path}/ran; echo 1\r\ncat {tmp_path}/two\r\necho 3\r\n".encode()
+    )
+    command = ("task", "map", "--type", "shell", "--text", str(tmp_path / "lines"))
+    ran = cli(*command)
+    assert (ran.code, ran.out, "line 2: " in ran.err) == (6, "1\nnull\n3\n", True)
+    (tmp_path / "two").write_text("2")
+    again = cli.json(*command, "--key", ran.err.partition("--key ")[2].split()[0])
+    assert ([task["result"] for task in again["tasks"]], (tmp_path / "ran").read_text()) == ([1, 2, 3], "x\n")
+
+
+def test_a_batch_resumes_after_ctrl_c_and_a_finished_one_runs_anew(cli: Machine, alpha: Home, tmp_path: Path) -> None:
+    note = f"echo x >> {tmp_path}/ran"
+    (tmp_path / "lines").write_text(
+        f"{note}; echo 1\n{note}; until [ -e {tmp_path}/gate ]; do sleep 0.05; done; echo 2"
+    )
+    command = ("task", "map", "--type", "shell", "--text", str(tmp_path / "lines"))
+    with subprocess.Popen(
+        [*ZENMESH, *command, "--home", str(alpha.directory)],
+        stdout=subprocess.PIPE,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # in the background it is ignored
+    ) as process:
+        first = process.stdout and process.stdout.readline()
+        process.send_signal(signal.SIGINT)
+    assert (first, process.returncode) == (b"1\n", 130)
+    (tmp_path / "gate").touch()
+    for runs in (2, 4):
+        assert (cli(*command).out, (tmp_path / "ran").read_text().count("x")) == ("1\n2\n", runs)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "said"),
+    [
+        (["submit", "--text", "a"], "--type is missing"),
+        (["submit", "--type", "cat", "--text", "a", "--input", "1"], "only one of"),
+        (["submit", "--type", "cat", "--apply"], "add --repo"),
+        (["submit", "--type", "cat", "--repo", ".", "--dir", "."], "not both"),
+        (["submit", "--type", "cat", "--repo", ""], "is empty"),
+        (["submit", "--type", "cat", "--exclude", "a"], "nothing to exclude"),
+        (["submit", "--type", "cat", "--to", "beta", "--to", "nobody"], "nobody"),
+        (["map", "--type", "cat", __file__], "line 1 of"),
+        (["list", "--state", "lost"], "there are queued"),
+        (["list", "--credentials", "file"], "need a URL"),
+        (["rm"], "which tasks"),
+    ],
+)
+def test_a_mistake_is_named(cli: Machine, arguments: list[str], said: str) -> None:
+    ran = cli("task", *arguments)
+    assert (ran.code, said in ran.err) == (2, True), ran.err

@@ -1,0 +1,187 @@
+"""The client against scripted answers: lost answers, full nodes, cancellation, and where it looks for a node."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import zenmesh
+from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
+from mesh.api import routes
+from mesh.api.server import Limits
+from mesh.protocol.commands import Failure, FailureKind, Success
+from tests.support.fakecontrol import FakeControl, serving, serving_in_thread
+from zenmesh._async import in_thread
+from zenmesh._batch import AHEAD, GROUP
+from zenmesh.errors import code_of
+
+
+class Scripted:
+    """A transport that checks each request as a node does, and lets a function answer."""
+
+    def __init__(self, answer: Callable[[str, dict[str, Any]], Any]) -> None:
+        self._answer = answer
+
+    def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+        name = target.removeprefix(routes.PREFIX)
+        routes.parse(name, body)
+        assert len(body) <= Limits().body_bytes
+        outcome = self._answer(name, json.loads(body))
+        status, answer = routes.answer(outcome if isinstance(outcome, Failure) else Success(result=outcome))
+        return status, json.dumps(answer).encode()
+
+    def close(self) -> None:
+        pass
+
+
+class EchoNode:
+    """Ends the newest task first, and holds at most `room` results that nobody fetched."""
+
+    def __init__(self, room: int) -> None:
+        self.room = room
+        self.held: dict[str, object] = {}
+        self.ids = (f"{number:032x}" for number in itertools.count())
+
+    def __call__(self, name: str, fields: dict[str, Any]) -> Any:
+        if name == "task/wait-many":
+            return {
+                "tasks": [{"id": one, "state": "DONE", "result": self.held.pop(one)} for one in fields["tasks"][-7:]]
+            }
+        if len(self.held) + len(fields["items"]) > self.room:
+            return Failure(kind=FailureKind.REJECTED, message="full", retry_after_s=3600)
+        new = {next(self.ids): item["input"] for item in fields["items"]}
+        self.held |= new
+        return {"tasks": [{"id": one, "warnings": []} for one in new]}
+
+
+@pytest.mark.parametrize("inputs", [list(range(450)), [["x" * 400_000]] * 5, []], ids=["many", "large", "none"])
+def test_a_map_keeps_its_order_and_makes_room_by_fetching(inputs: list[object]) -> None:
+    assert list(zenmesh.Client(Scripted(EchoNode(room=150))).map("echo", inputs, timeout=60)) == inputs
+
+
+def test_a_map_reads_a_bounded_number_of_inputs_ahead() -> None:
+    endless = itertools.count()
+    assert next(zenmesh.Client(Scripted(EchoNode(room=10**6))).map("echo", endless, key="k")) == 0
+    assert next(endless) <= AHEAD + GROUP + 1
+
+
+def test_a_submission_whose_answer_was_lost_is_repeated_with_its_key() -> None:
+    keys = []
+
+    def answer(name: str, fields: dict[str, Any]) -> Any:
+        keys.append(fields["key"])
+        if len(keys) == 2:
+            raise zenmesh.NotRunning("killed")
+        return {"id": "0a"}
+
+    node = zenmesh.Client(Scripted(answer))
+    node.submit("echo")
+    node.submit("echo")
+    assert keys[0] != keys[1] == keys[2]
+
+
+def test_a_move_is_followed_to_its_end() -> None:
+    answers = {"migrate": {"id": "0a", "state": "MOVING"}, "migrations": {"migrations": [{"state": "DONE"}]}}
+    assert zenmesh.Client(Scripted(lambda name, _: answers[name])).migrate("a-1", to="beta")["state"] == "DONE"
+
+
+@pytest.mark.parametrize("kind", FailureKind)
+def test_each_failure_has_its_class(kind: FailureKind) -> None:
+    node = zenmesh.Client(Scripted(lambda *_: Failure(kind=kind, message="no", retry_after_s=2.5)), reconnect_s=0)
+    with pytest.raises(zenmesh.ZenmeshError, match="no") as raised:
+        node.memory.get("key")
+    assert (code_of(raised.value), raised.value.retry_after_s) == (kind, 2.5)
+
+
+@pytest.mark.parametrize("value", [float("nan"), {1}, "\ud800"], ids=ascii)
+def test_what_is_not_json_is_a_usage_error(value: object, tmp_path: Path) -> None:
+    with pytest.raises(zenmesh.UsageError):
+        zenmesh.connect(tmp_path).submit("echo", value)
+
+
+def test_a_misspelled_limit_is_not_ignored(tmp_path: Path) -> None:
+    with pytest.raises(TypeError, match="max_token"):
+        zenmesh.connect(tmp_path).submit("echo", max_token=5)
+
+
+def test_only_a_node_that_has_answered_is_waited_for(tmp_path: Path) -> None:
+    warnings: list[str] = []
+    node = zenmesh.connect(tmp_path, reconnect_s=0.01, on_warning=warnings.append)
+    for waited in (0, 1):
+        with pytest.raises(zenmesh.NotRunning, match="zenmesh run"):
+            node.status()
+        assert len(warnings) == waited
+        with serving_in_thread(FakeControl(), tmp_path / "control.sock"):
+            node.status()
+
+
+def test_the_socket_of_a_long_home_is_found_while_it_is_private(tmp_path: Path) -> None:
+    home = tmp_path / ("long" * 30)
+    home.mkdir()
+    path = prepare_socket(home, socket_directory(home))
+    with serving_in_thread(FakeControl(), path):
+        path.parent.chmod(0o777)
+        with pytest.raises(zenmesh.NotRunning, match="private"):
+            zenmesh.connect(home).status()
+        path.parent.chmod(0o700)
+        assert zenmesh.connect(home).status()["lifecycle"] == "OPERATIONAL"
+    release_socket(home)
+
+
+def test_an_agent_never_falls_back_to_its_lenders_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ZENMESH_HOME", str(tmp_path))
+    monkeypatch.setenv("ZENMESH_SOCKET", str(tmp_path / "task.sock"))
+    with (
+        serving_in_thread(FakeControl(), tmp_path / "control.sock"),
+        pytest.raises(zenmesh.UsageError, match="--memory"),
+    ):
+        zenmesh.connect().status()
+
+
+async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
+    control, node = FakeControl(), zenmesh.AsyncClient(tmp_path)
+    async with serving(control, tmp_path / "control.sock", limits=Limits(connections=3)), trio.open_nursery() as all_:
+        for number in range(30):
+            all_.start_soon(node.memory.put, "key", number)
+    assert sorted(int(put.value) for put in control.asked) == list(range(30))
+
+
+async def test_a_cancelled_wait_frees_its_thread() -> None:
+    node, ended = zenmesh.Client(Scripted(lambda *_: {"value": 1})), threading.Event()
+
+    def watch() -> None:
+        try:
+            for _ in node.memory.watch("key", interval_s=3600):
+                trio.from_thread.run_sync(scope.cancel)
+        finally:
+            ended.set()
+
+    with trio.CancelScope() as scope:
+        await in_thread(watch)
+    assert ended.wait(30)
+
+
+@pytest.mark.parametrize("name", ["Client", "Task", "Memory"])
+def test_every_method_can_be_awaited(name: str) -> None:
+    for method, function in inspect.getmembers(getattr(zenmesh, name), inspect.isfunction):
+        if not method.startswith("_"):
+            fits = (
+                inspect.isasyncgenfunction if inspect.isgeneratorfunction(function) else inspect.iscoroutinefunction
+            )
+            assert fits(getattr(getattr(zenmesh, f"Async{name}"), method))
+
+
+def test_the_client_needs_only_the_standard_library() -> None:
+    """That keeps its import quick, and lets an agent use it with any Python."""
+    root = Path(zenmesh.__file__).parents[1]
+    subprocess.run([sys.executable, "-S", "-c", "import zenmesh; zenmesh.connect('.')"], cwd=root, check=True)
