@@ -20,6 +20,7 @@ MODULES = (
     "detection",
     "false_alarms",
     "lending",
+    "ended_tasks",
     "repositories",
     "moves",
     "world",

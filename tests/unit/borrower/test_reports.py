@@ -172,6 +172,7 @@ def test_a_turn_waits_for_the_lender_that_has_its_conversation() -> None:
 def test_a_conversation_is_found_after_its_lender_drained_and_stopped() -> None:
     town, agents, first = conversation()
     town.world.crash(town["alpha"])
+    town.world.run(10 * SECOND)
     ask(town, "beta", Drain(wait=True))
     town.world.crash(town["beta"])
     town.world.start(town["alpha"])

@@ -10,7 +10,7 @@ from msgspec import Struct
 from mesh.protocol.work.borrower.task import Line
 from mesh.protocol.work.messages import TaskOutput
 
-MAX_CHARACTERS = 256 * 1024  # of the newest lines
+MAX_CHARACTERS = 256_000  # of the newest lines
 LINE_COST = 32  # characters that each line counts more, which bounds their number
 MAX_STREAMS = 64
 NOTICE = "notice"  # the kind of a line that this node wrote

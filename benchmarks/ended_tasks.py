@@ -1,0 +1,82 @@
+"""A node with 100,000 ended tasks beside the same node with 1,000: memory, a start, a submit, a page of the list.
+
+All tasks really run, as batches on two agents of another swarm. That also gives the rate of `map`.
+"""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from statistics import median
+from uuid import uuid4
+
+import zenmesh
+from benchmarks.lending import ECHO
+from benchmarks.report import Figure, milliseconds
+from tests.support.processes import Federation, Home
+
+FEW, MANY = 1_000, 100_000
+MAX_RATIO = 1.5
+MAX_RSS = 100_000_000
+
+
+def run(many: int = MANY) -> Iterator[Figure]:
+    """All figures of this module."""
+    pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": 2}
+    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
+        home, _ = federation.form("alpha", "beta", agents={"beta": pool})
+        _map(home, FEW)
+        base = _costs(home)
+        rate = _map(home, many - FEW)
+        yield Figure(name="tasks a second by map, two agents", value=f"{rate:.0f}", aim="650")
+        yield _memory(home, f"memory after {many:,} tasks")
+        for name, took in _costs(home).items():
+            ratio = took / base[name]
+            yield Figure(
+                name=f"{name}, {many:,} ended tasks",
+                value=milliseconds(took),
+                ratio=ratio,
+                aim=f"{MAX_RATIO} × that with {FEW:,}",
+                broken=f"OVER {MAX_RATIO} ×" if ratio > MAX_RATIO else "",
+            )
+        yield _memory(home, "memory after a restart")
+
+
+def _map(home: Home, count: int) -> float:
+    """Run so many tasks, and return their rate."""
+    home.wait_until(lambda status: home.call("agents")["offers"], "agents are offered")
+    start = time.perf_counter()
+    with zenmesh.connect(home.directory) as node:
+        assert list(node.map("echo", range(count))) == list(range(count))
+    return count / (time.perf_counter() - start)
+
+
+def _costs(home: Home) -> dict[str, float]:
+    address = home.addresses()[0].partition("/p2p/")[0]
+
+    def restart() -> None:
+        home.kill()
+        home.run(listen=[address]).wait_until(lambda status: True, "it answers", 60)
+
+    return {
+        "a submit": _timed(200, lambda: home.call("task/submit", {"type": "echo", "key": uuid4().hex, "wait_s": 60})),
+        "a page of 100": _timed(200, lambda: home.call("task/list", {"limit": 100})),
+        "a start after kill -9": _timed(5, restart),
+    }
+
+
+def _timed(times: int, act: Callable[[], object]) -> float:
+    samples = []
+    for _ in range(times):
+        start = time.perf_counter()
+        act()
+        samples.append(time.perf_counter() - start)
+    return median(samples)
+
+
+def _memory(home: Home, name: str) -> Figure:
+    rss = home.status()["rss_bytes"]
+    return Figure(name=name, value=f"{rss / 1e6:.0f} MB", aim="< 100 MB", broken="OVER 100 MB" * (rss > MAX_RSS))
