@@ -20,6 +20,7 @@ from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox import Sandbox, wants_closed
 from mesh.protocol.agent_io import Pool
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh.files import DirectoryError
 
 _PROGRAM = ("preset", "command", "mode", "readable")
 _KEY = ("key_file", "key_env")
@@ -121,7 +122,10 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     if sandbox.problem:
         yield f"without a sandbox it can read the node's keys, too ({sandbox.problem}): {sandbox.remedy}"
     if pool.knows:
-        count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
+        try:
+            count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
+        except DirectoryError as error:
+            raise UsageError(f"--knows: {error}") from None
         yield f"borrowers can read every file in {pool.knows} that git does not ignore (now {count:,})"
     if pool.key_env:
         unset = "; it is not set in this shell" if key_problem(pool) else ""

@@ -1,0 +1,83 @@
+"""People who lend and borrow coding agents, on real nodes, with a scripted model and real repositories."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from tests.support.processes import Home, Ran, patiently, zenmesh
+from tests.support.scripted_model import ScriptedModel
+
+KEY = "made-up-key-of-the-lender"
+TURN_S = 120.0
+
+
+def git(directory: Path, *arguments: str) -> str:
+    """Run git without the user's settings, and return its output."""
+    who = ["-c", "user.name=Test", "-c", "user.email=test@example.org"]
+    environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+    return subprocess.check_output(["git", *who, *arguments], cwd=directory, env=environment, text=True)
+
+
+def repository(directory: Path, files: Mapping[str, str]) -> Path:
+    """Make a repository with one commit."""
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    for command in ("init -q -b main", "add -A", "commit -q -m Begin"):
+        git(directory, *command.split())
+    return directory
+
+
+def key_file_of(home: Home) -> Path:
+    """The file with a lender's key, beside the node's home."""
+    return home.directory.with_name(f"{home.name}.key")
+
+
+def lend(home: Home, model: ScriptedModel, type_: str, *options: str, path: str = "") -> Ran:
+    """`zenmesh lend` with the scripted model. Returns when an agent is ready. The node does not have `path`."""
+    key_file_of(home).write_text(f"{KEY}\n")
+    access = ["--key-file", str(key_file_of(home)), "--model-url", model.url]
+    ran = typed(home, "lend", type_, *access, *options, path=path)
+    wait_idle(home, type_)
+    return ran
+
+
+def wait_idle(home: Home, type_: str) -> None:
+    """Wait for a free agent of this type."""
+    home.wait_until(
+        lambda _: any((row["type"], row["state"]) == (type_, "free") for row in home.call("agents")["agents"]),
+        f"an idle {type_}",
+        TURN_S,
+    )
+
+
+def typed(home: Home, *arguments: object, path: str = "", check: bool = True) -> Ran:
+    """Run a command as the person of this home."""
+    environment = {
+        "ZENMESH_HOME": str(home.directory),
+        "XDG_STATE_HOME": f"{home.directory}.state",
+        "PATH": path or os.environ["PATH"],
+    }
+    return zenmesh(*map(str, arguments), env=environment, patience_s=TURN_S, check=check, launch=home.launch)
+
+
+def submit(home: Home, prompt: str, *options: object) -> dict[str, Any]:
+    """`zenmesh task submit --text PROMPT`; the task, whatever became of it."""
+    task: dict[str, Any] = typed(home, "task", "submit", "--text", prompt, *options, "--json", check=False).json
+    assert "id" in task, task
+    return task
+
+
+def last_task(home: Home) -> dict[str, Any]:
+    """The task that was submitted last."""
+    return dict(home.call("task/list", {"limit": 1})["tasks"][0])
+
+
+def wait_for_file(home: Home, name: str) -> None:
+    """Wait until an agent of this lender has made a file."""
+    agents = home.directory / "agents"
+    assert any(name in names for _ in patiently(TURN_S) for _, _, names in os.walk(agents)), home.log()

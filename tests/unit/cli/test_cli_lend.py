@@ -1,0 +1,182 @@
+"""`zenmesh lend` on a home whose node does not run: what it writes, and what it refuses."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+
+import pytest
+
+from bootstrap.home.config_edit import editing
+from mesh.agents.knows import update_copy
+from mesh.agents.sandbox import find_sandbox
+from tests.support.coding import repository
+from tests.support.commands import command, conforms, machine
+
+sandboxed = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
+
+URL = "http://127.0.0.1:1"
+BY_HAND = """\
+swarm = "alice"  # mine
+project = "shop"
+
+# the first
+[[agents]]
+type = "a"
+command = ['cat']  # simple
+count = 2  # cores
+
+# the second
+[[agents]]
+type = "b"
+command = ["cat"]
+# the end"""
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    home = machine(tmp_path, "alice").home
+    monkeypatch.setenv("ZENMESH_HOME", str(home.path))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "key").write_text("made-up\n")
+    return home
+
+
+def lend(*arguments):
+    ran = command("lend", "--json", *arguments)
+    assert ran.code == 0, ran
+    conforms(ran.json, "lend")
+    return ran.json
+
+
+def script(path, text):
+    path.write_text(f"#!{text}\n")
+    path.chmod(0o755)
+
+
+@sandboxed
+def test_a_new_pool_is_closed_and_later_commands_change_only_what_they_name(home):
+    lend("count", "--to", "bob", "--available", "Mon-Fri 19:00-07:00", "--max-duration", "5m", "--", "wc", "-w")
+    lend("count", "--count", "3", "--available", "", "--disk-mib", "10")
+    [pool] = home.config().agents
+    assert (pool.closed, pool.command, pool.lend_to) == (True, (shutil.which("wc"), "-w"), ("bob",))
+    assert (pool.count, pool.available, pool.max_duration_s, pool.disk_mib) == (3, "", 300, 10)
+    assert lend("count", "--to", "")["pool"]["lend_to"] == []
+    assert "all your files" in lend("count", "--open")["warnings"][0]
+    assert (lend("count", "--stop")["pool"], home.config().agents) == (None, ())
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_comments_and_links_stay(home, tmp_path, end):
+    (kept := tmp_path / "dotfile").write_bytes(BY_HAND.replace("\n", end).encode("utf-8-sig"))
+    home.config_file.unlink()
+    home.config_file.symlink_to(kept)
+    lend("a", "--count", "4")
+    assert kept.read_bytes().decode() == BY_HAND.replace("= 2", "= 4").replace("\n", end)
+    lend("b", "--count", "5")
+    lend("c", "--open", "--", "cat")
+    lend("a", "--stop")
+    assert [(pool.type, pool.count) for pool in home.config().agents] == [("b", 5), ("c", 1)]
+    assert all(comment in kept.read_text() for comment in ("# mine", "# the first", "# the second", "# the end"))
+
+
+@pytest.mark.parametrize(
+    "pools",
+    [
+        'agents = [{type = "a", command = ["cat"]}]',
+        '[[agents]]\ntype = "a"\ncommand = ["cat"]\n[limits]\nmax_links = 9',
+        '[[agents]]  # why\ntype = "a"\ncommand = ["cat"]',
+    ],
+)
+def test_other_spellings_of_toml_can_be_edited(home, pools):
+    home.config_file.write_text(f'swarm = "alice"\nproject = "shop"\n{pools}')
+    with editing(home.config_file) as file:
+        file.set_pool("b", {"type": "b", "command": ["cat"]})
+        file.set_pool("b", {"type": "b", "command": ["echo", 'a "\\\n\x1b\u2028'], "count": 2})
+        file.set_pool("a", {})
+        assert [(pool.command[1], pool.count) for pool in file.checked().agents] == [('a "\\\n\x1b\u2028', 2)]
+        file.set_pool("b", {})
+        file.set_pool("c", {"type": "c", "command": ["cat"]})
+        assert [pool.type for pool in file.checked().agents] == ["c"]
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("x", "--preset claude|codex|gemini|opencode, or a command"),
+        ("X! -- cat", "TYPE: 1 to 56"),
+        ("x --stop", "no agents of type x"),
+        ("x --stop --to bob", "no other options"),
+        ("x --preset clod", "--preset: one of claude"),
+        ("x --preset claude", "--key-file: the agent needs an API key"),
+        ("x --preset claude --key-file key --open", "--open: coding agents"),
+        ("x --preset claude --key-file key --to *", "--to: agents that execute"),
+        ("x --preset claude --key-file key --model-api openai", "speaks only anthropic"),
+        ("x --preset opencode --key-file key", "--model: opencode has no default"),
+        ("x --key-file key -- cat", "--model-api: name the API"),
+        (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
+        (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may see"),
+        ("x --model-url localhost:11434 -- cat", "--model-url: an address such as"),
+        ("x --allow-host https://packages.test -- cat", "--allow-host: "),
+        ("x --available never -- cat", "--available: "),
+        ("x --knows . -- cat", "git"),
+        ("x --read lost -- cat", "no such file"),
+        ("x --read alice/keys -- cat", "no agent sees the home"),
+        ("x -- no-such-program", "there is no program"),
+        ("x -- python3 lost.py", "there is no file lost.py"),
+        pytest.param("x --mode lines -- cat", "exited before it wrote", marks=sandboxed),
+        pytest.param('x -- echo {"op":"ready"}', "add --mode lines", marks=sandboxed),
+    ],
+)
+def test_a_mistake_is_named_and_changes_nothing(home, line, said):
+    before = home.config_file.read_bytes()
+    ran = command("lend", *line.split())
+    assert (ran.code, said in ran.err) == (2, True), ran
+    assert home.config_file.read_bytes() == before
+
+
+def test_what_is_missing_is_named_with_its_remedy(home, tmp_path, monkeypatch):
+    cat = shutil.which("cat")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    claude = ("lend", "coder", "--preset", "claude", "--key-file", "key")
+    assert "Node.js 22 or newer, and it is not installed" in command(*claude).err
+    script(tmp_path / "node", "/bin/sh\necho v20.1.0")
+    assert "this is v20.1.0. Install it (with nvm" in command(*claude).err
+    script(tmp_path / "node", "/bin/sh\necho v24.1.0")
+    assert "PATH: run `npm install -g @agentclientprotocol/claude-agent-acp@" in command(*claude).err
+    assert "apt install bubblewrap" in command("lend", "x", "--", cat).err
+
+
+@sandboxed
+def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
+    script(tmp_path / "my agent", f"{sys.executable}\nimport msgspec, helper")
+    (tmp_path / "helper.py").touch()
+    assert "No module named 'helper'. If it needs more files" in command("lend", "x", "--", "./my agent").err
+    assert lend("x", "--read", "helper.py", "--", "./my agent")["warnings"] == []
+
+
+@sandboxed
+def test_a_key_does_not_follow_to_another_server(home, tmp_path):
+    lend("x", "--key-file", "key", "--model-api", "anthropic", "--", "cat")
+    assert lend("x", "--model", "small")["pool"]["key_file"] == str(tmp_path / "key")
+    assert "key_file" not in lend("x", "--model-url", URL)["pool"]
+
+
+def test_the_known_copy_follows_the_project_and_has_no_secrets(tmp_path):
+    names = ("a", "b/c", "d/secret", "e", "model.key", "home/keys/root.key", ".env")
+    project = repository(tmp_path / "shop", {**dict.fromkeys(names, "old"), ".gitignore": ".env"})
+    (copy := tmp_path / "copy").mkdir()
+
+    def updated():
+        update_copy(project, copy, [project / "model.key", project / "home"])
+        return {os.path.relpath(f"{top}/{name}", copy) for top, _, files in os.walk(copy) for name in files}
+
+    assert updated() == {".gitignore", "a", "b/c", "d/secret", "e"}
+    (project / "a").write_text("newer")
+    (project / "e").unlink()
+    shutil.rmtree(project / "b")
+    (project / "b").write_text("now a file")
+    (project / "d").symlink_to((project / "d").rename(tmp_path / "private"))
+    assert updated() == updated() == {".gitignore", "a", "b"}
+    assert (copy / "a").read_text() == "newer"
