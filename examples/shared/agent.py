@@ -9,38 +9,23 @@ when the count says that all is done, whoever did it. `plan.sh` has agents of th
 from __future__ import annotations
 
 import sys
-import time
-from typing import Any
 
-from bootstrap.cli.asking import client_to
-from mesh.api.client import CallFailed, Client
-from mesh.protocol.commands import FailureKind
-
-
-def shared(node: Client, key: str, otherwise: Any) -> Any:
-    """What all swarms share under `key`, as this node knows it by now."""
-    try:
-        return node.call("shared/get", {"key": key})["value"]
-    except CallFailed as error:
-        if error.kind is not FailureKind.FAILED:
-            raise
-        return otherwise  # nobody has written it yet, or word of it is still on its way
+import zenmesh
 
 
 def main(home: str) -> None:
     """Work until the whole plan is done."""
-    node = client_to(home)
-    me = node.call("status")["swarm"]
-    done: set[str] = set()
-    while not (plan := shared(node, "plan", {})) or shared(node, "done", 0) < len(plan):
+    with zenmesh.connect(home) as node:
+        me = node.status()["swarm"]
+        plan = next(node.memory.watch("plan"))
         for step, swarm in plan.items():
-            if swarm == me and step not in done:
-                finding = f"{step}: {len(step)} letters"  # an agent would think here
-                node.call("shared/add", {"key": "findings", "element": finding})
-                node.call("shared/increment", {"key": "done", "id": step})  # said twice, it still counts once
-                done.add(step)
+            if swarm == me:
+                node.memory.add("findings", f"{step}: {len(step)} letters")  # an agent would think here
+                node.memory.incr("done", once=step)  # sent twice, it still counts once
                 print(f"{me} did {step!r}")
-        time.sleep(0.2)
+        for done in node.memory.watch("done"):
+            if done == len(plan):
+                return
 
 
 if __name__ == "__main__":
