@@ -205,6 +205,24 @@ class Deceive(Action, frozen=True, kw_only=True, tag="deceive"):
     rate: Probability = 1.0
 
 
+class Trick(StrEnum):
+    """How a member may cheat about work (see `chaos.cheats`)."""
+
+    FALSE_RESULTS = "false-results"
+    STOLEN_EFFECTS = "stolen-effects"
+    FOREIGN_LEASES = "foreign-leases"
+    FALSE_MOVES = "false-moves"
+    PUSHED_AGENTS = "pushed-agents"
+
+
+class Cheat(Action, frozen=True, kw_only=True, tag="cheat"):
+    """A member forges messages about the tasks of others."""
+
+    host: str
+    trick: Trick
+    for_ms: Millis
+
+
 class Write(Action, frozen=True, kw_only=True, tag="write"):
     """A user writes a value of `size` bytes."""
 
@@ -221,10 +239,12 @@ class Remove(Action, frozen=True, kw_only=True, tag="remove"):
 
 
 class Task(Action, frozen=True, kw_only=True, tag="task"):
-    """A user gives a task to whichever agent is free."""
+    """A user gives a task to a free agent: of `targets` if it names some, and within its `budget`."""
 
     host: str
     priority: Priority = Priority.NORMAL
+    targets: tuple[str, ...] = ()
+    budget: Annotated[int, Meta(ge=0, le=1_000_000)] | None = None
 
 
 class Move(Action, frozen=True, kw_only=True, tag="move"):
@@ -286,6 +306,7 @@ AnyAction = (
     | Silence
     | Lie
     | Deceive
+    | Cheat
     | Write
     | Remove
     | Task

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import partial
 from typing import Any
+
+import msgspec
 
 from chaos.actions import (
     Action,
@@ -39,6 +42,7 @@ from chaos.world import World
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.work.commands import MoveAgent, TaskSubmit
 from mesh.protocol.work.migration_source import Moves
+from mesh.storage.task_archive import MemoryArchive
 
 _USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *AFFAIRS)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # of an operator who waits for an agent to work
@@ -149,8 +153,10 @@ def _disk(world: World, action: Disk) -> None:
             host.rotten = host.disk.rot(rng) is not None or host.rotten
         case DiskFault.LOST if host.process is None:
             host.disk, host.robbed = SimulatedDisk(rng=host.disk.rng), True
+            host.archive = MemoryArchive()
         case DiskFault.ROLLBACK if host.process is None:
             host.disk, host.robbed = SimulatedDisk.holding(host.image, host.disk.rng), True
+            host.archive = copy(host.archive_image or MemoryArchive())
         case _:
             pass
 
@@ -201,7 +207,16 @@ def _write(world: World, action: Write) -> None:
 def _task(world: World, action: Task) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
-        world.ask(host, TaskSubmit(type=POOL.type, priority=action.priority))
+        world.ask(
+            host,
+            TaskSubmit(
+                type=POOL.type,
+                input=msgspec.json.encode(action),
+                priority=action.priority,
+                swarms=action.targets,
+                budget=action.budget,
+            ),
+        )
 
 
 def _move(world: World, action: Move) -> None:

@@ -2,7 +2,7 @@
 
 A run that tries every kind of fault at once finds less than many runs that each leave some out. So each seed switches
 a random subset of the kinds on, gives each a random weight, and draws actions from those. Users write all the time.
-In a part of the seeds the queens govern, and their operators propose and vote all the time. In others the network is
+In nine of ten seeds the queens govern and swarms lend agents, as they do for most users. In some the network is
 one of homes and offices: some hosts cannot be dialled, and addresses change.
 """
 
@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 from chaos.actions import (
     AnyAction,
+    Cheat,
     Clock,
     Clog,
     Crash,
@@ -31,12 +32,13 @@ from chaos.actions import (
     Start,
     Stop,
     Task,
+    Trick,
     Twin,
     Write,
 )
 from chaos.intrigues import lies, moments, restarts, successions
 from chaos.motions import Way, motions, way_of
-from chaos.scenario import Scenario, spares_of
+from chaos.scenario import COST, Scenario, spares_of
 from consensus.governance.actions import Priority
 from consensus.quorum import SMALL_FEDERATION
 from mesh.protocol.config import ProfileName
@@ -47,10 +49,12 @@ MEAN_PAUSE_MS = 1_500  # between two faults
 WRITES_PER_S = 2
 KEYS = 12  # per swarm, so that writes meet each other
 MEMOLESS = 16  # one in so many seeds verifies every signature anew
-WITH_AGENTS = 0.4  # of the seeds have swarms that lend agents to each other
+WITH_AGENTS = 0.96  # of the seeds have swarms that lend agents to each other
 TASKS_PER_S = 0.5
+DEMANDING_PER_S = 0.2  # tasks that name their lenders, or a budget
+COSTLY = 0.3  # of the lenders
 MOST_MOVES_PER_S = 1.0
-GOVERNED = 0.4  # of the seeds have a federation that governs itself
+GOVERNED = 0.95  # of the seeds have a federation that governs itself
 SCATTERED = 0.4  # of the seeds have hosts that nobody can dial, and that move
 MOST_ADDRESSES = 4  # that one of them gets
 SETTLE_S, GOVERNED_SETTLE_S = 60, 180  # views that failed have made the next ones longer
@@ -106,9 +110,13 @@ def generate(
         actions += successions(council.split("successions"), hosts, backed, failures, faults_s)
     lending = Rng(seed).split("agents")
     lenders: tuple[str, ...] = ()
+    costly: tuple[str, ...] = ()
     if lending.random() < WITH_AGENTS if agents is None else agents:
         lenders = tuple(sorted(lending.sample(hosts, 1 + lending.randbelow(len(hosts)))))
         actions += tasks(lending, hosts, faults_s)
+        costly = tuple(host for host in lenders if lending.random() < COSTLY)
+        actions += demanding_tasks(lending.split("demands"), hosts, lenders, faults_s)
+        actions += cheats(lending.split("cheats"), groups["hostile"], faults_s)
         if len(lenders) > 1:
             actions += moves(lending.split("moves"), lenders, faults_s)
     network = Rng(seed).split("network")
@@ -129,6 +137,7 @@ def generate(
         settle_s=default_s if settle_s is None else settle_s,
         memo=seed % MEMOLESS != 0,
         agents=lenders,
+        costly=costly,
         closed=closed,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
         **way,
@@ -168,6 +177,28 @@ def tasks(rng: Rng, hosts: list[str], faults_s: int, per_s: float = TASKS_PER_S)
             priority=rng.choice([Priority.NORMAL, Priority.HIGH]),
         )
         for _ in range(round(faults_s * per_s))
+    ]
+
+
+def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
+    """Work for certain swarms only, or within a budget."""
+    return [
+        Task(
+            at_ms=rng.randbelow(faults_s * 1_000),
+            host=rng.choice(hosts),
+            targets=tuple(rng.sample(lenders, min(len(lenders), rng.randbelow(3)))),
+            budget=rng.choice([None, COST - 1, COST]),
+        )
+        for _ in range(round(faults_s * DEMANDING_PER_S))
+    ]
+
+
+def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
+    """Each hostile member tries some of the tricks."""
+    return [
+        Cheat(at_ms=rng.randbelow(faults_s * 1_000), host=host, trick=trick, for_ms=rng.randbelow(30_000))
+        for host in hostile
+        for trick in rng.sample(list(Trick), 1 + rng.randbelow(len(Trick)))
     ]
 
 

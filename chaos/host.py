@@ -15,6 +15,7 @@ from mesh.protocol.commands import Outcome
 from mesh.protocol.events import InEvent
 from mesh.protocol.node.node import Node
 from mesh.storage.store import Store
+from mesh.storage.task_archive import MemoryArchive
 from wire.ids import PeerId
 
 
@@ -56,6 +57,8 @@ class Host:
     rotten: bool = False  # bits on its disk were flipped: the only copy of something may be lost
     byzantine: bool = False  # a liar, or a twin: nobody expects anything of it
     image: dict[str, bytes] = field(default_factory=dict)
+    archive: MemoryArchive = field(default_factory=MemoryArchive)  # of ended tasks: a write is atomic and durable
+    archive_image: MemoryArchive | None = None  # at the last start
     asked: dict[int, str] = field(default_factory=dict)
     replies: dict[int, Outcome] = field(default_factory=dict)
     peer: PeerId = field(init=False)  # the home's: asked for with every message

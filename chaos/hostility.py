@@ -6,9 +6,11 @@ Whoever does any of it is *byzantine* from then on, for good: it may repent, and
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from typing import Any
 
-from chaos.actions import Action, Cut, Deceive, Lie, Silence, Twin
+from chaos.actions import Action, Cheat, Cut, Deceive, Lie, Silence, Twin
+from chaos.cheats import cheat
 from chaos.deceits import Deceiver
 from chaos.disk import SimulatedDisk
 from chaos.host import Host
@@ -24,7 +26,7 @@ def _twin(world: World, action: Twin) -> None:
         return
     twin = world.settle_in(host.home, name)
     twin.disk = SimulatedDisk.holding(host.disk.image(), twin.disk.rng)
-    twin.boots = host.boots
+    twin.boots, twin.archive = host.boots, copy(host.archive)
     twin.byzantine = host.byzantine = True
     world.start(twin)
 
@@ -81,4 +83,5 @@ HOSTILITY: dict[type[Action], Callable[[World, Any], None]] = {
     Silence: _silence,
     Lie: _lie,
     Deceive: _deceive,
+    Cheat: cheat,
 }

@@ -162,7 +162,7 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
         singles = {name: fields[name] for name in SINGLE if fields.get(name) is not None}
         changes: dict[str, object] = {name: renamed(host) for name, host in singles.items()}
         for name in GROUPS:
-            if name in fields:
+            if fields.get(name):
                 changes[name] = tuple(renamed(host) for host in fields[name] if host not in gone)
         return None if gone & set(singles.values()) or () in changes.values() else replace(action, **changes)
 
@@ -173,6 +173,7 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
         "late": tuple(renamed(host) for host in scenario.late if host not in gone),
         "backups": tuple(renamed(host) for host in scenario.backups if host not in gone),
         "agents": tuple(renamed(host) for host in scenario.agents if host not in gone),
+        "costly": tuple(renamed(host) for host in scenario.costly if host not in gone),
         "closed": tuple(renamed(host) for host in scenario.closed if host not in gone),
         "expire_s": tuple((renamed(host), seconds) for host, seconds in scenario.expire_s if host not in gone),
         "core": core if core is not None and len(core) > swarms // 2 else None,

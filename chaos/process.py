@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
@@ -25,6 +26,7 @@ from chaos.workers import POOL, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
+from mesh.protocol.archive_io import ArchiveWritten, WriteArchive
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
 from mesh.protocol.effects import (
@@ -60,6 +62,7 @@ _CHOICES = {
 STATE = Path("/state")
 MAX_INBOX = 8_192  # events
 _ENDS = (Crash, StoreError, AssertionError)  # what ends a process: a plan, its disk, an invariant of its own
+_ARCHIVE_STEP = 50_000  # microseconds
 _WALL_PERIOD = 1_000_000  # the daemon reads its wall clock once a second
 
 
@@ -93,7 +96,9 @@ def _config(world: Environment, host: Host) -> NodeConfig:
     choice = world.rng.split(f"{host.name}/policy").choice(_CHOICES[scenario.policy])
     return NodeConfig(
         profile=PROFILES[scenario.profile],
-        agents=(POOL,) if host.name in scenario.agents else (),
+        agents=(replace(POOL, cost_milli=1000 * scenario.cost_of(host.name)),)
+        if host.name in scenario.agents
+        else (),
         govern=scenario.govern,
         replica=ReplicaConfig(all_to_all=scenario.votes_to_all),
         checkpoint_every=scenario.checkpoint_every,
@@ -131,6 +136,7 @@ class Process:
             me=host.home.identity(rng.bytes(16)),
             genesis=world.colony.genesis,
             recovered=recovered_of(found),
+            archive=host.archive,
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),
@@ -321,12 +327,21 @@ class Process:
                 self.store.save_file(name, data, durable)
             case Settle():
                 self.store.settle()
+            case Instruct(order=WriteArchive() as write):
+                world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._archive(write)))
             case Instruct(order=order):
                 self.workers.take(order)
             case Halt(reason=reason):
                 world.crashed(host, f"it halted: {reason}")
             case _:
                 pass  # penalties are the node's own books
+
+    def _archive(self, write: WriteArchive) -> None:
+        """The process may end before the write, and between the write and its acknowledgement."""
+        disk = self.host.disk
+        fails = disk.failing or disk.capacity is not None
+        written = ArchiveWritten(error="the disk fails") if fails else self.host.archive.write(write)
+        self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=written))))
 
     def _answer(self, request_id: int, outcome: Outcome) -> None:
         text = f"{outcome.kind.name}: {outcome.message}" if isinstance(outcome, Failure) else "ok"

@@ -19,6 +19,7 @@ from mesh.protocol.config import ProfileName
 from wire.errors import UsageError
 
 MAX_SWARMS = 2_000
+COST = 50  # of a costly agent for an hour
 SPARES = "bc"  # what is added to the name of a host for those of its backups
 
 
@@ -51,6 +52,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     expire_s: tuple[tuple[str, Annotated[int, Meta(ge=0)]], ...] = ()  # whose certificates end how soon
     checkpoint_every: Annotated[int, Meta(ge=1)] = 100  # heights; who lacks a quarter more leaps to the last one
     agents: tuple[str, ...] = ()  # who has agents, which work for all
+    costly: tuple[str, ...] = ()  # whose agents cost COST; the others are free of charge
     closed: tuple[str, ...] = ()  # who cannot be dialled: a third one carries the links between two of them
     memo: bool = True  # signatures are verified once in the world; without, by every node
     canary: str | None = None  # a planted fault that the world injects
@@ -70,12 +72,17 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *self.late,
             *self.backups,
             *self.agents,
+            *self.costly,
             *self.closed,
             *(host for host, _ in self.expire_s),
             *(host for action in self.actions for host in hosts_of(action)),
         ):
             if host not in known:
                 raise ValueError(f"no host is called {host!r}: there are s1 to s{self.swarms}")
+
+    def cost_of(self, host: str) -> int:
+        """The price of that host's agents."""
+        return COST if host in self.costly else 0
 
     def _check_council(self) -> None:
         if not self.govern and (self.handover or self.late or self.backups):

@@ -10,7 +10,9 @@ called after every event that a node handled and before every effect that is rel
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
+from copy import copy
 from typing import Protocol
 
 from chaos.actions import Left
@@ -27,13 +29,15 @@ from chaos.simulation import Simulation
 from chaos.trace import Kind
 from mesh.protocol.commands import Operation
 from mesh.protocol.core.verifier import MemoVerifier
-from mesh.protocol.effects import Effect, Persist
+from mesh.protocol.effects import Effect, Persist, Send
 from mesh.protocol.events import Command, InEvent
 from mesh.storage.store import Store
 from wire import keys
 from wire.errors import StoreError
+from wire.frame import code_of
 from wire.ids import PeerId
 from wire.rng import Rng
+from wire.types import MessageType
 
 SECOND = 1_000_000
 BOOTSTRAPS = 3  # addresses that each host is told of
@@ -86,6 +90,7 @@ class World(Simulation):
         self.links = Links(self)
         self.gossip = Gossip(self, self.links)
         self._owners: dict[bytes, Host] = {}
+        self.recent_tasks: deque[tuple[Host, Send]] = deque(maxlen=4)  # what cheats aim at
         self.core: Sequence[Host] = ()  # who is healed; nobody before the faults are over
         for home in self.colony.homes:
             self.settle_in(home, home.name)
@@ -142,7 +147,7 @@ class World(Simulation):
         """Start a process, unless one runs, or who came late is not admitted yet."""
         if host.process is not None or not self.admitted(host):
             return
-        host.image = host.disk.image()
+        host.image, host.archive_image = host.disk.image(), copy(host.archive)
         host.disk.crash_at = None
         try:
             process = Process.boot(self, host)
@@ -232,5 +237,7 @@ class World(Simulation):
 
     def release(self, process: Running, effect: Effect) -> None:
         """Tell the observers of an effect."""
+        if isinstance(effect, Send) and code_of(effect.message) == MessageType.TASK:
+            self.recent_tasks.append((process.host, effect))
         for observer in self.observers:
             observer.releasing(self, process, effect)

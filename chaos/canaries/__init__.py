@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from chaos.actions import (
     AnyAction,
+    Cheat,
     Crash,
     Cut,
     Deceit,
@@ -23,6 +24,7 @@ from chaos.actions import (
     Propose,
     Silence,
     Start,
+    Trick,
     Twin,
     Write,
 )
@@ -32,6 +34,7 @@ from chaos.canaries.liveness import Sleeping
 from chaos.canaries.memory import Hoarding
 from chaos.canaries.moving import Ancient, Eager, Mixing, Rash
 from chaos.canaries.network import Attaching, Loyal, Mingling, Queueing, Shortsighted
+from chaos.canaries.parties import AnySender, NoPermit, OpenPermit
 from chaos.canaries.reliance import Meek, Sure
 from chaos.canaries.state import Forgetful, Repeating
 from chaos.canaries.succession import Shy, Undead
@@ -54,7 +57,7 @@ from wire.rng import Rng
 FEWEST = 3  # swarms of a federation in which something can go wrong
 WITH_A_LIAR, WITH_A_FORK = 4, 5  # and in which one of them may be hostile
 WITH_MUCH_TO_SAY = 10  # few of a liar's words are batches, and few of its bits are signatures
-HOSTILE = (Deceive, Lie, Silence, Twin)  # whose host is not to be healed
+HOSTILE = (Cheat, Deceive, Lie, Silence, Twin)  # whose host is not to be healed
 REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, writes what nobody hears, is replaced, and comes back
     Cut(at_ms=8_000, sources=("s1",), targets=("s2", "s3", "s1b"), for_ms=25_000),
     *(Write(at_ms=8_500 + 500 * number, host="s1", key=f"late{number}") for number in range(4)),
@@ -123,6 +126,11 @@ class Canary:
         actions = sorted([*drawn.actions, *self.plot], key=lambda action: action.at_ms)
         planted = replace(drawn, canary=self.name, actions=tuple(actions), core=self.core)
         return replace(planted, late=(), policy=Policy.APPROVE) if self.plain else planted
+
+
+def cheating(trick: Trick) -> tuple[AnyAction, ...]:
+    """s4 tries one trick all the time."""
+    return (Cheat(at_ms=0, host="s4", trick=trick, for_ms=60_000),)
 
 
 CANARIES: dict[str, Canary] = {
@@ -204,6 +212,42 @@ CANARIES: dict[str, Canary] = {
             govern=True,
             plot=KILLED,
             core=("s2", "s3", "s1b"),
+        ),
+        Canary(
+            name="result-of-a-bystander",
+            what="any member can give the result of a task",
+            rules=AnySender,
+            swarms=WITH_A_LIAR,
+            agents=True,
+            plot=cheating(Trick.FALSE_RESULTS),
+            plain=True,
+        ),
+        Canary(
+            name="effect-for-a-bystander",
+            what="any member gets the effects of a task",
+            rules=AnySender,
+            swarms=WITH_A_LIAR,
+            agents=True,
+            plot=cheating(Trick.STOLEN_EFFECTS),
+            plain=True,
+        ),
+        Canary(
+            name="move-without-a-permit",
+            what="any member can push an agent onto another",
+            rules=NoPermit,
+            swarms=WITH_A_LIAR,
+            agents=True,
+            plot=cheating(Trick.PUSHED_AGENTS),
+            plain=True,
+        ),
+        Canary(
+            name="move-ignores-demands",
+            what="an agent moves to a swarm that its borrower did not name",
+            rules=OpenPermit,
+            swarms=WITH_A_LIAR,
+            agents=True,
+            plot=MOVED,
+            plain=True,
         ),
         Canary(name="agent-lent-twice", what="a lender forgets who has an agent", rules=Generous, agents=True),
         Canary(name="granted-again", what="what was granted is forgotten by a restart", rules=Amnesic, agents=True),

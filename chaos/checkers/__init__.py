@@ -38,6 +38,7 @@ from chaos.checkers.certified import Certified
 from chaos.checkers.convergence import Convergence, converged
 from chaos.checkers.convicted import Convicted
 from chaos.checkers.decided import Decided
+from chaos.checkers.demands import Demands
 from chaos.checkers.durability import Acknowledged, DurableFirst
 from chaos.checkers.fenced import Fenced
 from chaos.checkers.footing import Footing
@@ -51,6 +52,7 @@ from chaos.checkers.once import Once
 from chaos.checkers.one_vote import OneVote
 from chaos.checkers.onward import Onward
 from chaos.checkers.panel import OWN_INVARIANTS, Broken, Panel
+from chaos.checkers.parties import Authorized
 from chaos.checkers.prompt import Prompt
 from chaos.checkers.punctual import Punctual
 from chaos.checkers.succession import Succession
@@ -82,6 +84,8 @@ ALL: tuple[type[Checker], ...] = (
     Acknowledged,
     Lent,
     Moved,
+    Authorized,
+    Demands,
     Finished,
     Prompt,
     Succession,

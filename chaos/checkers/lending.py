@@ -9,12 +9,15 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.checkers.demands import allowed
 from chaos.workers import answer_to
 from mesh.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Instruct, Reply
 from mesh.protocol.events import InEvent, Notice
-from mesh.protocol.work.tasks import ENDED, Tasks, TaskState
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.tasks import Tasks, TaskState
 from wire.ids import PeerId
 
 if TYPE_CHECKING:
@@ -62,24 +65,28 @@ def honest(host: Host) -> bool:
     return host.honest and not host.rotten
 
 
-def may_have_agents(world: World, host: Host) -> bool:
-    """It has some itself, or may borrow: the queens may have decided that it gets none."""
+def lenders_of(world: World, host: Host, core: Sequence[Host]) -> list[Host]:
+    """The hosts of the core whose agents `host` may use: the queens may have decided that it borrows none."""
     assert host.process is not None, "it runs"
-    policy = host.process.node.context.chain.standing.policy_of(host.home.swarm)
-    return host.name in world.scenario.agents or policy.max_agents != 0
+    borrows = host.process.node.context.chain.standing.policy_of(host.home.swarm).max_agents != 0
+    lenders = [one for one in core if one.name in world.scenario.agents and world.speaks(one)]
+    return [one for one in lenders if borrows or one is host]
 
 
 def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Tasks of the core that have not ended, though somebody there has agents."""
-    if not any(host.name in world.scenario.agents for host in core):
-        return []
+    """Tasks of the core that have not ended, though somebody there may run them."""
     return [
         (host, task.id)
         for host in core
-        if host.process is not None and honest(host) and world.speaks(host) and may_have_agents(world, host)
-        for task in host.process.node.services.find(Tasks).all()
-        if task.state not in ENDED
+        if host.process is not None and honest(host) and world.speaks(host)
+        for task in host.process.node.services.find(TaskStore).all_active()
+        if any(allowed(world, task.input, host, lender) for lender in lenders_of(world, host, core))
     ]
+
+
+def _trusted(world: World, task: Task) -> bool:
+    """No hostile lender ever had it. Such a lender can return any result, or spoil a checkpoint."""
+    return not any(host.byzantine for stay in task.attempts for host in world.instances(PeerId(stay.lender)))
 
 
 class Finished(Checker):
@@ -105,5 +112,9 @@ class Finished(Checker):
             known = {one.id: one for one in host.process.node.services.find(Tasks).all()}
             if task not in known:
                 yield f"{host.name} has forgotten task {task[:8]}, which it had accepted"
-            elif known[task].state is TaskState.DONE and known[task].value != answer_to(task):
+            elif (
+                (done := known[task]).state is TaskState.DONE
+                and done.value != answer_to(task)
+                and _trusted(world, done)
+            ):
                 yield f"{host.name} has a wrong result of task {task[:8]}"

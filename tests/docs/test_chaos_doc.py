@@ -12,7 +12,7 @@ import pytest
 
 from bootstrap.live.stories import STORIES
 from chaos import checkers
-from chaos.actions import AnyAction, Deceit, DiskFault, Left
+from chaos.actions import AnyAction, Deceit, DiskFault, Left, Trick
 from chaos.checkers import ALL, OWN_INVARIANTS, Checker
 from chaos.runner import run
 from chaos.scenario import Scenario, load
@@ -59,8 +59,8 @@ def test_there_is_no_other_action() -> None:
 
 @pytest.mark.parametrize(
     ("head", "values"),
-    [("leaves", Left), ("fault", DiskFault)],
-    ids=["crash", "disk"],
+    [("leaves", Left), ("fault", DiskFault), ("trick", Trick)],
+    ids=["crash", "disk", "cheat"],
 )
 def test_every_word_is_explained(head: str, values: type[StrEnum]) -> None:
     assert list(rows(head)) == [value.value for value in values]

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from chaos.actions import (
     AnyAction,
+    Cheat,
     Clock,
     Clog,
     Crash,
@@ -99,7 +100,7 @@ def test_every_fault_of_a_disk_is_drawn() -> None:
 
 def test_every_action_is_drawn() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
-    assert drawn == {*FAULTS.values(), Start, Write, Remove, Task, Move, Propose, Vote, Leave, Deceive}
+    assert drawn == {*FAULTS.values(), Start, Write, Remove, Task, Move, Propose, Vote, Leave, Deceive, Cheat}
 
 
 def test_kinds_have_weights() -> None:
@@ -148,7 +149,7 @@ def test_those_who_may_be_hostile_or_frail_are_few() -> None:
     for scenario in scenarios():
         hostile, frail = set(), set()
         for action in scenario.actions:
-            if isinstance(action, Twin | Silence | Lie):
+            if isinstance(action, Twin | Silence | Lie | Cheat):
                 hostile.add(action.host)
             if isinstance(action, Disk) and action.fault in (DiskFault.LOST, DiskFault.ROLLBACK, DiskFault.BIT_ROT):
                 frail.add(action.host)
@@ -240,8 +241,8 @@ def councils() -> list[Scenario]:
     return [scenario for scenario in scenarios() if scenario.govern]
 
 
-def test_in_a_part_of_the_seeds_the_queens_govern() -> None:
-    assert len(SEEDS) // 4 < len(councils()) < len(SEEDS) // 2
+def test_in_nine_of_ten_seeds_the_queens_govern_and_agents_work() -> None:
+    assert len(SEEDS) * 0.9 <= sum(bool(one.agents) for one in councils()) < len(councils()) < len(SEEDS)
     assert {scenario.policy for scenario in councils()} == {Policy.APPROVE, Policy.DRAWN, Policy.OPERATORS}
     assert {scenario.votes_to_all for scenario in councils()} == {0, 6, 16}
     assert {(scenario.handover, bool(scenario.late)) for scenario in councils()} == {

@@ -1,0 +1,43 @@
+"""Planted bugs in who may speak about a task, and in what its borrower demanded."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.host import Running
+from chaos.rules import Rules
+from mesh.protocol.work.borrower.reports import Reports
+from mesh.protocol.work.borrower.task import task_of
+from mesh.protocol.work.migration_target import Arrivals
+from mesh.protocol.work.tasks import Tasks
+from wire.types import MessageType
+
+
+class AnySender(Rules):
+    """A borrower takes every member for the lender of a run."""
+
+    def booted(self, process: Running) -> None:
+        reports: Any = process.node.services.find(Reports)
+        reports._was_given = lambda peer, run: reports._store.active(task_of(run)) is not None
+        held = reports._held
+        reports._held = lambda peer, run: held(reports._store.active(task_of(run)).lender, run)
+
+
+class NoPermit(Rules):
+    """A destination does not ask for the borrower's permit."""
+
+    def booted(self, process: Running) -> None:
+        services: Any = process.node.services
+        arrivals = services.find(Arrivals)
+        unguarded = services.messages[MessageType.MOVE_REQUEST]._replace(
+            handle=lambda link, *rest: arrivals._on_request(link.peer, *rest)
+        )
+        services.messages = {**services.messages, MessageType.MOVE_REQUEST: unguarded}
+
+
+class OpenPermit(Rules):
+    """The swarms of `--to` count for the first lender only: the permit does not name them."""
+
+    def booted(self, process: Running) -> None:
+        tasks: Any = process.node.services.find(Tasks)
+        tasks._allowed_names, tasks._hopeless = lambda task: [], lambda group: ""

@@ -1,0 +1,40 @@
+"""A8: a task runs only at the swarms and within the budget that its borrower named, also after retries and moves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from chaos.actions import Task
+from chaos.checkers.base import Checker
+from mesh.protocol.agent_io import RunTask
+from mesh.protocol.effects import Effect, Instruct
+from wire.ids import PeerId
+
+if TYPE_CHECKING:
+    from chaos.host import Host, Running
+    from chaos.world import World
+
+
+def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:
+    """Whether `lender` may run a task. The input of a task in a scenario is the action that submitted it."""
+    action = msgspec.json.decode(task_input, type=Task)
+    cost = 0 if lender is borrower else world.scenario.cost_of(lender.name)
+    named = not action.targets or (lender.home.owner or lender.name) in action.targets
+    return named and (action.budget is None or cost <= action.budget)
+
+
+class Demands(Checker):
+    """Looks at every run that an honest lender starts for an honest borrower."""
+
+    name = "demands"
+    judges = (Instruct,)
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        match effect:
+            case Instruct(order=RunTask(run=run, task=task, input=given)) if process.host.honest:
+                borrower = world.host_of(PeerId(run.partition("@")[2]))
+                if borrower is not None and borrower.honest and not allowed(world, given, borrower, process.host):
+                    yield f"it runs task {task[:8]} against the demands of {borrower.name}: {given.decode()}"

@@ -1,0 +1,79 @@
+"""A7: only the parties of a task give its result, get its effects, use its lease, or move it.
+
+A node is a party once the borrower or another party has sent it the task. A hostile party may pass the task to
+anybody, so nothing is checked of such a task but that a made-up result bears the name of its author.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from chaos.cheats import FORGED, false_result
+from chaos.checkers.base import Checker
+from mesh.protocol.agent_io import RunTask
+from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send
+from mesh.protocol.events import InEvent, MessageReceived
+from mesh.protocol.work.borrower.task import Task, task_of
+from mesh.protocol.work.messages import EffectAnswer, TaskOrder
+from mesh.protocol.work.migration_messages import MoveAnswer, MoveRequest
+from wire import cbor
+from wire.frame import code_of, unpack_message
+from wire.ids import PeerId
+from wire.types import MessageType
+
+if TYPE_CHECKING:
+    from chaos.host import Running
+    from chaos.world import World
+
+_WORDS = (MessageType.TASK, MessageType.MOVE_REQUEST, MessageType.MOVE_ANSWER, MessageType.EFFECT_ANSWER)
+
+
+class Authorized(Checker):
+    """Remembers which nodes were sent which task."""
+
+    name = "authorized"
+    judges = (Send, Instruct)
+    words = frozenset(word.value for word in _WORDS)
+
+    def __init__(self) -> None:
+        self._parties: dict[str, list[PeerId]] = {}  # by task
+        self._reserved = False  # in this step, a node has agreed to a move
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        match effect:
+            case Instruct(order=RunTask(task=task)) if task == FORGED:
+                yield "it runs a task on the lease of another borrower"
+            case Send(peer=peer, message=message):
+                kind, body = unpack_message(message)
+                if kind == MessageType.TASK:
+                    self._sent(cbor.decode_as(body, TaskOrder), process, peer)
+                elif kind == MessageType.MOVE_REQUEST:
+                    self._sent(cbor.decode_as(body, MoveRequest).order, process, peer)
+                elif kind == MessageType.MOVE_ANSWER:
+                    self._reserved = bool(cbor.decode_as(body, MoveAnswer).agent)
+                elif (answer := cbor.decode_as(body, EffectAnswer)).granted:
+                    yield from self._check(world, task_of(answer.run), peer, "grants the effect of")
+
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+        reserved, self._reserved = self._reserved, False
+        if reserved and isinstance(event, MessageReceived) and code_of(event.message) == MessageType.MOVE_REQUEST:
+            request = cbor.decode_as(unpack_message(event.message)[1], MoveRequest)
+            yield from self._check(world, request.order.task, event.peer, "agrees to a move of")
+
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+        if record.kind is RecordKind.TASK:
+            task = cbor.decode_as(record.body, Task)
+            for host in world.hosts.values():
+                if task.value == false_result(host.name):
+                    yield from self._check(world, task.id, host.peer, "takes the result of")
+                    if task.at != host.name:
+                        yield f"it shows a result of {host.name} as one of {task.at}"
+
+    def _sent(self, order: TaskOrder, process: Running, to: PeerId) -> None:
+        self._parties.setdefault(order.task, []).extend((process.host.peer, to))
+
+    def _check(self, world: World, task: str, peer: PeerId, deed: str) -> Iterator[str]:
+        parties = self._parties.get(task, [])
+        if peer not in parties and not any(host.byzantine for party in parties for host in world.instances(party)):
+            yield f"it {deed} task {task[:8]} for {world.instances(peer)[0].name}, which never had that task"
