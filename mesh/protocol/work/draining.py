@@ -22,7 +22,7 @@ from mesh.protocol.work.commands import Drain
 from mesh.protocol.work.lender.departures import Work
 from mesh.protocol.work.lender.offers import LOOK_AT_CLOCK
 from mesh.protocol.work.lender.parts import Parts
-from mesh.protocol.work.lender.roster import Run
+from mesh.protocol.work.lender.roster import LoanState, Run
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.migration_source import Move, Moves, MoveState
@@ -172,9 +172,10 @@ class Draining(Service):
             attempts.pause = min(2 * attempts.pause, LAST_RETRY)
 
     def _moving(self) -> int:
-        """Moves that are under way, or wait for their turn."""
+        """Moves that are under way in either direction, or wait for their turn."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
-        return queued + sum(move.state is MoveState.MOVING for move in self._moves.all())
+        coming = sum(loan.state is LoanState.RESERVED for loan in self._parts.roster.loans.values())
+        return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
     def _reply(self, request_id: int, out: Outbox) -> None:
         staying = [

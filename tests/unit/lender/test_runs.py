@@ -16,6 +16,7 @@ from mesh.protocol.agent_io import (
     RunProgress,
     RunUsage,
 )
+from mesh.protocol.call_io import CallExecuted, ExecuteCall
 from mesh.protocol.core.sendable import sendable
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import CancelMove, GetAgents, MoveAgent, TaskEvents, TaskStop
@@ -112,12 +113,17 @@ def test_the_lender_works_on_and_keeps_the_last_lines_while_the_borrower_is_away
 @pytest.mark.parametrize(("prefix", "failure"), [("notes/", ""), (None, "rejected")])
 def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure: str) -> None:
     town, agents = lenders(beta=pool())
+    agents.takes = 30 * SECOND
     submit(town, memory_prefix=prefix)
     orders: list[Struct] = []
     town.world.instruct = lambda host, order: (orders.append(order), agents.take(host, order))
     town.world.unlink(town["alpha"].peer, town["beta"].peer)
     body = b'{"key": "notes/a", "value": 1}'
     tell(town, "beta", RunCall(run=agents.runs[0].order.run, call=7, operation="shared/put", body=body))
+    town.world.run(6 * SECOND)
+    for order in [one for one in orders if isinstance(one, ExecuteCall)]:
+        town.world.unlink(town["alpha"].peer, town["beta"].peer)  # the answer is lost too
+        tell(town, "alpha", CallExecuted(call=order, result=b"{}"))
     town.world.run(6 * SECOND)
     assert [(one.call, one.failure) for one in orders if isinstance(one, AnswerCall)] == [(7, failure)]
 

@@ -80,13 +80,8 @@ class Availability:
         pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
         return pause
 
-    def exhausted(self, peer: PeerId, pool: Pool, now: Instant) -> Pause:
-        """Pause until the next day: the rest of the quota does not pay for one request."""
-        pause = self._pauses[peer, pool.type] = self._quota_pause(pool, now)
-        return pause
-
     def reconfigured(self) -> None:
-        """End the pauses that runs caused: the lender may have mended the key, or raised the quota."""
+        """End the pauses that runs caused: the lender may have mended the key."""
         self._pauses.clear()
 
     def _quota_pause(self, pool: Pool, now: Instant) -> Pause:

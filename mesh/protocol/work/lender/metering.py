@@ -87,8 +87,8 @@ class Metering:
         meter = self._meters[run.name]
         if meter.limit == meter.task_limit:
             return None
-        if self._sharers(meter) == 1:
-            return self._availability.exhausted(run.borrower, meter.pool, now)
+        if self._availability.tokens_left(run.borrower, meter.pool, now) == 0:
+            return self._availability.pause(run.borrower, meter.pool, now)
         why = "other tasks of this swarm use the rest of today's quota of tokens"
         return self._availability.troubled(run.borrower, meter.pool, why, SHARED_PAUSE_S, now)
 
