@@ -23,7 +23,8 @@ from wire.errors import BadSignature, ProtocolViolation
 from wire.ids import FederationId, SwarmId, sha256
 from wire.types import KIB, ContentType
 
-VERSION = 2  # of the federation's rules that a new federation begins with; none has begun with a later one
+VERSION = 2  # of the rules that a new federation begins with, unless it asks for others: old nodes can join it
+NEWEST = 5  # that it can ask for
 MAX_GENESIS = 32 * KIB
 
 
@@ -93,7 +94,7 @@ def _check_version(payload: bytes) -> None:
     """Judged before the layout, which another version may change."""
     fields = cbor.decode(payload)
     version = fields[0] if isinstance(fields, list) and fields else None
-    if type(version) is not int or not 1 <= version <= VERSION:
+    if type(version) is not int or not 1 <= version <= NEWEST:
         raise ProtocolViolation(
-            f"a genesis of version {version}; this build reads versions up to {VERSION}: update the older"
+            f"a genesis of version {version}; this build reads versions up to {NEWEST}: update the older"
         )

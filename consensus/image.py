@@ -115,7 +115,7 @@ class OutcomeImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     void: _Text
 
 
-class PolicyImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PolicyImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
     """What a swarm may ask of the others; without one, what all may."""
 
     swarm: Bytes16 | None
@@ -124,6 +124,7 @@ class PolicyImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
     allowed_types: Annotated[tuple[_Text, ...], Meta(max_length=65536)] | None
     read: bool
     write: bool
+    positions: Annotated[tuple[tuple[Bytes16, Natural, Natural], ...], Meta(max_length=65536)] = ()
 
 
 class PriorityImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -176,7 +177,7 @@ def encode(state: State, *, whole: bool) -> bytes:
         history=standing.forgotten if whole else standing.history,
         outcomes=tuple(map(_outcome_image, standing.outcomes.values())) if whole else None,
         policies=tuple(
-            PolicyImage(swarm, p.max_agents, p.max_duration_ms, p.allowed_types, p.read, p.write)
+            PolicyImage(swarm, p.max_agents, p.max_duration_ms, p.allowed_types, p.read, p.write, p.positions)
             for swarm, p in sorted(standing.policies.items(), key=lambda item: item[0] or b"")
         ),
         priorities=tuple(PriorityImage(*key, value) for key, value in sorted(standing.priorities.items())),
@@ -322,4 +323,5 @@ def _policy(row: PolicyImage) -> Policy:
         allowed_types=row.allowed_types,
         read=row.read,
         write=row.write,
+        positions=row.positions,
     )

@@ -9,8 +9,10 @@ What stands before a fork stays readable, marked.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import groupby
 
 from crdt.ops import ELEMENTS, REMOVALS, Author, Dot, Entry, decode_entry, element_path, key_path
 from crdt.owner_log import Flag, OwnerLog
@@ -40,21 +42,17 @@ class Namespace:
 
     def get(self, swarm: SwarmId, collection: str, key: str) -> Value | None:
         """The register at (collection, key) in `swarm`'s namespace."""
-        found = self._newest(swarm, key_path(collection, key))
+        found = _newest(self._terms(swarm), key_path(collection, key))
         return None if found is None else _value(*found)
 
-    def items(self, swarm: SwarmId, collection: str, prefix: str = "") -> Iterator[tuple[str, Value]]:
-        """Registers of a collection whose key starts with `prefix`, in no particular order."""
-        seen: dict[bytes, None] = {}
-        for log in self._terms(swarm):
-            for path, raw in log.entries.items():
-                entry = decode_entry(raw, log.author.term)
-                op = entry.op
-                if path in seen or op.collection != collection or op.kind in ELEMENTS:
-                    continue
-                seen[path] = None
-                if op.kind not in REMOVALS and op.key.startswith(prefix):
-                    yield op.key, _value(entry, log)
+    def items(
+        self, swarm: SwarmId, collection: str, prefix: str = "", after: str | None = None
+    ) -> Iterator[tuple[str, Value]]:
+        """Registers of a collection whose key starts with `prefix` and sorts after `after`, ascending."""
+        logs = self._terms(swarm)
+        for key, _ in groupby(heapq.merge(*(log.keys(collection).matching(prefix, after) for log in logs))):
+            if found := _newest(logs, key_path(collection, key)):
+                yield key, _value(*found)
 
     def elements(self, swarm: SwarmId, collection: str, key: str) -> list[bytes]:
         """The elements of the set at (collection, key), ascending."""
@@ -90,13 +88,14 @@ class Namespace:
         authors = sorted((author for author in self.logs if author.swarm == swarm), reverse=True)
         return [self.logs[author] for author in authors]
 
-    def _newest(self, swarm: SwarmId, path: bytes) -> tuple[Entry, OwnerLog] | None:
-        for log in self._terms(swarm):
-            raw = log.entries.get(path)
-            if raw is not None:
-                entry = decode_entry(raw, log.author.term)
-                return None if entry.op.kind in REMOVALS else (entry, log)
-        return None
+
+def _newest(logs: Iterable[OwnerLog], path: bytes) -> tuple[Entry, OwnerLog] | None:
+    for log in logs:
+        raw = log.entries.get(path)
+        if raw is not None:
+            entry = decode_entry(raw, log.author.term)
+            return None if entry.op.kind in REMOVALS else (entry, log)
+    return None
 
 
 def _covered(dot: Dot, observed: Iterable[tuple[int, int, int]]) -> bool:

@@ -16,8 +16,9 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from crdt.batch import Batch, Head
-from crdt.ops import Author, decode_entry, encode_entry, entry_digest
+from crdt.ops import ELEMENTS, Author, decode_entry, decode_op, encode_entry, entry_digest, op_of
 from crdt.scan import effect_of
+from crdt.sorted_keys import SortedKeys
 from crdt.trie import Trie
 from wire.errors import BadSignature, Offence, ProtocolViolation
 from wire.ids import ZERO_DIGEST, Digest
@@ -69,6 +70,7 @@ class OwnerLog:
         self._base: Head | None = None  # the head before the first retained batch
         self._retained: deque[Retained] = deque()
         self._retained_bytes = 0
+        self._keys: dict[str, SortedKeys] = {}  # of the collections that were listed
 
     # reading
 
@@ -99,6 +101,15 @@ class OwnerLog:
         """Three quarters of the quota are used."""
         limits = self._limits
         return 4 * len(self.entries) > 3 * limits.entries_per_owner or 4 * self.size > 3 * limits.bytes_per_owner
+
+    def keys(self, collection: str) -> SortedKeys:
+        """The keys of the registers of a collection, with those that hold a tombstone."""
+        if collection not in self._keys:
+            ops = (decode_op(op_of(entry)) for entry in self.entries.values())
+            self._keys[collection] = SortedKeys(
+                op.key for op in ops if op.collection == collection and op.kind not in ELEMENTS
+            )
+        return self._keys[collection]
 
     def batches_from(self, seq: int) -> Iterator[bytes]:
         """Retained batches from `seq` on, oldest first; the caller has checked `first_retained`."""
@@ -166,13 +177,14 @@ class OwnerLog:
     def _clear(self) -> None:
         """Before the first batch nothing stands, whatever is retained."""
         self.head = self._base = None
+        self._keys = {}
         self.entries, self.trie, self.size = {}, Trie(), 0
 
     def install(self, head: Head, entries: dict[bytes, bytes], trie: Trie) -> None:
         """Replace everything by a verified snapshot."""
         assert trie.root == head.root, "a snapshot is verified before it is installed"
         self.head, self._base = head, head
-        self.entries, self.trie = entries, trie
+        self.entries, self.trie, self._keys = entries, trie, {}
         self.size = sum(map(len, entries.values()))
         self._retained.clear()
         self._retained_bytes = 0
@@ -208,6 +220,11 @@ class OwnerLog:
         self.size += _size(changes) - _size(undo)
         self.entries.update((path, entry) for path, entry in changes.items() if entry is not None)
         self.trie.update({path: entry if entry is None else entry_digest(entry) for path, entry in changes.items()})
+        for path, entry in changes.items() if self._keys else ():
+            if named := entry or undo[path]:
+                op = decode_op(op_of(named))
+                if op.collection in self._keys and op.kind not in ELEMENTS:
+                    self._keys[op.collection].set(op.key, entry is not None)
         return undo
 
 

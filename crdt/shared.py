@@ -15,12 +15,15 @@ writer wins whatever its term is and whatever its clock shows. Where that was ah
 hold something that it takes away; its `observed` names the dots of that. Removing a whole set is one PUT in
 `shared-set`, which says how far each log was seen: what it had not seen stays.
 
+A swarm may have a limit: a position in its log. Its entries from behind that are stored and passed on like all
+others, but show nowhere while the limit holds.
+
 The index follows the logs and is kept by key: reading one looks at nothing else.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -28,6 +31,7 @@ from crdt.counts import Count, added_of, taken_of, total_of
 from crdt.mends import CLOCK, Mends, made_at, read_mends
 from crdt.ops import ELEMENTS, MAX_OBSERVED, Author, Natural, Op, OpKind, decode_entry, decode_op, op_of, path_of
 from crdt.owner_log import OwnerLog
+from crdt.sorted_keys import SortedKeys
 from crdt.types.codec import shape
 from wire import cbor
 from wire.errors import DecodeError
@@ -78,6 +82,8 @@ class Shared:
         self._authors: dict[Author, None] = {}  # who says something here
         self._mends: dict[Author, Mends] = {}
         self._redated: dict[Author, OwnerLog] = {}  # to be listed anew before somebody reads
+        self._sorted = SortedKeys()  # of `_keys` and `_news`
+        self._limits: Mapping[SwarmId, tuple[int, int]] = {}
 
     # following the logs
 
@@ -89,6 +95,13 @@ class Shared:
                 if op.collection == CLOCK:  # of all that this log says, it changes when it was said
                     self._redated[log.author] = log
                 self._note(log.author, op, log.entries.get(path_of(op)))
+
+    def restrict(self, limits: Mapping[SwarmId, tuple[int, int]], logs: Iterable[OwnerLog]) -> None:
+        """From now on exactly these swarms have a limit: the last (term, batch) that counts."""
+        before, self._limits = self._limits, limits
+        for log in logs:
+            if before.get(log.author.swarm) != limits.get(log.author.swarm):
+                self.relist(log)
 
     def relist(self, log: OwnerLog) -> None:
         """`log` was cut or replaced."""
@@ -116,6 +129,7 @@ class Shared:
         else:
             self._news.setdefault(op.key, {})[slot, author] = entry
             self._authors[author] = None
+            self._sorted.set(op.key, True)
 
     def _drop(self, author: Author, key: str, slot: Slot) -> None:
         news, slots = self._news.get(key, {}), self._keys.get(key, {})
@@ -126,6 +140,8 @@ class Shared:
             del slots[slot]
             if not slots:
                 del self._keys[key]
+        if key not in self._keys and key not in self._news:
+            self._sorted.set(key, False)
 
     def _slots(self, key: str) -> dict[Slot, Words]:
         """All that the logs say about `key`. Most entries are never asked for, so they are read here."""
@@ -134,12 +150,15 @@ class Shared:
         for (slot, author), raw in self._news.pop(key, {}).items():
             self._drop(author, key, slot)
             entry = decode_entry(raw, author.term)
+            if entry.dot[:2] > self._limits.get(author.swarm, (_EVER, 0)):
+                continue
             try:
                 value = _meaning(entry.op, author)
             except DecodeError:
                 continue  # no part of anything: what a member writes is its own business
             stamp = Stamp(made_at(entry.hlc, self.mends(author)), author.swarm, *entry.dot)
             self._keys.setdefault(key, {}).setdefault(slot, {})[author] = Word(stamp, value)
+            self._sorted.set(key, True)
         return self._keys.get(key, {})
 
     def mends(self, author: Author) -> Mends:
@@ -150,10 +169,10 @@ class Shared:
 
     # reading
 
-    def keys(self, prefix: str = "", latest: int = _EVER) -> Iterator[tuple[str, Kind]]:
-        """The keys that begin with `prefix` and show something, in no particular order."""
-        for key in dict.fromkeys([*self._keys, *self._news]):
-            if key.startswith(prefix) and (kind := self.kind(key, latest)) is not None:
+    def keys(self, prefix: str = "", latest: int = _EVER, after: str | None = None) -> Iterator[tuple[str, Kind]]:
+        """The keys that begin with `prefix`, sort after `after` and show something, ascending."""
+        for key in self._sorted.matching(prefix, after):
+            if (kind := self.kind(key, latest)) is not None:
                 yield key, kind
 
     def kind(self, key: str, latest: int = _EVER) -> Kind | None:

@@ -16,7 +16,7 @@ from mesh.protocol.commands import FailureKind
 from wire.errors import NoQuorum, NotRunning, UsageError
 
 GRACE_S = 30.0  # after the deadline; then nobody is there who could close it
-_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.01, 0.25
+_WAIT_S = 30.0  # of one request: the node answers as soon as the proposal is decided
 
 OPEN = "OPEN"
 APPROVED = "APPROVED"
@@ -54,21 +54,19 @@ def await_decision(asked: Asked) -> dict[str, Any]:
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)
     deadline = time.monotonic() + asked.deadline_s + GRACE_S
-    pause = _FIRST_PAUSE_S
     look = f"`zenmesh decisions --id {asked.proposal}` shows what becomes of it"
     while True:
+        wait_s = min(_WAIT_S, max(1.0, deadline - time.monotonic()))
         try:
-            return asked.client.call("decisions", {"proposal": asked.proposal})
+            return asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": wait_s})
         except NotRunning as error:
             raise NotRunning(f"{error}; proposal {asked.proposal} may be decided all the same: {look}") from None
         except CallFailed as error:
-            if error.kind is not FailureKind.USAGE:  # not decided yet
-                raise
+            if error.kind is not FailureKind.NO_QUORUM:  # not decided yet
+                raise CallFailed(error.kind, f"{error}; {look}", error.retry_after_s) from None
         if time.monotonic() >= deadline:
             why = "too few members could be reached in time"
             raise NoQuorum(f"proposal {asked.proposal} is not decided: {why}; {look}", 5.0)
-        time.sleep(pause)
-        pause = min(2 * pause, _LONGEST_PAUSE_S)
 
 
 def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:

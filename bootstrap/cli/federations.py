@@ -34,6 +34,13 @@ def create(
             "--invites", metavar="N", min=0, max=1000, help="How many one member brings in that vote at once."
         ),
     ] = 3,
+    rules: Annotated[
+        Literal["2", "5"],
+        typer.Option(
+            "--rules",
+            help="The version of its rules. With 5, policies can forbid shared writes, and old nodes cannot join.",
+        ),
+    ] = "2",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -42,7 +49,7 @@ def create(
     from mesh.runtime import clock
 
     found = home_of(home)
-    genesis = found_federation(found, name, admission, clock.wall_ms(), invites)
+    genesis = found_federation(found, name, admission, clock.wall_ms(), invites, int(rules))
     result = {
         "home": str(found.path),
         "federation_id": genesis.federation_id.hex(),

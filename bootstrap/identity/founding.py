@@ -28,7 +28,7 @@ from bootstrap.identity.new_term import order_alone
 from consensus.certificates import MemberCert, parse_member_cert, year_from
 from consensus.chain import Chain
 from consensus.fields import NAME_RULE, is_name
-from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
+from consensus.genesis import VERSION, Genesis, Params, make_genesis, parse_genesis
 from consensus.membership import Member
 from mesh.protocol.commands import Join
 from mesh.protocol.members.intent import EXPIRED, JoinIntent, parse_intent
@@ -66,7 +66,12 @@ def found_home(path: Path, swarm: str, project: str, profile: str, listen: Seque
 
 
 def found_federation(
-    home: Home, name: str, admission: Literal["ticket", "vote", "open"], wall_ms: int, invites: int = INVITES
+    home: Home,
+    name: str,
+    admission: Literal["ticket", "vote", "open"],
+    wall_ms: int,
+    invites: int = INVITES,
+    rules: int = VERSION,
 ) -> Genesis:
     """Make this home the creator and only member of a new federation; a join that waits is given up. One member
     brings in `invites` others that vote at once.
@@ -84,7 +89,7 @@ def found_federation(
         config, root, ends_ms = home.config(), root_of(home), year_from(wall_ms)
         certificate = certificate_of(home, None, root, max(queen_terms(home.keys)), Claims.of(config), ends_ms)
         params = Params(admission=admission, profile=config.profile.value, max_unvouched_per_inviter=invites)
-        genesis = parse_genesis(make_genesis(name, params, certificate, wall_ms, root))
+        genesis = parse_genesis(make_genesis(name, params, certificate, wall_ms, root, rules))
         home.write_genesis(genesis.raw)
         home.clear_pending_join()
         return genesis

@@ -20,9 +20,10 @@ import msgspec
 from msgspec import Meta
 
 from consensus.certificates import parse_member_cert
+from consensus.fields import Natural
 from consensus.genesis import Params
 from consensus.governance.proposals import MAX_DETAILS, ProposalBody, Subject
-from consensus.governance.standing import BOUND_INVITATIONS, Directive, Policy, Standing
+from consensus.governance.standing import BOUND_INVITATIONS, WRITE_POLICY, Directive, Policy, Standing
 from consensus.invitations import brought_in
 from consensus.membership import VOTING, Member, Membership, MemberState
 from consensus.quorum import QuorumSetting
@@ -30,8 +31,9 @@ from wire import cbor, keys
 from wire.errors import DecodeError, ProtocolViolation, UsageError
 from wire.ids import SwarmId
 
+MAX_POSITIONS = 200  # details hold at most 1024 items
 _DAY_MS = 24 * 3600 * 1000
-_LATER = {"with_invited": BOUND_INVITATIONS}  # fields of details, and the rules that know them
+_LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY}  # fields, and the rules that know them
 
 SwarmHex = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
 Hex = Annotated[str, Meta(pattern=r"^([0-9a-f][0-9a-f])+\Z", max_length=40_000)]
@@ -129,6 +131,9 @@ class SetPolicy:
     allowed_types: Annotated[tuple[Type, ...], Meta(max_length=64)] | None = None
     read: bool = True
     write: bool = True
+    positions: Annotated[
+        tuple[tuple[SwarmHex, Natural, Natural], ...], Meta(max_length=MAX_POSITIONS)
+    ] = ()  # see `Policy`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -253,6 +258,7 @@ def _policy(context: ActionContext, details: SetPolicy) -> Changed:
         allowed_types=details.allowed_types,
         read=details.read,
         write=details.write,
+        positions=tuple((bytes.fromhex(named), term, seq) for named, term, seq in details.positions),
     )
     return context.membership, context.standing.ruled(swarm, policy)
 

@@ -25,7 +25,8 @@ from wire.ids import ZERO_DIGEST, Digest, SwarmId, tagged_hash
 BOUND_INVITATIONS = 2  # from this version on, who joins weighs nothing at first: see `consensus.invitations`
 RESTORED_MEMBERS = 3  # one of two voters restores the other: to do so begins this version, see `consensus.takeover`
 RESTORED_ALONE = 4  # the root key of the only voter restores it: likewise
-RULES = RESTORED_ALONE  # the newest version of the federation's rules that this code knows
+WRITE_POLICY = 5  # `write: false` of a policy takes effect
+RULES = WRITE_POLICY  # the newest version of the federation's rules that this code knows
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16
@@ -68,6 +69,7 @@ class Policy:
     allowed_types: tuple[str, ...] | None = None
     read: bool = True
     write: bool = True
+    positions: tuple[tuple[bytes, int, int], ...] = ()  # swarm, term, batch: up to where its shared writes count
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,11 +149,22 @@ class Standing:
         """What holds for a swarm: its own policy, else the one for all, else no limit."""
         return self.policies.get(swarm) or self.policies.get(None) or Policy()
 
+    def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
+        """The last (term, batch) of a swarm's log whose shared writes count; None if it may write.
+
+        A policy without positions is of older rules, and limits nobody. Nothing counts of a swarm that the positions
+        do not name: it joined later.
+        """
+        policy = self.policy_of(swarm)
+        if policy.write or not policy.positions:
+            return None
+        return next(((term, seq) for named, term, seq in policy.positions if named == swarm), (0, 0))
+
     @cached_property
     def hash(self) -> Digest:
         """Of everything here; equal on every node at one height."""
         policies = [
-            [swarm or b"", p.max_agents, p.max_duration_ms, p.allowed_types, p.read, p.write]
+            [swarm or b"", p.max_agents, p.max_duration_ms, p.allowed_types, p.read, p.write, *p.positions]
             for swarm, p in sorted(self.policies.items(), key=lambda item: item[0] or b"")
         ]
         rules = [self.governed, self.protocol_version, msgspec.to_builtins(self.params)]

@@ -111,10 +111,12 @@ class MemoryGet:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryList:
-    """Keys that start with `prefix`, of every swarm or of one."""
+    """Keys that start with `prefix`, of every swarm or of one. With `limit`: one page, from behind `after`."""
 
     prefix: str = ""
     swarm: str | None = None
+    limit: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
+    after: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

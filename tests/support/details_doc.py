@@ -36,7 +36,9 @@ def _default(value: object) -> str:
     if value is MISSING:
         return ""
     said = f'"{value.value}"' if isinstance(value, StrEnum) else value
-    return f", default {'empty' if said == '' else {None: 'null', True: 'true', False: 'false'}.get(said, said)}"  # type: ignore[call-overload]
+    return (
+        f", default {'empty' if said in ('', ()) else {None: 'null', True: 'true', False: 'false'}.get(said, said)}"  # type: ignore[call-overload]
+    )
 
 
 def _spelled(kind: Any) -> str:
@@ -50,6 +52,8 @@ def _spelled(kind: Any) -> str:
             return f"hex of 1…{(kind.max_length or 0) // 2} bytes"
         case inspect.StrType(min_length=low, max_length=high):
             return "text" if high is None else f"text {low or 0}…{high}"
+        case inspect.IntType(ge=0, le=0x7FFF_FFFF_FFFF_FFFF):
+            return "uint"
         case inspect.IntType(ge=low, le=high):
             return "int" if low is None else f"int {low}…{high}"
         case inspect.EnumType(cls=cls):
@@ -58,6 +62,8 @@ def _spelled(kind: Any) -> str:
             return "one of " + ", ".join(f'"{word}"' for word in values)
         case inspect.VarTupleType(item_type=item, max_length=high):
             return f"[{_spelled(item)}] ≤ {high}"
+        case inspect.TupleType(item_types=items):
+            return f"[{', '.join(map(_spelled, items))}]"
         case inspect.BoolType():
             return "bool"
     raise AssertionError(f"no notation for {kind}")

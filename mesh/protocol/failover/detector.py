@@ -18,7 +18,8 @@ this node that is cut off, or has no time for what the others answer (Lifeguard:
 itself). So a starved machine is not drawn into accusing all that live. Once it hears from enough again, the others
 get as much time to answer as at first: links come back one after another.
 
-All this is about voters alone, since who has no weight stops nobody; and it rests while the creator governs alone.
+Only voters accuse and are accused, since a member without weight stops nobody. Such a member is suspected by its link
+alone, and its own node believes the voters. All this rests while the creator governs.
 """
 
 from __future__ import annotations
@@ -111,7 +112,14 @@ class Detector(Service):
         return self.condition(swarm, now)[0]
 
     def condition(self, swarm: SwarmId, now: Instant) -> tuple[Health, Instant | None]:
-        """What this node makes of a voter, and since when it is silent or failed; None while it is well."""
+        """What this node makes of a member, and since when it is silent or failed; None while it is well."""
+        voters = self._context.chain.validators()
+        if self._me() is None or voters.validator(swarm) is None:
+            since = self._probes.unheard_since(swarm, now)
+            if since is None:
+                return Health.ACTIVE, None
+            failed = voters.validator(swarm) is not None and confirmed(swarm, self.accusers(swarm, now), voters)
+            return Health.FAILED if failed else Health.SUSPECTED, since
         case = self._cases.get(swarm)
         if case is not None and case.failed_at is not None:
             return Health.FAILED, case.failed_at

@@ -1,4 +1,4 @@
-"""How each voter is, since when, and who says so: what `status` and `members` show of failure.
+"""How each member is, since when, and who says so: what `status` and `members` show of failure.
 
     active ──silent for `missed_probes` periods──► suspected, by this node
     suspected ──accused by more than half of the weight──► failed, wherever that is known
@@ -7,8 +7,8 @@
     its certificate has ended ──an EXPIRE on the chain──► expired
 
 The first three are what this node makes of others (`mesh.protocol.failover.detector`): two nodes may differ. The
-others are what the chain says: everybody's. Nobody watches who has no vote, and nobody watches at all while the
-creator governs: then there is nothing to say.
+others are what the chain says: everybody's. A member without a vote is active or suspected: nobody accuses it.
+Nobody watches while the creator governs.
 
 Since when a swarm is suspended or in quarantine, and on whose word, stands in the block that made it so. Blocks are
 read once, as the chain grows, so that `status` has nothing to search.
@@ -99,10 +99,10 @@ class HealthBook:
                 return self._row(word, None, ()) if found is None else self._row(word, found.time_ms, found.accusers)
             case MemberState.EXPIRED:
                 return self._row(Health.EXPIRED, member.not_after_ms, ())
-            case MemberState.ACTIVE | MemberState.TAKING_OVER if self._context.chain.governed:
+            case MemberState.ACTIVE | MemberState.LEARNER | MemberState.TAKING_OVER if self._context.chain.governed:
                 health, since = self._detector.condition(member.swarm, now)
-                if health is Health.ACTIVE:
-                    health = Health[member.state.name]
+                if health is Health.ACTIVE and member.state is MemberState.TAKING_OVER:
+                    health = Health.TAKING_OVER
                 since_ms = None if since is None else self._context.wall_ms(since)
                 return self._row(health, since_ms, self._detector.accusers(member.swarm, now))
             case MemberState.ACTIVE | MemberState.LEARNER | MemberState.TAKING_OVER:

@@ -41,6 +41,7 @@ class Probes(Service):
         self._silent_since: dict[SwarmId, Instant] = {}
         self._asked_at: dict[SwarmId, Instant] = {}  # when others were asked to probe it
         self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # who waits for an answer of whom
+        self._last_heard: dict[SwarmId, Instant] = {}  # of neighbours, for when they have no link
         self._next: Instant = context.started
         self.lag = 0  # microseconds by which this node is late itself, of late
 
@@ -58,6 +59,21 @@ class Probes(Service):
     def _probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
         if probed.pong:
             self.on_pong(probed.link, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self._last_heard = {swarm: self._last_heard.get(swarm, now) for swarm in self._context.neighbours()}
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if link.queen and link.swarm in self._last_heard:
+            self._last_heard[link.swarm] = link.last_heard if link.missed else now
+
+    def unheard_since(self, swarm: SwarmId, now: Instant) -> Instant | None:
+        """Since when any member is silent, if that is suspiciously long. The link alone tells: this costs nothing."""
+        link = self._context.links.of_swarm(swarm)
+        if link is not None:
+            return link.last_heard if link.missed >= self._context.config.profile.missed_probes else None
+        since = self._last_heard.get(swarm)
+        return since if since is not None and now - since >= self.patience else None
 
     def reset(self, now: Instant) -> None:
         """Nothing was watched until now."""

@@ -50,6 +50,7 @@ from mesh.protocol.effects import Conclude, Deliberate, RecordKind, Reply
 from mesh.protocol.governance import decisions
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.replica_driver import Reach, ReplicaDriver
+from mesh.protocol.governance.write_policy import with_positions
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import FORGOTTEN
 from mesh.protocol.trace import TraceKind
@@ -181,7 +182,7 @@ class Voting(Service):
             term=context.me.term,
             subject=subject,
             action=action,
-            details=encode_details(check_details(subject, action, details)),
+            details=encode_details(with_positions(context, check_details(subject, action, details))),
             created_ms=created_ms,
             deadline_ms=created_ms + deadline_s * 1_000,
         )

@@ -6,8 +6,11 @@ replication and parsed only where a person or program asked for them.
 
 from __future__ import annotations
 
+import heapq
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+from operator import itemgetter
 from typing import NoReturn
 
 from crdt.ops import Op, OpKind
@@ -126,11 +129,25 @@ def list_keys(operation: MemoryList, context: Context) -> Outcome:
         if isinstance(swarm, Failure):
             return swarm
         swarms = [swarm]
-    keys = {
-        context.name_of(swarm): sorted(key for key, _ in context.replica.items(swarm, COLLECTION, operation.prefix))
-        for swarm in swarms
-    }
-    return Success(result={"prefix": operation.prefix, "keys": keys})
+
+    def rows(swarm: SwarmId) -> Iterator[tuple[str, str]]:
+        name = context.name_of(swarm)
+        return ((key, name) for key, _ in context.replica.items(swarm, COLLECTION, operation.prefix, operation.after))
+
+    return page(heapq.merge(*map(rows, swarms)), map(context.name_of, swarms), operation.prefix, operation.limit)
+
+
+def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, limit: int | None) -> Success:
+    """The first `limit` keys of ascending (key, group) rows, by group. `next` is there if more keys follow."""
+    keys: dict[str, list[str]] = {group: [] for group in groups}
+    last = None
+    for count, (key, same) in enumerate(groupby(rows, itemgetter(0))):
+        if count == limit:
+            return Success(result={"prefix": prefix, "keys": keys, "next": last})
+        for _, group in same:
+            keys[group].append(key)
+        last = key
+    return Success(result={"prefix": prefix, "keys": keys})
 
 
 def _readable(value: bytes) -> object:

@@ -10,13 +10,14 @@ removes it, so a count never changes by itself.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
 
+from consensus.governance.standing import WRITE_POLICY
 from crdt.counts import id_of
 from crdt.ops import Op, OpKind, encode_op
 from crdt.shared import COUNTS, SETS, VALUES, Kind
@@ -25,7 +26,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.memory import parse_json
+from mesh.protocol.replication.memory import page, parse_json
 from mesh.protocol.replication.writer import Finish, Write, Writer
 from wire.errors import UsageError
 from wire.time import Instant
@@ -33,6 +34,7 @@ from wire.time import Instant
 MAX_STEP = 10**15  # of one addition: the total of a swarm has 63 bits
 MAX_SHOWN = (1 << 63) - 1  # larger sums come of lies alone
 
+_NO_WRITE = "the federation's policy lets this swarm write its own entries only, and no shared values"
 _KINDS = {
     Kind.COUNT: "a count, which `memory incr` changes",
     Kind.SET: "a set, which `memory add` and `memory discard` change",
@@ -101,9 +103,11 @@ class SharedGet(ServiceOperation):
 @operation("shared/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedList(ServiceOperation):
-    """The shared keys that begin with `prefix`, by kind."""
+    """The shared keys that begin with `prefix`, by kind. With `limit`: one page, from behind `after`."""
 
     prefix: str = ""
+    limit: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
+    after: str | None = None
 
 
 class SharedMemory(Service):
@@ -127,6 +131,24 @@ class SharedMemory(Service):
             SharedList: self._list,
         }
         return {kind: _answered(handler) for kind, handler in table.items()}
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """A policy may have taken `write` from a swarm, or given it back."""
+        chain = self._context.chain
+        if chain.standing.policies:
+            swarms = chain.state.membership.everyone
+            limits = {swarm: limit for swarm in swarms if (limit := chain.standing.write_limit(swarm))}
+            self._shared.restrict(limits, self._context.replica.logs.values())
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        standing = self._context.chain.standing
+        if standing.write_limit(self._context.me.swarm):
+            yield _NO_WRITE
+        if any(not policy.write and not policy.positions for policy in standing.policies.values()):
+            yield (
+                "a policy with `write: false` has no effect: decide it again under rules of version"
+                f" {WRITE_POLICY} (`set_protocol_version`)"
+            )
 
     # writing
 
@@ -189,6 +211,10 @@ class SharedMemory(Service):
 
     def _write(self, kind: Kind, write: Write, now: Instant, out: Outbox) -> None:
         """Hand `write`, which makes its key a `kind`, to the log; raises UsageError where that cannot be."""
+        if self._context.chain.standing.write_limit(self._context.me.swarm):
+            refusal = Failure(kind=FailureKind.REJECTED, message=f"nothing was written: {_NO_WRITE}")
+            out.reply(write.request_id, refusal)
+            return
         key = write.op.key
         encode_op(write.op)
         standing = self._shared.kind(key, self._context.latest_stamp(now))
@@ -218,10 +244,8 @@ class SharedMemory(Service):
         )
 
     def _list(self, request_id: int, operation: SharedList, now: Instant, out: Outbox) -> None:
-        keys: dict[str, list[str]] = {kind.value: [] for kind in Kind}
-        for key, kind in sorted(self._shared.keys(operation.prefix, self._context.latest_stamp(now))):
-            keys[kind.value].append(key)
-        out.add(Reply(request_id=request_id, outcome=Success(result={"prefix": operation.prefix, "keys": keys})))
+        rows = self._shared.keys(operation.prefix, self._context.latest_stamp(now), operation.after)
+        out.reply(request_id, page(rows, (kind.value for kind in Kind), operation.prefix, operation.limit))
 
     def _count(self, key: str) -> int:
         return max(-MAX_SHOWN, min(MAX_SHOWN, self._shared.count(key)))

@@ -268,7 +268,7 @@ class Asleep(Client):
 @pytest.mark.parametrize(
     ("failure", "raised"),
     [
-        (CallFailed(FailureKind.USAGE, "not decided yet"), NoQuorum),
+        (CallFailed(FailureKind.NO_QUORUM, "not decided yet"), NoQuorum),
         (CallFailed(FailureKind.STORAGE, "the disk"), CallFailed),
         (NotRunning("no node serves it"), NotRunning),
     ],

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from consensus import image
 from consensus.blocks import promote_tx
-from consensus.governance import standing
 from consensus.governance.actions import ACTIONS, ActionContext, check_details, encode_details, read_details
 from consensus.governance.proposals import Subject
 from consensus.governance.standing import Outcome, Policy
@@ -225,17 +225,16 @@ def test_a_policy_holds_for_one_swarm_or_for_all_without_their_own(town: Town) -
     assert standing.policy_of(swarm("gamma")) == Policy(max_agents=5, allowed_types=("coder",))
 
 
-def test_the_version_of_the_rules_only_rises(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(standing, "RULES", 5)
+def test_the_version_of_the_rules_only_rises(town: Town) -> None:
     town.decide("set_protocol_version", version=5)
     assert town.chamber.chain.standing.protocol_version == 5
     assert "of version 5 already" in town.decide("set_protocol_version", version=5).void
 
 
 def test_nothing_is_judged_by_rules_that_this_code_does_not_know(town: Town) -> None:
-    town.decide("set_protocol_version", version=5)
+    town.decide("set_protocol_version", version=6)
     with pytest.raises(
-        ProtocolViolation, match="rules are of version 5, and this zenmesh knows versions up to 4: inst"
+        ProtocolViolation, match="rules are of version 6, and this zenmesh knows versions up to 5: inst"
     ):
         town.decide("set_priority", kind="task", target="t1", priority="low")
 
@@ -361,3 +360,26 @@ def test_details_are_read_as_they_were_written() -> None:
     given = {"max_agents": 5, "allowed_types": ["a", "b"], "read": False}
     typed = check_details(Subject.FEDERATION_POLICY, "set_policy", given)
     assert read_details(Subject.FEDERATION_POLICY, "set_policy", encode_details(typed)) == typed
+
+
+def test_under_old_rules_write_limits_nobody_and_the_state_keeps_its_bytes(town: Town) -> None:
+    town.decide("set_policy", swarm=hexed("beta"), write=False)
+    chain = town.chamber.chain
+    assert chain.standing.write_limit(swarm("beta")) is None
+    assert cbor.encode([swarm("beta"), None, None, None, True, False]) in image.encode(chain.state, whole=True)
+    with pytest.raises(ProtocolViolation, match="positions takes rules of version 5"):
+        town.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
+
+
+def test_write_limits_are_part_of_the_state(town: Town) -> None:
+    town.decide("set_protocol_version", version=5)
+    town.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
+    town.decide("set_policy", swarm=hexed("alpha"))
+    chain = town.chamber.chain
+    state, _ = image.decode(image.encode(chain.state, whole=True), chain.genesis, chain.epoch)
+    assert [state.standing.write_limit(swarm(name)) for name in ALL[:3]] == [None, (1, 7), (0, 0)]
+    assert state.hash == chain.state_hash
+    assert (
+        state.standing.ruled(None, Policy(write=False, positions=((swarm("beta"), 1, 8),))).hash
+        != state.standing.hash
+    )

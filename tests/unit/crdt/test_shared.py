@@ -175,3 +175,23 @@ def test_an_actor_is_named_by_its_swarm_and_term() -> None:
     foreign = Count(added=PNCounter().add(Actor(b"somebody"), 1))
     write(scribe, op(COUNTS, OpKind.PUT, foreign.encode()))
     assert shared(scribe).count(KEY) == 0
+
+
+@pytest.mark.parametrize("known_at", range(4))
+def test_a_limit_hides_the_same_whenever_it_becomes_known(known_at: int) -> None:
+    ring = Ring()
+    scribe, reader = Scribe(ring, "alpha"), replica_of(ring)
+    for key in ("early", "late", "later"):
+        write(scribe, op(VALUES, OpKind.PUT, b"1", key))
+    for batch in scribe.batches[:known_at]:
+        reader.receive(batch)
+    assert len(list(reader.shared.keys())) == known_at
+    limits = {scribe.author.swarm: (scribe.author.term, 1)}
+    reader.shared.restrict(limits, reader.logs.values())
+    for batch in scribe.batches[known_at:]:
+        reader.receive(batch)
+    reader.shared.restrict(limits, reader.logs.values())
+    assert list(reader.shared.keys()) == [("early", Kind.VALUE)]
+    assert reader.root() == scribe.replica.root()
+    reader.shared.restrict({}, reader.logs.values())
+    assert [key for key, _ in reader.shared.keys("la")] == ["late", "later"]

@@ -7,9 +7,10 @@ import pytest
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from consensus.tickets import parse_ticket
-from mesh.protocol.commands import FailureKind, Propose, Vote
+from mesh.protocol.commands import FailureKind, GetDecisions, Propose, Vote
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import RecordKind, Send
+from mesh.protocol.events import Command
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.intent import JoinIntent
@@ -183,3 +184,17 @@ def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:
     town.world.run(10 * SECOND)
     assert result(propose(town, "beta", "set_policy", max_agents=3))["status"] == "APPROVED"
     assert [len(town[name].asked) for name in ("alpha", "beta", "gamma")] == [1, 1, 1]
+
+
+def test_any_node_answers_who_waits_for_a_decision_in_the_step_that_brings_it() -> None:
+    town, proposal = undecided()
+    early = refused(town.world.ask(town["beta"], GetDecisions(proposal=proposal, wait_s=1)))
+    assert (early.kind, "too few members have voted so far" in early.message) == (FailureKind.NO_QUORUM, True)
+    for request in (-1, -2):
+        town.world.deliver(
+            town["beta"], Command(request_id=request, operation=GetDecisions(proposal=proposal[:6], wait_s=30))
+        )
+    for name in town.swarms:
+        result(town.world.ask(town[name], Vote(proposal=proposal, choice="approve")))
+    town.world.run_until(lambda: bytes.fromhex(proposal) in town.node("beta").context.chain.standing.outcomes)
+    assert [result(town["beta"].replies[request])["status"] for request in (-1, -2)] == ["APPROVED"] * 2

@@ -14,7 +14,7 @@ from wire.errors import ConfigError
 from wire.time import SECOND
 
 NEW = 5
-SAYS = "the federation's rules are of version 5, and this zenmesh knows versions up to 4: install a newer zenmesh"
+SAYS = "the federation's rules are of version 6, and this zenmesh knows versions up to 5: install a newer zenmesh"
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def test_nobody_approves_of_what_its_node_does_not_know(town: Town) -> None:
     assert proposals(town, "beta") == [proposal]
     failure = refused(town.world.ask(town["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert failure.message == "no vote was cast: this node knows rules up to version 4, not 5: update it first"
+    assert failure.message == "no vote was cast: this node knows rules up to version 5, not 6: update it first"
     result(town.world.ask(town["beta"], Vote(proposal=proposal, choice="reject")))
 
 
@@ -65,7 +65,7 @@ def test_it_is_decided_once_a_quorum_is_updated_and_who_is_not_stops(town: Town)
     assert town["delta"].machine is None
     held = list(town["delta"].disk.records)
     town.config = replace(town.config, rules=4)
-    with pytest.raises(ConfigError, match=r"protocol_version = 5: .*install a newer zenmesh and start it again"):
+    with pytest.raises(ConfigError, match=r"protocol_version = 6: .*install a newer zenmesh and start it again"):
         town.world.start(town["delta"])
     assert town["delta"].disk.records == held
     town.config = replace(town.config, rules=NEW)

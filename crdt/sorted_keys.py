@@ -1,0 +1,25 @@
+"""Keys in order, so that a listing by prefix costs as much as it finds."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+
+
+class SortedKeys:
+    """A set of texts that may change while somebody reads it."""
+
+    def __init__(self, keys: Iterable[str] = ()) -> None:
+        self._keys = sorted(keys)
+
+    def set(self, key: str, present: bool) -> None:
+        """Add `key`, or remove it."""
+        self._keys[bisect_left(self._keys, key) : bisect_right(self._keys, key)] = [key] if present else []
+
+    def matching(self, prefix: str, after: str | None = None) -> Iterator[str]:
+        """The keys that begin with `prefix` and sort after `after`, ascending."""
+        keys = self._keys
+        at = max(bisect_left(keys, prefix), 0 if after is None else bisect_right(keys, after))
+        while at < len(keys) and (key := keys[at]).startswith(prefix):
+            yield key
+            at = bisect_right(keys, key)

@@ -1,0 +1,31 @@
+"""A proposal that takes `write` away names where each log stands, so that all nodes count the same writes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from consensus.governance.actions import MAX_POSITIONS, Details, SetPolicy
+from consensus.governance.standing import WRITE_POLICY
+from mesh.protocol.core.context import Context
+from wire.errors import UsageError
+
+
+def with_positions(context: Context, details: Details) -> Details:
+    """Add the positions that `details` lack: the ends of the logs as held here, or the limits that hold already.
+
+    Raises:
+        UsageError: a policy for all would name too many swarms.
+    """
+    standing = context.chain.standing
+    if not isinstance(details, SetPolicy) or details.write or details.positions:
+        return details
+    if standing.protocol_version < WRITE_POLICY:
+        return details
+    ends = {row.swarm: (row.term, row.seq) for row in context.replica.rows()}  # the newest term comes last
+    swarms = [
+        swarm for swarm in sorted(context.chain.state.membership.everyone) if details.swarm in (None, swarm.hex())
+    ]
+    if len(swarms) > MAX_POSITIONS:
+        raise UsageError(f"one policy takes `write` from at most {MAX_POSITIONS} swarms: name a swarm")
+    positions = [(swarm.hex(), *(standing.write_limit(swarm) or ends.get(swarm, (0, 0)))) for swarm in swarms]
+    return replace(details, positions=tuple(positions))
