@@ -8,12 +8,12 @@ A swarm that came by ticket knows one block from its inviter, the anchor: a chai
 and one that does not reach it is not believed yet.
 
 Who is far behind need not append every block. Whose votes certify a block of the present epoch is known, and the
-block names the state before it: so with an image of that state the chain *leaps* to it, from anywhere in the epoch.
+block names the state before it: so with a snapshot of that state the chain *leaps* to it, from anywhere in the epoch.
 The last block of an epoch, appended like any other, makes the voters of the next one. No epoch can be passed over.
 
     chain = Chain.from_genesis(raw)
     chain.append(block, certificate)         # verifies everything; RemoteError leaves the chain as it was
-    chain.append(block, certificate, image)  # leaps to the state before the block, first
+    chain.append(block, certificate, snapshot)  # leaps to the state before the block, first
     other.course(chain.height, …)            # the records that bring a chain to where another stands
     block, certificate = chain.propose([tx], wall_ms, queen_key)             # while the creator governs
     draft = chain.draft(txs, wall_ms)                                        # what the queens then agree on
@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from consensus import image, takeover
+from consensus import snapshot, takeover
 from consensus.blocks import (
     MAX_BLOCK,
     MAX_TX,
@@ -125,7 +125,7 @@ class Chain(Reader):
         return Saved(
             position=position,
             epoch=state.epoch,
-            state=self.checkpoints.whole_image(height),
+            state=self.checkpoints.whole_snapshot(height),
             turns=tuple(self.checkpoints.turns.between(0, height)),
             replays=self.replays.rows(),
             growth=self.growth.rows(),
@@ -148,7 +148,7 @@ class Chain(Reader):
             history.leap(block.height)
         head = history.at(history.height)
         last = None if head is None else cbor.decode_as(head.block, Block, MAX_BLOCK)
-        state, whole = image.decode(saved.state, self.genesis, saved.epoch, image.OWN)
+        state, whole = snapshot.decode(saved.state, self.genesis, saved.epoch, snapshot.OWN)
         said = (block.height, block.epoch, block.parent_hash, block.prev_state_hash)
         if not whole or said != (history.height + 1, state.epoch, hash_of(head) or block.parent_hash, state.hash):
             raise DecodeError("a checkpoint of another state than the one that the next block names")
@@ -234,8 +234,8 @@ class Chain(Reader):
     # growing
 
     def append(self, raw: bytes, certificate: bytes, state: bytes | None = None) -> bool:
-        """Append the next block; or leap to one of this epoch, with `state`, the image of what holds before it. False
-        for one that we have.
+        """Append the next block; or leap to one of this epoch, with `state`, the snapshot of what holds before it.
+        False for one that we have.
 
         Raises:
             Equivocation: another validly certified block stands at its height: a fork of the chain itself.
@@ -273,9 +273,9 @@ class Chain(Reader):
         if self._anchor is not None and self.height < self._anchor.height < block.height - 1:
             raise ProtocolViolation("a leap over the block that our ticket names", Offence.CHAIN)
         self._check_anchor(block.height - 1, block.parent_hash)
-        state, whole = image.decode(record.state, self.genesis, self.epoch)
+        state, whole = snapshot.decode(record.state, self.genesis, self.epoch)
         if state.hash != block.prev_state_hash:
-            raise ProtocolViolation("an image of another state than the one that was certified", Offence.CHAIN)
+            raise ProtocolViolation("a snapshot of another state than the one that was certified", Offence.CHAIN)
         landed = self.copy()
         landed.state, landed.head_hash, landed._last = state, Digest(block.parent_hash), None
         landed._base, landed._remembers = landed.head_hash, whole

@@ -21,7 +21,7 @@ class Saved(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
     position: Natural
     epoch: Natural
-    state: bytes  # a whole image
+    state: bytes  # a whole snapshot
     turns: tuple[Turn, ...]
     replays: tuple[tuple[Bytes16, Natural], ...]  # forgotten proposals, and their deadlines
     growth: tuple[tuple[Natural, Bytes16, Natural], ...]  # minute, member, bytes; up to the block of `time_ms`

@@ -4,8 +4,8 @@
     └──────────path──────┘ └──consecutive──────┘
 
 A record is a block with its certificate, and where the blocks before it are missing also the state before it
-(`consensus.image`): s light, w whole. All records in their order lead from the genesis to the end: that is what is on
-disk. What others ask for by height is only looked for in the consecutive part.
+(`consensus.snapshot`): s light, w whole. All records in their order lead from the genesis to the end: that is what is
+on disk. What others ask for by height is only looked for in the consecutive part.
 
 A *course* is such a way for who stands at some height: over the last block of each epoch that he lacks, which his
 voters certify, and which names the next ones, to the last checkpoint, from which he goes on block by block.
@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from consensus import image
+from consensus import snapshot
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from consensus.genesis import Genesis
 from consensus.state import State
@@ -26,11 +26,11 @@ from wire import cbor
 SPACING = 100  # heights from one checkpoint to the next
 _KEPT = 2  # checkpoints with enough blocks behind them
 _LEAST = 8  # fewer blocks than so many are handed over themselves
-_CACHED = _KEPT + 1  # images
+_CACHED = _KEPT + 1  # snapshots
 
 
 class Record(NamedTuple):
-    """One block; `state` is the image of the state before it, where the blocks that made it are not there."""
+    """One block; `state` is the snapshot of the state before it, where the blocks that made it are not there."""
 
     block: bytes
     certificate: bytes
@@ -114,7 +114,7 @@ class CheckpointIndex:
         self.spacing = spacing
         self.turns = Turns()
         self._checkpoints: dict[int, Checkpoint] = {}  # by the height of the state
-        self._images: dict[int, bytes] = {}  # of checkpoints, whole
+        self._snapshots: dict[int, bytes] = {}  # of checkpoints, whole
         self.saved: int | None = None  # the checkpoint that the disk has
 
     def copy(self) -> CheckpointIndex:
@@ -127,7 +127,7 @@ class CheckpointIndex:
         """The block of `height`, whose record has this position, was appended; `landed` right behind a whole state
         that was not made here."""
         if after.epoch != before.epoch:
-            self.turns.note(height, before.epoch, position, image.encode(before, whole=False))
+            self.turns.note(height, before.epoch, position, snapshot.encode(before, whole=False))
         if landed or (height > 1 and (height - 1) % self.spacing == 0):
             self._checkpoints[height - 1] = Checkpoint(before, position)
         for older in self._settled(height)[:-_KEPT]:
@@ -140,7 +140,7 @@ class CheckpointIndex:
     def during(self, height: int, genesis: Genesis) -> State | None:
         """A state of the epoch that the block of `height` belongs to; None where that is the present one."""
         turn = self.turns.next(height)
-        return None if turn is None else image.decode(self.turns.image(turn), genesis, turn.epoch)[0]
+        return None if turn is None else snapshot.decode(self.turns.snapshot(turn), genesis, turn.epoch)[0]
 
     def newest(self, height: int) -> int | None:
         """The last checkpoint behind which enough blocks follow, up to `height`."""
@@ -150,14 +150,14 @@ class CheckpointIndex:
         """The one of the state after `height`."""
         return self._checkpoints[height]
 
-    def whole_image(self, height: int) -> bytes:
+    def whole_snapshot(self, height: int) -> bytes:
         """Of the state of a checkpoint; made once."""
-        raw = self._images.get(height)
+        raw = self._snapshots.get(height)
         if raw is None:
-            raw = image.encode(self._checkpoints[height].state, whole=True)
-            while len(self._images) >= _CACHED:
-                del self._images[next(iter(self._images))]
-            self._images[height] = raw
+            raw = snapshot.encode(self._checkpoints[height].state, whole=True)
+            while len(self._snapshots) >= _CACHED:
+                del self._snapshots[next(iter(self._snapshots))]
+            self._snapshots[height] = raw
         return raw
 
     def course(self, history: History, height: int, pass_not: int) -> list[Record]:
@@ -171,12 +171,12 @@ class CheckpointIndex:
         end = max(found)
         steps = self._over_turns(history, height, end)
         landing = history.nth(self._checkpoints[end].position)
-        steps.append(landing._replace(state=self.whole_image(end)))
+        steps.append(landing._replace(state=self.whole_snapshot(end)))
         return steps if _all_fit(steps) else []
 
     def way(self, history: History, height: int) -> list[Record]:
         """What proves the block of `height`, which is held: from the genesis over the turns, and from the last
-        checkpoint before it; block by block where all are there and an image is too large."""
+        checkpoint before it; block by block where all are there and a snapshot is too large."""
         if history.first > 1:
             return history.up_to(height)
         steps = self._over_turns(history, 0, height)
@@ -184,7 +184,7 @@ class CheckpointIndex:
         nearest = max((at for at in self._checkpoints if stands + _LEAST < at < height), default=None)
         if nearest is not None:
             state, position = self._checkpoints[nearest]
-            steps.append(history.nth(position)._replace(state=image.encode(state, whole=False)))
+            steps.append(history.nth(position)._replace(state=snapshot.encode(state, whole=False)))
             stands = nearest + 1
         steps += history.tail(stands + 1)[: height - stands]
         return steps if _all_fit(steps) else history.up_to(height)
@@ -202,13 +202,13 @@ class CheckpointIndex:
             elif turn.height == stands + 1:
                 steps.append(history.nth(turn.position))
             else:
-                steps.append(history.nth(turn.position)._replace(state=self.turns.image(turn)))
+                steps.append(history.nth(turn.position)._replace(state=self.turns.snapshot(turn)))
             stands = turn.height
         return steps
 
 
 def _all_fit(steps: Iterable[Record]) -> bool:
-    return all(len(step.state or b"") <= image.MAX_IMAGE for step in steps)
+    return all(len(step.state or b"") <= snapshot.MAX_SNAPSHOT for step in steps)
 
 
 def bounded(records: Iterable[Record], max_bytes: int, most: int) -> list[Record]:

@@ -331,6 +331,7 @@ class Keys(TypedDict):
 
     prefix: str
     keys: Annotated[dict[str, list[str]], _doc("sorted, by swarm; shared keys by kind: count, set, value")]
+    next: NotRequired[Annotated[str, _doc("more keys follow: pass this as `after`")]]
 
 
 # proposals

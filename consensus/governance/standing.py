@@ -2,8 +2,8 @@
 
 A frozen value, part of the state that each block of the chain hands to the next. Everything in it is bounded, and
 what falls out at a bound follows from what is hashed, as everything does that blocks depend on: so that who begins
-with a copy (`consensus.image`) goes on as everyone else. Outcomes fall out the oldest first, so do directives, and of
-priorities the one whose target sorts first.
+with a copy (`consensus.snapshot`) goes on as everyone else. Outcomes fall out the oldest first, so do directives, and
+of priorities the one whose target sorts first.
 """
 
 from __future__ import annotations

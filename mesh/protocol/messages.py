@@ -136,11 +136,11 @@ class ProbeReport(Struct, frozen=True, array_like=True):
 
 
 class Leaps(IntEnum):
-    """Whether the asker takes the image of a state in place of the blocks that made it."""
+    """Whether the asker takes the snapshot of a state in place of the blocks that made it."""
 
     NONE = 0
     FAR = 1  # where it lacks many
-    WANTED = 2  # it has leaped already, and stands on an image that is light
+    WANTED = 2  # it has leaped already, and stands on a snapshot that is light
 
 
 class ChainRequest(Struct, frozen=True, array_like=True):
@@ -152,8 +152,8 @@ class ChainRequest(Struct, frozen=True, array_like=True):
 
 
 class BlockRecord(Struct, frozen=True, array_like=True):
-    """A block and the COMMIT_CERT that decided it; with the image of the state before it, where blocks before it are
-    left out. Also the body of a BLOCK record on disk."""
+    """A block and the COMMIT_CERT that decided it; with the snapshot of the state before it, where blocks before it
+    are left out. Also the body of a BLOCK record on disk."""
 
     block: bytes
     certificate: bytes

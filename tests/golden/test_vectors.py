@@ -18,7 +18,7 @@ import msgspec
 import pytest
 from nacl.signing import SigningKey, VerifyKey
 
-from consensus import blocks, certificates, genesis, image, tickets
+from consensus import blocks, certificates, genesis, snapshot, tickets
 from consensus.accusations import Accusation
 from consensus.admission import JoinRequest, JoinResponse
 from consensus.bft import messages as bft
@@ -269,9 +269,9 @@ def read_block(given: Json, out: Json) -> None:
 
 
 def read_image(given: Json, out: Json) -> None:
-    assert notation(cbor.decode_as(b(out["image"]), image.Image, image.MAX_IMAGE)) == given["image"]
-    state, _ = image.decode(b(out["image"]), genesis.parse_genesis(b(given["genesis"])), 0)
-    assert (state.hash.hex(), image.encode(state, whole=given["whole"]).hex()) == (out["state_hash"], out["image"])
+    assert notation(cbor.decode_as(b(out["image"]), snapshot.ChainSnapshot, snapshot.MAX_SNAPSHOT)) == given["image"]
+    state, _ = snapshot.decode(b(out["image"]), genesis.parse_genesis(b(given["genesis"])), 0)
+    assert (state.hash.hex(), snapshot.encode(state, whole=given["whole"]).hex()) == (out["state_hash"], out["image"])
 
 
 def read_commit(given: Json, out: Json) -> None:
@@ -399,7 +399,9 @@ REFUSERS: dict[tuple[str, str], Callable[[Json], object]] = {
     ),
     ("chain", "genesis"): lambda given: genesis.parse_genesis(b(given["genesis"])),
     ("chain", "commit certificates"): lambda given: opened(given, given),
-    ("chain", "images"): lambda given: image.decode(b(given["image"]), genesis.parse_genesis(b(given["genesis"])), 0),
+    ("chain", "images"): lambda given: snapshot.decode(
+        b(given["image"]), genesis.parse_genesis(b(given["genesis"])), 0
+    ),
     ("tickets", "refused"): lambda given: tickets.parse_ticket(given["text"]),
     ("mdns", "refused announcements"): refuse_announcement,
     ("mdns", "refused packets"): lambda given: codec.parse(b(given["packet"])),

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from consensus import image
+from consensus import snapshot
 from consensus.chain import Chain
 from consensus.history import Record
 from mesh.protocol.effects import RecordKind
@@ -80,21 +80,21 @@ def test_leaps_over_what_queens_decided_lead_where_replay_does(epochs: list[int]
 
 
 @given(st.integers(0, 90), st.booleans())
-def test_an_image_gives_its_state_back(height: int, whole: bool) -> None:
+def test_a_snapshot_gives_its_state_back(height: int, whole: bool) -> None:
     story = told()
     assume(height in story.states)
     state = story.states[height]
-    raw = image.encode(state, whole=whole)
-    again, has_outcomes = image.decode(raw, story.chain.genesis, state.epoch)
+    raw = snapshot.encode(state, whole=whole)
+    again, has_outcomes = snapshot.decode(raw, story.chain.genesis, state.epoch)
     assert (again.hash, has_outcomes) == (state.hash, whole)
-    assert image.encode(again, whole=whole) == raw
+    assert snapshot.encode(again, whole=whole) == raw
     assert again.membership == state.membership
     if whole:
         assert again == state
 
 
 @given(st.data())
-def test_a_changed_byte_of_an_image_is_refused_and_changes_nothing(data: st.DataObject) -> None:
+def test_a_changed_byte_of_a_snapshot_is_refused_and_changes_nothing(data: st.DataObject) -> None:
     story = told()
     record = story.leap_to(25)
     assert record.state is not None
@@ -111,9 +111,9 @@ def test_a_changed_byte_of_an_image_is_refused_and_changes_nothing(data: st.Data
 
 
 @given(st.binary(max_size=300))
-def test_bytes_that_are_no_image_are_refused(raw: bytes) -> None:
+def test_bytes_that_are_no_snapshot_are_refused(raw: bytes) -> None:
     with pytest.raises(RemoteError):
-        image.decode(raw, told().chain.genesis, 0)
+        snapshot.decode(raw, told().chain.genesis, 0)
 
 
 @settings(max_examples=settings().max_examples // 6)

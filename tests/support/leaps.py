@@ -12,7 +12,7 @@ from consensus.blocks import RenewTx, encode_tx
 from consensus.certificates import YEAR_MS
 from consensus.chain import Chain
 from consensus.history import Record
-from consensus.image import encode
+from consensus.snapshot import encode
 from consensus.state import State
 from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx

@@ -34,7 +34,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from consensus import accusations, admission, blocks, certificates, genesis, image, tickets
+from consensus import accusations, admission, blocks, certificates, genesis, snapshot, tickets
 from consensus.bft import messages as bft
 from consensus.fields import Sealed
 from consensus.governance import proposals
@@ -57,7 +57,7 @@ TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details}
 
 _SPOKEN = (
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
-    *(image, tickets, batch, ops, bft, proposals, accusations, permits),
+    *(snapshot, tickets, batch, ops, bft, proposals, accusations, permits),
 )
 _CALLED: dict[type, str] = {  # what has no name of its own
     genesis._Body: "Genesis",

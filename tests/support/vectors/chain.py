@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from consensus import image
+from consensus import snapshot
 from consensus.blocks import (
     Core,
     ExpireTx,
@@ -285,7 +285,7 @@ def _images() -> Section:
         ("once queens govern", governed, True, "With a policy for all and a priority; no outcome yet, so zeros."),
         ("light", governed, False, "Without outcomes: the digest is over all of them."),
     ]
-    good = image.encode(grown.state, whole=True)
+    good = snapshot.encode(grown.state, whole=True)
     rows = [good[:-1], good + b"\0", good.replace(b"dauto", b"hwhatever", 1)]
     return Section(
         name="images",
@@ -298,12 +298,12 @@ def _images() -> Section:
                     given={
                         "genesis": genesis().raw,
                         "whole": whole,
-                        "image": cbor.decode_as(made, image.Image, image.MAX_IMAGE),
+                        "image": cbor.decode_as(made, snapshot.ChainSnapshot, snapshot.MAX_SNAPSHOT),
                     },
                     out={"image": made, "state_hash": state.hash},
                 )
                 for name, state, whole, about in states
-                for made in [image.encode(state, whole=whole)]
+                for made in [snapshot.encode(state, whole=whole)]
             ),
             *(
                 Vector(

@@ -84,7 +84,7 @@ TOLD = {
     "reinstate": "swarm, reason",
     "set_weight": "swarm, weight",
     "set_parameter": "name, value",
-    "set_policy": "[swarm], [max_agents], [max_duration_ms], [allowed_types], [read], [write]",
+    "set_policy": "[swarm], [max_agents], [max_duration_ms], [allowed_types], [read], [write], [positions]",
     "set_protocol_version": "version",
 }
 

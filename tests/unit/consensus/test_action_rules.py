@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from consensus import image
+from consensus import snapshot
 from consensus.blocks import promote_tx
 from consensus.governance.actions import ACTIONS, ActionContext, check_details, encode_details, read_details
 from consensus.governance.proposals import Subject
@@ -366,7 +366,7 @@ def test_under_old_rules_write_limits_nobody_and_the_state_keeps_its_bytes(town:
     town.decide("set_policy", swarm=hexed("beta"), write=False)
     chain = town.chamber.chain
     assert chain.standing.write_limit(swarm("beta")) is None
-    assert cbor.encode([swarm("beta"), None, None, None, True, False]) in image.encode(chain.state, whole=True)
+    assert cbor.encode([swarm("beta"), None, None, None, True, False]) in snapshot.encode(chain.state, whole=True)
     with pytest.raises(ProtocolViolation, match="positions takes rules of version 5"):
         town.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
 
@@ -376,7 +376,7 @@ def test_write_limits_are_part_of_the_state(town: Town) -> None:
     town.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
     town.decide("set_policy", swarm=hexed("alpha"))
     chain = town.chamber.chain
-    state, _ = image.decode(image.encode(chain.state, whole=True), chain.genesis, chain.epoch)
+    state, _ = snapshot.decode(snapshot.encode(chain.state, whole=True), chain.genesis, chain.epoch)
     assert [state.standing.write_limit(swarm(name)) for name in ALL[:3]] == [None, (1, 7), (0, 0)]
     assert state.hash == chain.state_hash
     assert (

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from consensus import checkpoint, image
+from consensus import checkpoint, snapshot
 from consensus.chain import Chain
 from consensus.checkpoint import Saved
 from consensus.growth import Growth
@@ -77,11 +77,11 @@ SPOILT: dict[str, Callable[[Saved, list[Record]], tuple[Saved, list[Record]]]] =
     "no block behind": lambda s, r: (s, r[: s.position]),
     "a block that is lost": lambda s, r: (msgspec.structs.replace(s, position=s.position - 1), [*r[:9], *r[10:]]),
     "another state": lambda s, r: (
-        msgspec.structs.replace(s, state=image.encode(told().chain.state, whole=True)),
+        msgspec.structs.replace(s, state=snapshot.encode(told().chain.state, whole=True)),
         r,
     ),
     "no outcomes": lambda s, r: (
-        msgspec.structs.replace(s, state=image.encode(told().states[told().chain.height - 20], whole=False)),
+        msgspec.structs.replace(s, state=snapshot.encode(told().states[told().chain.height - 20], whole=False)),
         r,
     ),
     "a certificate that is none": lambda s, r: (
@@ -102,13 +102,13 @@ def test_what_does_not_fit_leaves_the_chain_at_its_beginning(name: str) -> None:
 
 
 def test_the_ends_of_many_epochs_take_little_room_and_are_read_in_any_order() -> None:
-    turns, images = Turns(), [b"%d" % number + b"".join(b"%d" % n for n in range(5000)) for number in range(150)]
-    for number, raw in enumerate(images):
+    turns, snapshots = Turns(), [b"%d" % number + b"".join(b"%d" % n for n in range(5000)) for number in range(150)]
+    for number, raw in enumerate(snapshots):
         turns.note(10 * number + 10, number, number, raw)
     ends = turns.between(0, 10_000)
-    assert sum(len(turn.packed) for turn in ends) < 3 * len(images[0])
+    assert sum(len(turn.packed) for turn in ends) < 3 * len(snapshots[0])
     for number in (0, 149, 63, 64, 65, 1, 127, 128, 129, 148):
-        assert turns.image(ends[number]) == images[number]
+        assert turns.snapshot(ends[number]) == snapshots[number]
     assert [turn.height for turn in turns.between(20, 40)] == [30, 40]
     assert turns.next(1500) == ends[-1]
     assert turns.next(1501) is None

@@ -7,8 +7,8 @@ import pytest
 from consensus.blocks import ExpireTx, GovernTx, RenewTx, encode_tx, support
 from consensus.certificates import YEAR_MS
 from consensus.handover import GRACE_MS
-from consensus.image import decode, encode
 from consensus.membership import MemberState
+from consensus.snapshot import decode, encode
 from tests.support.chamber import Chamber
 from tests.support.realm import CREATED_MS, CREATOR, DAY_MS, Realm, queen, swarm
 from tests.support.takeovers import certificate, of_before, supported

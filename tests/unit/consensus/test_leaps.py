@@ -8,7 +8,7 @@ from typing import Any
 import cbor2
 import pytest
 
-from consensus import history, image
+from consensus import history, snapshot
 from consensus.bft.messages import Phase
 from consensus.blocks import Block
 from consensus.chain import Chain
@@ -98,7 +98,7 @@ def test_a_block_is_proven_by_few(leaped: bool) -> None:
 
 
 def test_a_block_whose_way_is_too_large_is_proven_by_all_before_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(image, "MAX_IMAGE", 100)
+    monkeypatch.setattr(snapshot, "MAX_SNAPSHOT", 100)
     chain = told().chain
     assert chain.way_to(80) == chain.records()[:80]
 
@@ -108,20 +108,20 @@ def test_a_block_whose_way_is_too_large_is_proven_by_all_before_it(monkeypatch: 
 
 HOSTILE: dict[str, tuple[Callable[[Story], Record], str]] = {
     "another state": (
-        lambda s: Record(*pair(s, 16), image.encode(s.states[14], whole=True)),
-        "an image of another state",
+        lambda s: Record(*pair(s, 16), snapshot.encode(s.states[14], whole=True)),
+        "a snapshot of another state",
     ),
     "a state of another epoch": (
-        lambda s: Record(*pair(s, 16), image.encode(s.states[40], whole=True)),
+        lambda s: Record(*pair(s, 16), snapshot.encode(s.states[40], whole=True)),
         "another",
     ),
     "a weight": (
         lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: rows[2][0].__setitem__(5, 9))),
-        "an image of another state",
+        "a snapshot of another state",
     ),
-    "a truncated image": (lambda s: Record(*pair(s, 16), image.encode(s.states[15], whole=True)[:-1]), "."),
-    "no image": (lambda s: Record(*pair(s, 16), b"\x80"), "."),
-    "a huge one": (lambda s: Record(*pair(s, 16), bytes(image.MAX_IMAGE + 1)), "."),
+    "a truncated snapshot": (lambda s: Record(*pair(s, 16), snapshot.encode(s.states[15], whole=True)[:-1]), "."),
+    "no snapshot": (lambda s: Record(*pair(s, 16), b"\x80"), "."),
+    "a huge one": (lambda s: Record(*pair(s, 16), bytes(snapshot.MAX_SNAPSHOT + 1)), "."),
     "a term that was never": (
         lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: rows[2][0].__setitem__(7, 9))),
         "a term that it never had",
@@ -132,14 +132,14 @@ HOSTILE: dict[str, tuple[Callable[[Story], Record], str]] = {
     ),
     "an outcome that was not": (
         lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: rows[9][0].__setitem__(1, "REJECTED"))),
-        "an image of another state",
+        "a snapshot of another state",
     ),
     "a certificate that is too light": (
-        lambda s: Record(pair(s, 16)[0], light(s, 16), image.encode(s.states[15], whole=True)),
+        lambda s: Record(pair(s, 16)[0], light(s, 16), snapshot.encode(s.states[15], whole=True)),
         "too little weight",
     ),
     "another block's certificate": (
-        lambda s: Record(pair(s, 16)[0], pair(s, 17)[1], image.encode(s.states[15], whole=True)),
+        lambda s: Record(pair(s, 16)[0], pair(s, 17)[1], snapshot.encode(s.states[15], whole=True)),
         "a certificate of another block",
     ),
     "a later epoch": (lambda s: s.leap_to(40), "into another epoch"),
@@ -151,14 +151,14 @@ def pair(story: Story, height: int) -> tuple[bytes, bytes]:
 
 
 def changed(story: Story, height: int, change: Callable[[list[Any]], Any]) -> bytes:
-    rows = cbor2.loads(image.encode(story.states[height], whole=True))
+    rows = cbor2.loads(snapshot.encode(story.states[height], whole=True))
     change(rows)
     return cbor.encode(rows)
 
 
 def fewer(rows: list[Any]) -> None:
     """The oldest outcome is folded into what comes before: the hash is the same."""
-    standing = image.decode(cbor.encode(rows), told().chain.genesis, 0)[0].standing
+    standing = snapshot.decode(cbor.encode(rows), told().chain.genesis, 0)[0].standing
     first = next(iter(standing.outcomes.values()))
     rows[8], rows[9] = history_after(first), rows[9][1:]
 
@@ -205,7 +205,7 @@ def test_a_leap_into_a_block_that_may_not_be_lands_nowhere() -> None:
     core = story.chamber.core(bad, height=16, epoch=block.epoch)
     signed = {s.swarm: signature(story, core, s.swarm) for s in chain.validators().validators}
     with pytest.raises(ProtocolViolation, match="nothing in it"):
-        chain.append(bad, chain.validators().certify(core, signed), image.encode(story.states[15], whole=True))
+        chain.append(bad, chain.validators().certify(core, signed), snapshot.encode(story.states[15], whole=True))
     assert chain.height == 9
 
 
@@ -267,7 +267,7 @@ def test_who_leaped_itself_shows_the_way_to_an_anchor_by_the_ends_of_epochs() ->
 
 
 def test_a_state_that_is_too_large_is_not_handed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(image, "MAX_IMAGE", 100)
+    monkeypatch.setattr(snapshot, "MAX_SNAPSHOT", 100)
     assert told().course() == []
 
 

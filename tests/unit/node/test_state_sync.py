@@ -11,8 +11,8 @@ from bootstrap.client.verify import NotProven, spelled, verify
 from consensus.chain import Chain
 from consensus.governance.proposals import Choice
 from consensus.history import Record
-from consensus.image import encode
 from consensus.membership import MemberState
+from consensus.snapshot import encode
 from consensus.state import State
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import GetDecisions, GetMembers

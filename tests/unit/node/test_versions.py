@@ -13,7 +13,7 @@ from tests.support.small_swarms import Town
 from wire.errors import ConfigError
 from wire.time import SECOND
 
-NEW = 5
+NEW = 6
 SAYS = "the federation's rules are of version 6, and this zenmesh knows versions up to 5: install a newer zenmesh"
 
 
@@ -64,7 +64,7 @@ def test_it_is_decided_once_a_quorum_is_updated_and_who_is_not_stops(town: Town)
     assert town["delta"].halted.startswith(SAYS)
     assert town["delta"].machine is None
     held = list(town["delta"].disk.records)
-    town.config = replace(town.config, rules=4)
+    town.config = replace(town.config, rules=NEW - 1)
     with pytest.raises(ConfigError, match=r"protocol_version = 6: .*install a newer zenmesh and start it again"):
         town.world.start(town["delta"])
     assert town["delta"].disk.records == held
@@ -83,7 +83,7 @@ def test_who_was_away_stops_at_the_block_that_changed_the_rules(town: Town) -> N
     details = {"kind": "task", "target": "t1", "priority": "low"}
     later = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=details, wait=True)
     assert result(town.world.ask(town["beta"], later))["status"] == "APPROVED"
-    town.config = replace(town.config, rules=4)
+    town.config = replace(town.config, rules=NEW - 1)
     town["delta"].may_halt = True
     town.world.start(town["delta"])
     town.world.run(10 * SECOND)

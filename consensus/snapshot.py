@@ -4,17 +4,17 @@
     state, whole = decode(raw, genesis, epoch)      # malformed: RemoteError. What it says is judged by its hash alone
     state.hash == block.prev_state_hash             # of the next block, which a quorum certified
 
-Nothing in an image is believed: the reader works out the hash of what it has read, and every field that has a part in
-what blocks do is in that hash, or follows from what is. Three things need care:
+Nothing in a snapshot is believed: the reader works out the hash of what it has read, and every field that has a part
+in what blocks do is in that hash, or follows from what is. Three things need care:
 
-- Outcomes are hashed one over the other, newest last (`Standing.history`). A whole image holds the last 1024, and the
-  digest before them. It is complete if it has all that a state remembers: 1024, or with nothing before them.
-- A *light* image leaves them out, and gives the digest alone. It leads to the voters of the next epoch, and to no
+- Outcomes are hashed one over the other, newest last (`Standing.history`). A whole snapshot holds the last 1024, and
+  the digest before them. It is complete if it has all that a state remembers: 1024, or with nothing before them.
+- A *light* snapshot leaves them out, and gives the digest alone. It leads to the voters of the next epoch, and to no
   state that a node could live on.
-- What has no order in the hash has none in an image: open proposals stand by (height, id), the rest by their keys. So
-  a state has one image, and another spelling of it is refused: no byte of a decision file may be anyhow.
+- What has no order in the hash has none in a snapshot: open proposals stand by (height, id), the rest by their keys.
+  So a state has one snapshot, and another spelling of it is refused: no byte of a decision file may be anyhow.
 
-While the creator governs, the hash is of the membership alone, since there are no decisions: what an image says of
+While the creator governs, the hash is of the membership alone, since there are no decisions: what a snapshot says of
 them is ignored then, and the parameters are those of the genesis.
 """
 
@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
+import msgspec
 from msgspec import Meta, Struct
 
 from consensus.certificates import Backup
@@ -51,7 +52,7 @@ from wire.errors import DecodeError
 from wire.ids import ZERO_DIGEST, Digest, PeerId, PublicKey, SwarmId
 from wire.types import MIB
 
-MAX_IMAGE = 2 * MIB  # a state that takes more is not handed over: whoever lacks it gets the blocks
+MAX_SNAPSHOT = 2 * MIB  # a state that takes more is not handed over: whoever lacks it gets the blocks
 OWN = 512 * MIB  # what a node reads of its own disk
 
 _Text = Annotated[str, Meta(max_length=64 * 1024)]
@@ -59,7 +60,7 @@ _Raw = Annotated[bytes, Meta(max_length=64 * 1024)]
 _Weight = Natural
 
 
-class TermImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class TermSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One queen generation of a swarm."""
 
     term: Natural
@@ -69,7 +70,7 @@ class TermImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     close_hash: Bytes32 | None
 
 
-class MemberImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class MemberSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A swarm that belongs, or did."""
 
     swarm: Bytes16
@@ -80,28 +81,28 @@ class MemberImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
     weight: _Weight
     certified_weight: _Weight
     term: Natural
-    terms: Annotated[tuple[TermImage, ...], Meta(min_length=1, max_length=65536)]
+    terms: Annotated[tuple[TermSnapshot, ...], Meta(min_length=1, max_length=65536)]
     inviter: Bytes16 | None
     not_after_ms: Natural
     backups: Annotated[tuple[Backup, ...], Meta(max_length=64)]
 
 
-class BallotImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class BallotSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The ballot of one voter that counts."""
 
     voter: Bytes16
     choice: Choice
 
 
-class OpenImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class OpenSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A proposal that is not decided yet."""
 
     proposal: _Raw
     height: Natural
-    ballots: Annotated[tuple[BallotImage, ...], Meta(max_length=65536)]
+    ballots: Annotated[tuple[BallotSnapshot, ...], Meta(max_length=65536)]
 
 
-class OutcomeImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class OutcomeSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """What became of a proposal."""
 
     proposal: _Raw
@@ -115,7 +116,7 @@ class OutcomeImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     void: _Text
 
 
-class PolicyImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
+class PolicySnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """What a swarm may ask of the others; without one, what all may."""
 
     swarm: Bytes16 | None
@@ -127,7 +128,7 @@ class PolicyImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
     positions: Annotated[tuple[tuple[Bytes16, Natural, Natural], ...], Meta(max_length=65536)] = ()
 
 
-class PriorityImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PrioritySnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A decided priority."""
 
     kind: _Text
@@ -135,7 +136,7 @@ class PriorityImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=
     priority: _Text
 
 
-class DirectiveImage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class DirectiveSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A decided allocation or pre-emption."""
 
     proposal: Bytes16
@@ -144,49 +145,52 @@ class DirectiveImage(Struct, frozen=True, array_like=True, forbid_unknown_fields
     time_ms: Natural
 
 
-class Image(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ChainSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A whole state, or a light one, without outcomes."""
 
     quorum: QuorumSetting
     peak: Natural
-    members: Annotated[tuple[MemberImage, ...], Meta(min_length=1, max_length=65536)]
+    members: Annotated[tuple[MemberSnapshot, ...], Meta(min_length=1, max_length=65536)]
     tickets: Annotated[tuple[Bytes16, ...], Meta(max_length=1 << 20)]
     governed: bool
     protocol_version: Natural
     params: Params
-    open: Annotated[tuple[OpenImage, ...], Meta(max_length=MAX_OPEN)]
+    open: Annotated[tuple[OpenSnapshot, ...], Meta(max_length=MAX_OPEN)]
     history: Bytes32
-    outcomes: Annotated[tuple[OutcomeImage, ...], Meta(max_length=MAX_OUTCOMES)] | None
-    policies: Annotated[tuple[PolicyImage, ...], Meta(max_length=65536)]
-    priorities: Annotated[tuple[PriorityImage, ...], Meta(max_length=MAX_PRIORITIES)]
-    directives: Annotated[tuple[DirectiveImage, ...], Meta(max_length=MAX_DIRECTIVES)]
+    outcomes: Annotated[tuple[OutcomeSnapshot, ...], Meta(max_length=MAX_OUTCOMES)] | None
+    policies: Annotated[tuple[PolicySnapshot, ...], Meta(max_length=65536)]
+    priorities: Annotated[tuple[PrioritySnapshot, ...], Meta(max_length=MAX_PRIORITIES)]
+    directives: Annotated[tuple[DirectiveSnapshot, ...], Meta(max_length=MAX_DIRECTIVES)]
 
 
 def encode(state: State, *, whole: bool) -> bytes:
-    """The image of `state`; its outcomes only where it is to be whole."""
+    """The snapshot of `state`; its outcomes only where it is to be whole."""
     membership, standing = state.membership, state.standing
-    image = Image(
+    snapshot = ChainSnapshot(
         quorum=membership.setting,
         peak=membership.peak,
-        members=tuple(_member_image(member) for _, member in sorted(membership.everyone.items())),
+        members=tuple(_member_snapshot(member) for _, member in sorted(membership.everyone.items())),
         tickets=tuple(sorted(membership.consumed)),
         governed=standing.governed,
         protocol_version=standing.protocol_version,
         params=standing.params,
-        open=tuple(_open_image(entry) for entry in standing.in_order()),
+        open=tuple(_open_snapshot(entry) for entry in standing.in_order()),
         history=standing.forgotten if whole else standing.history,
-        outcomes=tuple(map(_outcome_image, standing.outcomes.values())) if whole else None,
+        outcomes=tuple(map(_outcome_snapshot, standing.outcomes.values())) if whole else None,
         policies=tuple(
-            PolicyImage(swarm, p.max_agents, p.max_duration_ms, p.allowed_types, p.read, p.write, p.positions)
+            PolicySnapshot(swarm, p.max_agents, p.max_duration_ms, p.allowed_types, p.read, p.write, p.positions)
             for swarm, p in sorted(standing.policies.items(), key=lambda item: item[0] or b"")
         ),
-        priorities=tuple(PriorityImage(*key, value) for key, value in sorted(standing.priorities.items())),
+        priorities=tuple(PrioritySnapshot(*key, value) for key, value in sorted(standing.priorities.items())),
         directives=tuple(
-            DirectiveImage(proposal, d.action, d.details, d.time_ms)
+            DirectiveSnapshot(proposal, d.action, d.details, d.time_ms)
             for proposal, d in sorted(standing.directives.items())
         ),
     )
-    return cbor.encode_struct(image)
+    fields = msgspec.to_builtins(snapshot, builtin_types=(bytes,))
+    at = ChainSnapshot.__struct_fields__.index("policies")
+    policies = [row if row[-1] else row[:-1] for row in fields[at]]  # older rules know no positions
+    return cbor.encode([*fields[:at], policies, *fields[at + 1 :]])
 
 
 def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -> tuple[State, bool]:
@@ -196,46 +200,46 @@ def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -
         RemoteError: too large, malformed, spelled otherwise than `encode` does, or outcomes are missing that a whole
             state would remember.
     """
-    image = cbor.decode_as(raw, Image, limit or MAX_IMAGE)
-    state = _state(image, genesis, epoch)
-    whole = image.outcomes is not None
-    if whole and image.history != ZERO_DIGEST and len(image.outcomes or ()) < MAX_OUTCOMES:
-        raise DecodeError("an image without outcomes that its state remembers")
+    snapshot = cbor.decode_as(raw, ChainSnapshot, limit or MAX_SNAPSHOT)
+    state = _state(snapshot, genesis, epoch)
+    whole = snapshot.outcomes is not None
+    if whole and snapshot.history != ZERO_DIGEST and len(snapshot.outcomes or ()) < MAX_OUTCOMES:
+        raise DecodeError("a snapshot without outcomes that its state remembers")
     if encode(state, whole=whole) != raw:
-        raise DecodeError("an image that is not spelled as its state is")
+        raise DecodeError("a snapshot that is not spelled as its state is")
     return state, whole or not state.standing.governed
 
 
-def _state(image: Image, genesis: Genesis, epoch: int) -> State:
-    """What an image says."""
-    everyone = {SwarmId(row.swarm): _member(row) for row in image.members}
+def _state(snapshot: ChainSnapshot, genesis: Genesis, epoch: int) -> State:
+    """What a snapshot says."""
+    everyone = {SwarmId(row.swarm): _member(row) for row in snapshot.members}
     membership = Membership(
-        setting=image.quorum, everyone=everyone, consumed=dict.fromkeys(image.tickets), peak=image.peak
+        setting=snapshot.quorum, everyone=everyone, consumed=dict.fromkeys(snapshot.tickets), peak=snapshot.peak
     )
     membership = membership.peaked()
-    if not image.governed:
+    if not snapshot.governed:
         return State(membership, Standing(params=genesis.params, protocol_version=genesis.version), epoch)
     standing = Standing(
-        params=image.params,
+        params=snapshot.params,
         governed=True,
-        protocol_version=image.protocol_version,
-        open=open_table(map(_open, image.open)),
-        history=Digest(image.history),
-        forgotten=Digest(image.history),
-        policies={None if row.swarm is None else SwarmId(row.swarm): _policy(row) for row in image.policies},
-        priorities=priority_table(((row.kind, row.target), row.priority) for row in image.priorities),
+        protocol_version=snapshot.protocol_version,
+        open=open_table(map(_open, snapshot.open)),
+        history=Digest(snapshot.history),
+        forgotten=Digest(snapshot.history),
+        policies={None if row.swarm is None else SwarmId(row.swarm): _policy(row) for row in snapshot.policies},
+        priorities=priority_table(((row.kind, row.target), row.priority) for row in snapshot.priorities),
         directives=directive_table(
             (row.proposal, Directive(action=row.action, details=row.details, time_ms=row.time_ms))
-            for row in image.directives
+            for row in snapshot.directives
         ),
     )
-    for row in image.outcomes or ():
+    for row in snapshot.outcomes or ():
         standing = standing.closed(_outcome(row))
     return State(membership, standing, epoch)
 
 
-def _member_image(member: Member) -> MemberImage:
-    return MemberImage(
+def _member_snapshot(member: Member) -> MemberSnapshot:
+    return MemberSnapshot(
         swarm=member.swarm,
         name=member.name,
         project=member.project,
@@ -245,7 +249,7 @@ def _member_image(member: Member) -> MemberImage:
         certified_weight=member.certified_weight,
         term=member.term,
         terms=tuple(
-            TermImage(number, term.queen_key, term.peer, *(term.close or (None, None)))
+            TermSnapshot(number, term.queen_key, term.peer, *(term.close or (None, None)))
             for number, term in sorted(member.terms.items())
         ),
         inviter=member.inviter,
@@ -254,7 +258,7 @@ def _member_image(member: Member) -> MemberImage:
     )
 
 
-def _member(row: MemberImage) -> Member:
+def _member(row: MemberSnapshot) -> Member:
     terms = {term.term: _term(term) for term in row.terms}
     if row.term not in terms:
         raise DecodeError("a member in a term that it never had")
@@ -274,25 +278,25 @@ def _member(row: MemberImage) -> Member:
     )
 
 
-def _term(row: TermImage) -> Term:
+def _term(row: TermSnapshot) -> Term:
     close = None if row.close_seq is None or row.close_hash is None else (row.close_seq, row.close_hash)
     return Term(queen_key=PublicKey(row.queen_key), peer=PeerId(row.peer), close=close)
 
 
-def _open_image(entry: OpenProposal) -> OpenImage:
-    ballots = tuple(BallotImage(voter, choice) for voter, choice in sorted(entry.ballots.items()))
-    return OpenImage(entry.proposal.raw, entry.height, ballots)
+def _open_snapshot(entry: OpenProposal) -> OpenSnapshot:
+    ballots = tuple(BallotSnapshot(voter, choice) for voter, choice in sorted(entry.ballots.items()))
+    return OpenSnapshot(entry.proposal.raw, entry.height, ballots)
 
 
-def _open(row: OpenImage) -> OpenProposal:
+def _open(row: OpenSnapshot) -> OpenProposal:
     proposal = Proposal(peek_proposal(row.proposal), row.proposal)
     ballots = {SwarmId(ballot.voter): ballot.choice for ballot in row.ballots}
     return OpenProposal(proposal=proposal, height=row.height, ballots=ballots)
 
 
-def _outcome_image(outcome: Outcome) -> OutcomeImage:
+def _outcome_snapshot(outcome: Outcome) -> OutcomeSnapshot:
     tally = outcome.tally
-    return OutcomeImage(
+    return OutcomeSnapshot(
         proposal=outcome.proposal.raw,
         status=outcome.status,
         approve=tally.approve,
@@ -305,7 +309,7 @@ def _outcome_image(outcome: Outcome) -> OutcomeImage:
     )
 
 
-def _outcome(row: OutcomeImage) -> Outcome:
+def _outcome(row: OutcomeSnapshot) -> Outcome:
     return Outcome(
         proposal=Proposal(peek_proposal(row.proposal), row.proposal),
         status=row.status,
@@ -316,7 +320,7 @@ def _outcome(row: OutcomeImage) -> Outcome:
     )
 
 
-def _policy(row: PolicyImage) -> Policy:
+def _policy(row: PolicySnapshot) -> Policy:
     return Policy(
         max_agents=row.max_agents,
         max_duration_ms=row.max_duration_ms,

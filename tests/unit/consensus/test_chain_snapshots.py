@@ -7,7 +7,7 @@ from typing import Any
 import cbor2
 import pytest
 
-from consensus import history, image
+from consensus import history, snapshot
 from consensus.governance.standing import Policy
 from tests.support.leaps import Story, creators, told
 from tests.support.realm import swarm
@@ -15,11 +15,11 @@ from wire import cbor
 from wire.errors import RemoteError
 
 
-def image_of(story: Story, height: int, **changes: Any) -> bytes:
-    """The image of a state in which somebody changed something."""
-    found = cbor.decode_as(image.encode(story.states[height], whole=True), image.Image, 1 << 30)
+def snapshot_of(story: Story, height: int, **changes: Any) -> bytes:
+    """The snapshot of a state in which somebody changed something."""
+    found = cbor.decode_as(snapshot.encode(story.states[height], whole=True), snapshot.ChainSnapshot, 1 << 30)
     fields = {name: getattr(found, name) for name in found.__struct_fields__}
-    return cbor.encode_struct(image.Image(**{**fields, **changes}))
+    return cbor.encode_struct(snapshot.ChainSnapshot(**{**fields, **changes}))
 
 
 SPELLED_OTHERWISE = {
@@ -29,25 +29,25 @@ SPELLED_OTHERWISE = {
 
 
 @pytest.mark.parametrize("name", SPELLED_OTHERWISE)
-def test_an_image_has_one_spelling(name: str) -> None:
+def test_a_snapshot_has_one_spelling(name: str) -> None:
     story = told()
     assert story.states[30].membership.peak == len(story.states[30].membership.members())
     with pytest.raises(RemoteError, match="not spelled as its state is"):
-        image.decode(image_of(story, 30, **SPELLED_OTHERWISE[name]), story.chain.genesis, 0)
+        snapshot.decode(snapshot_of(story, 30, **SPELLED_OTHERWISE[name]), story.chain.genesis, 0)
 
 
-def test_a_creators_image_speaks_of_no_decisions() -> None:
+def test_a_creators_snapshot_speaks_of_no_decisions() -> None:
     realm = creators(3)
     state, genesis = realm.chain.state, realm.chain.genesis
     for whole in (True, False):
-        assert image.decode(image.encode(state, whole=whole), genesis, realm.chain.epoch) == (state, True)
-    rows = cbor2.loads(image.encode(state, whole=True))
+        assert snapshot.decode(snapshot.encode(state, whole=whole), genesis, realm.chain.epoch) == (state, True)
+    rows = cbor2.loads(snapshot.encode(state, whole=True))
     rows[5] = 1
     with pytest.raises(RemoteError, match="not spelled"):
-        image.decode(cbor.encode(rows), genesis, 0)
+        snapshot.decode(cbor.encode(rows), genesis, 0)
 
 
-def test_policies_of_one_and_of_all_are_in_an_image() -> None:
+def test_policies_of_one_and_of_all_are_in_a_snapshot() -> None:
     story = told()
     state, genesis = story.states[30], story.chain.genesis
     voter = swarm(story.chamber.order[0])
@@ -55,14 +55,14 @@ def test_policies_of_one_and_of_all_are_in_an_image() -> None:
         voter, Policy(allowed_types=("coder",), read=False)
     )
     ruled = type(state)(state.membership, standing, state.epoch)
-    assert image.decode(image.encode(ruled, whole=True), genesis, state.epoch) == (ruled, True)
+    assert snapshot.decode(snapshot.encode(ruled, whole=True), genesis, state.epoch) == (ruled, True)
 
 
-def test_images_are_kept_for_the_next_who_asks_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshots_are_kept_for_the_next_who_asks_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "_CACHED", 1)
     story = Story(epochs=2, calm=12)
     assert story.course() == story.course()
     checkpoints = story.chain.checkpoints
     for height in sorted(checkpoints._checkpoints):
-        assert checkpoints.whole_image(height) is checkpoints.whole_image(height)
-    assert list(checkpoints._images) == [max(checkpoints._checkpoints)]
+        assert checkpoints.whole_snapshot(height) is checkpoints.whole_snapshot(height)
+    assert list(checkpoints._snapshots) == [max(checkpoints._checkpoints)]
