@@ -7,8 +7,7 @@ It speaks JSON lines (mode = "lines"), needs Python alone, and takes tasks such 
 `index.jsonl` comes back: one word a line, in order, with the places where it stands, counted in words. The same texts
 give the same bytes, wherever they are indexed. `lang` (de or en) leaves out the words that every text has.
 
-Each finished text is kept in the working directory until its task is done. An agent that is stopped and gets the task
-again goes on where it was.
+Each finished text is kept in the task's state directory, so an agent that moves goes on where it was.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ import hashlib
 import json
 import re
 import shutil
-import sys
 import unicodedata
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+
+from zenmesh.agent import Failed, Task, agent
 
 WORD = re.compile(r"[^\W\d_]+(?:['’][^\W\d_]+)*")
 COMMON = {
@@ -35,40 +34,24 @@ COMMON = {
 Places = dict[str, list[int]]  # by word: where it stands in one text
 
 
-def say(op: str, **members: object) -> None:
-    """Tell the node something."""
-    print(json.dumps({"op": op, **members}), flush=True)
-
-
-def main() -> None:
-    """Take one task after another."""
-    say("ready", type="indexer", version="1")
-    for line in sys.stdin:
-        message = json.loads(line)
-        if message["op"] == "task":
-            try:
-                say("result", task=message["id"], value=work(message))
-            except (OSError, ValueError) as error:
-                say("error", task=message["id"], message=str(error))
-
-
-def work(task: dict[str, Any]) -> dict[str, object]:
+@agent(version="2")
+def indexer(task: Task) -> dict[str, object]:
     """Index the task's directory into its `out`; what to tell about it."""
-    corpus, out = Path(task["dir"]), Path(task["out"])
-    asked = task["input"] or {}
+    corpus, out = task.dir, task.out
+    asked = task.input or {}
     if not isinstance(asked, dict):
-        raise ValueError('the input is an object, such as {"lang": "de"}')
+        raise Failed('the input is an object, such as {"lang": "de"}')
     lang = asked.get("lang", "")
     if lang not in COMMON:
-        raise ValueError(f"no language {lang!r}: there are de and en, or leave it out")
+        raise Failed(f"no language {lang!r}: there are de and en, or leave it out")
     common = COMMON[lang].split()
-    kept = Path("kept") / hashlib.sha256(task["key"].encode()).hexdigest()
-    kept.mkdir(parents=True, exist_ok=True)
+    kept = task.state / "kept"
+    kept.mkdir(exist_ok=True)
     names = sorted(path.relative_to(corpus).as_posix() for path in corpus.rglob("*") if path.is_file())
     index: dict[str, dict[str, list[int]]] = {}
     words = 0
     for done, name in enumerate(names):
-        say("progress", task=task["id"], value=done / len(names), note=name)
+        task.progress(done / len(names), name)
         for word, places in places_of(corpus / name, kept).items():
             words += len(places)
             if word not in common:
@@ -80,7 +63,7 @@ def work(task: dict[str, Any]) -> dict[str, object]:
 
 
 def places_of(text: Path, kept: Path) -> Places:
-    """Where each word stands in `text`: as kept by an earlier attempt, or read now and kept."""
+    """Where each word stands in `text`: as kept before a move, or read now and kept."""
     data = text.read_bytes()
     file = kept / hashlib.sha256(data).hexdigest()
     if file.exists():
@@ -115,4 +98,4 @@ def write(index: dict[str, dict[str, list[int]]], file: Path) -> str:
 
 
 if __name__ == "__main__":
-    main()
+    indexer.run()

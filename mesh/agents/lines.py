@@ -174,6 +174,8 @@ class LinesAgent:
             if space.has_guest and run.outcome.value is not None:
                 space.keep_guest()
             await self._finish(run)
+            if run.aborted:  # its temporary files go with the process
+                break
             if run.order.files is not None or run.order.checkpoint is not None or not space.is_clean:
                 await in_thread(space.clear)
                 if space.has_guest or not space.is_clean:

@@ -2,7 +2,7 @@
 
 A closed sandbox has fixed paths, so files that name them (a venv, a coding agent's history) work after a move:
 
-    /task  /out  /home/agent  /work     the directories task, out, state and work, each a mount of its own
+    /task  /out  /home/agent  /agent    the directories task, out, state and work, each a mount of its own
     /tmp  /dev/shm                      on disk, and new for each process
     /knows                              the copy of the lender's project, read-only
     /run/zenmesh  /run/gateway          the sockets, read-only
@@ -19,6 +19,7 @@ import socket
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 import zenmesh
@@ -51,7 +52,7 @@ class View:
     state: Path
 
 
-_FIXED = View(Path("/work"), Path("/task"), Path("/out"), Path("/home/agent"))
+_FIXED = ("/agent", "/task", "/out", "/home/agent")  # in the order of `View`
 
 
 def keeps_process(pool: Pool) -> bool:
@@ -71,7 +72,7 @@ def write_shared_files(shared: Path) -> None:
         link.symlink_to(_PACKAGE)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Setup:
     """How the processes of one pool start."""
 
@@ -85,6 +86,10 @@ class Setup:
     def _closed(self) -> bool:
         return self.sandbox.isolation(self.pool) is Isolation.CLOSED
 
+    @property
+    def _has_fixed_paths(self) -> bool:
+        return self._closed and (self.pool.closed or self.pool.mode is not Mode.LINES)
+
     def obstacle(self) -> str:
         """Say why no process can start now; empty if one can, as far as we see."""
         if self.pool.closed and self.sandbox.problem:
@@ -93,8 +98,9 @@ class Setup:
 
     def view(self, space: Workspace) -> View:
         """Where the agent sees the directories of `space`."""
-        if self._closed and (self.pool.closed or self.pool.mode is not Mode.LINES):
-            return _FIXED
+        if self._has_fixed_paths:  # unless programs live there, as those of a user named "agent" do
+            taken = [fixed for fixed in _FIXED if any(is_below(Path(path), [fixed]) for path in self._readable)]
+            return View(*(Path(f"/zenmesh{fixed}" if fixed in taken else fixed) for fixed in _FIXED))
         top = space.top
         if self.pool.standby and self.sandbox.program:  # its mounts are made before it is any one agent
             top = self.directory / f"{self.pool.type}-{'1' if self.pool.count == 1 else 'standby'}"
@@ -104,7 +110,7 @@ class Setup:
         """The pool's command, or another, in its sandbox on `space`, with more `variables`."""
         pool, view, launch = self.pool, self.view(space), launch_of(self.pool)
         real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
-        around = self.sandbox.around(pool, [*read_only(self._readable()), *self._mounts(space, view)], seen)
+        around = self.sandbox.around(pool, [*read_only(self._readable), *self._mounts(space, view)], seen)
         return Program(
             command=(*around, *(command or launch.command)),
             directory=real,
@@ -118,7 +124,7 @@ class Setup:
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:
         """Return those of "program:NAME" and "variable:NAME" that an agent of this pool would not find."""
         variables = {*self._inherited(), *launch_of(self.pool).environment}
-        shown = (*SYSTEM, *self._readable()) if self._closed else ("/",)
+        shown = (*SYSTEM, *self._readable) if self._closed else ("/",)
 
         def is_here(kind: str, name: str) -> bool:
             if kind == "program" and "/" not in name and name.isprintable():  # nobody asks us for any path
@@ -128,6 +134,7 @@ class Setup:
 
         return tuple(needed for needed in dependencies if not is_here(*needed.partition(":")[::2]))
 
+    @cached_property
     def _readable(self) -> list[str]:
         """The paths to show beside the system's. One that lies in another is shown with that."""
         pool = self.pool
@@ -141,7 +148,7 @@ class Setup:
 
     def _mounts(self, space: Workspace, view: View) -> list[Mount]:
         own = {space.top: view.work.parent}
-        if view is _FIXED:
+        if self._has_fixed_paths:
             own = {space.work: view.work, space.task: view.task, space.out: view.out, space.state: view.state}
         if self._closed:
             own |= {space.tmp: Path("/tmp"), space.shm: Path("/dev/shm")}

@@ -163,6 +163,7 @@ class Run:
             ended = replace(ended, value=None, error=trouble.reason, retry_after_s=trouble.retry_after_s)
             ended = replace(ended, lost=not trouble.limit, trouble=not trouble.limit, out_of_tokens=trouble.limit)
         elif not ended.lost and (excess := await self._disk_excess()):
+            self.aborted = True
             ended = replace(ended, value=None, error=excess, lost=True)
         if self.has_files and not ended.lost:
             ended = await self._with_files(ended)

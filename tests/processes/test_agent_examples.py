@@ -50,10 +50,10 @@ def texts(directory: Path, seed: int = 7) -> Path:
     return directory
 
 
-async def index(desk: Desk, corpus: Path, out: Path) -> tuple[Any, dict[str, dict[str, list[int]]]]:
+async def index(desk: Desk, corpus: Path, out: Path, **fields: Any) -> tuple[Any, dict[str, dict[str, list[int]]]]:
     """The result and the index of `corpus`."""
     root = pack(corpus, desk.chunks)
-    ended = await desk.work("indexer-1", {"lang": "de"}, files=root, want_files=True)
+    ended = await desk.work("indexer-1", {"lang": "de"}, files=root, want_files=True, **fields)
     assert ended.files is not None, ended
     assert ended.value is not None
     unpack(ended.files, desk.chunks, out)
@@ -75,17 +75,23 @@ async def test_the_indexer_finds_every_word(tmp_path: Path) -> None:
         assert found["strasse"].get(file.name, []) == places
 
 
-async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path: Path) -> None:
+async def test_an_indexer_that_moved_goes_on_where_it_was(tmp_path: Path) -> None:
     corpus = texts(tmp_path / "corpus")
-    kept = tmp_path / "agents" / "indexer-1" / "work" / "kept" / sha256(b"k1").hexdigest()
+    kept = tmp_path / "left" / "state" / "kept"
     kept.mkdir(parents=True)
     read = kept / sha256((corpus / "0.txt").read_bytes()).hexdigest()
     read.write_text('{"planted": [0]}')  # as no text has it: who reads the text again does not find it
     async with examples(tmp_path, "indexer") as desk:
-        _, found = await index(desk, corpus, tmp_path / "index")
+        shutil.copytree(corpus, tmp_path / "left" / "task")
+        _, found = await index(desk, corpus, tmp_path / "index", checkpoint=pack(tmp_path / "left", desk.chunks))
     assert found["planted"] == {"0.txt": [0]}
     assert "0.txt" not in found["apfel"]
-    assert not kept.exists()
+
+
+async def test_the_bare_contract_counts_words(tmp_path: Path) -> None:
+    async with examples(tmp_path, "words") as desk:
+        assert await desk.result("words-1", "four words to count") == 4
+        assert (await desk.work("words-1", 4)).error == "the input must be text: use --text"
 
 
 async def test_the_indexer_says_what_it_cannot(tmp_path: Path) -> None:

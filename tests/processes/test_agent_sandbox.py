@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from mesh.agents.sandbox import Sandbox, find_sandbox
-from mesh.protocol.agent_io import AgentReady, Pool
-from tests.support.agents import working
+from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput
+from tests.support.agents import bubblewrap, shell, working
 from zenmesh.files import unpack
 
 pytestmark = [
@@ -115,3 +116,75 @@ def test_where_it_does_not_run_it_says_why(tmp_path: Path, monkeypatch: pytest.M
     broken.write_text(f"#!{sys.executable}\nimport sys\nsys.exit('no namespaces')\n")
     broken.chmod(0o700)
     assert find_sandbox() == Sandbox(problem="bubblewrap does not run here: no namespaces")
+
+
+async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> None:
+    own = "/task /out /home/agent /agent /tmp /dev/shm"
+    others = "/ /dev /etc /etc/hosts /usr /home /run/zenmesh /run/python/zenmesh /proc/sys/kernel/core_pattern"
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
+        writable = await desk.printed(f"for p in {others} {own}; do test -w $p && echo $p; done")
+        assert writable.split() == own.split()
+        assert await desk.printed("rmdir /out || echo $PWD $STATE") == "/task /home/agent"
+        assert "127.0.0.1" in await desk.printed("getent ahosts localhost")
+
+
+@pytest.mark.parametrize("closed", [False, True])
+async def test_no_pool_reads_a_key_file_or_the_home(tmp_path: Path, closed: bool) -> None:
+    """Also where `readable` shows the directory around them, by another name."""
+    user, link = tmp_path / "user", tmp_path / "link"
+    home, key = user / "node", user / "model.key"
+    home.mkdir(parents=True)
+    link.symlink_to(user)
+    for file in (key, home / "node.key", user / "notes"):
+        file.write_text(file.name)
+    async with working(home, shell(closed=closed, readable=(str(link),)), sandbox=bubblewrap(home, key)) as desk:
+        assert await desk.printed(f"cd {link}; cat model.key node/node.key; cat notes") == "notes"
+
+
+async def test_a_key_file_that_is_replaced_is_hidden_again(tmp_path: Path) -> None:
+    home, key, new = tmp_path / "node", tmp_path / "model.key", tmp_path / "new"
+    key.write_text("old")
+    new.write_text("new")
+    async with working(home, shell(Mode.LINES), sandbox=bubblewrap(key)) as desk:
+        await desk.heard(AgentReady)
+        new.replace(key)
+        await desk.heard(AgentGone)
+        assert await desk.printed(f"cat {key}") == ""
+
+
+@pytest.mark.parametrize("closed", [False, True])
+async def test_no_agent_sees_the_files_or_sockets_of_another(tmp_path: Path, closed: bool) -> None:
+    """Also a standby, which keeps the agent's own files when it takes over."""
+    pools = shell(Mode.LINES, standby=1, count=2, closed=closed), shell(type="other")
+    work = "/proc/$PPID/cwd"
+    async with working(tmp_path, *pools, sandbox=bubblewrap(tmp_path)) as desk:
+        await desk.start("other-1", input=b"touch foreign; echo made; sleep 600", raw=True, calls=True)
+        await desk.heard(RunOutput)
+        await desk.printed(f"touch {work}/foreign", "test-2")
+        assert (await desk.script(f"touch {work}/mine; kill -9 $PPID")).lost
+        assert await desk.printed(f"find {tmp_path} /agent -name foreign -o -type s; ls {work}") == "mine"
+
+
+@pytest.mark.parametrize("runs_code", [False, True])
+async def test_an_agent_that_is_not_closed_renames_between_its_directories(tmp_path: Path, runs_code: bool) -> None:
+    async with working(tmp_path, shell(Mode.LINES, runs_code=runs_code), sandbox=bubblewrap(tmp_path)) as desk:
+        assert await desk.printed("touch a; ln a $OUT/a && echo one mount") == "one mount"
+
+
+async def test_a_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
+    sandbox = Sandbox(problem="bubblewrap is not installed")
+    async with working(tmp_path, shell(closed=True), sandbox=sandbox) as desk:
+        assert "apt install bubblewrap" in (await desk.heard(AgentGone)).reason
+        assert (await desk.ended(desk.begin("test-1"))).lost
+
+
+async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Path) -> None:
+    project = tmp_path / "shop"
+    await trio.run_process(["git", "init", "-q", str(project)])
+    for name, text in {".gitignore": ".env", ".env": "secret", "model.key": "secret", "api": "old"}.items():
+        (project / name).write_text(text)
+    pool, sandbox = shell(closed=True, knows=str(project)), bubblewrap(project / "model.key")
+    async with working(tmp_path / "node", pool, sandbox=sandbox) as desk:
+        assert await desk.printed("rm -f /knows/api; LC_ALL=C ls -A /knows") == ".gitignore\napi"
+        (project / "api").write_text("newer")
+        assert await desk.printed("cat /knows/api") == "newer"

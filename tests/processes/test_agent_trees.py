@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from mesh.agents import supervisor
-from mesh.protocol.agent_io import AgentGone, AgentReady, Mode
-from tests.support.agents import PATIENCE_S, SPEAKER, speaker, working
+from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, RunOutput
+from tests.support.agents import PATIENCE_S, SPEAKER, shell, speaker, working
 from tests.support.processes import Federation
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(sys.platform != "linux", reason="needs subreapers")]
@@ -153,3 +153,19 @@ def test_no_descendant_outlives_its_node(tmp_path: Path, mark: str) -> None:
             trio.run(there_are, 3, mark)
             end()
             trio.run(there_are, 0, mark)
+
+
+async def test_without_proc_an_agent_gets_sigterm_and_a_memory_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "elsewhere.py"
+    program.write_text(ELSEWHERE.format(program=supervisor.__file__, path=sys.path))
+    monkeypatch.setattr(supervisor, "__file__", str(program))
+    async with working(tmp_path, shell(memory_mib=32)) as desk:
+        script = b'trap "echo politely >&2; exit" TERM; sleep 600 & echo begun; wait'
+        run = await desk.start("test-1", input=script, raw=True)
+        await desk.heard(RunOutput)
+        desk.stop(run)
+        assert "politely" in (await desk.ended(run)).log
+        ended = await desk.script(f"{sys.executable} -c 'import time; x = [0] * 8_000_000; time.sleep(600)'")
+        assert ended.error == "it used more than 32 MiB of memory"

@@ -6,18 +6,32 @@ async with working(tmp_path, python(SPEAKER, mode=Mode.LINES)) as desk:
 
 from __future__ import annotations
 
+import functools
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
+import pytest
 import trio
 
+from bootstrap.daemon.pools import CALL_SERVER
 from mesh.agents.pool import Agents
-from mesh.agents.sandbox import Sandbox
-from mesh.protocol.agent_io import AgentReady, Mode, Pool, RunEnded, RunTask, StopRun
+from mesh.agents.sandbox import Sandbox, find_sandbox
+from mesh.protocol.agent_io import (
+    AgentReady,
+    FreezeRun,
+    Mode,
+    Pool,
+    ReportAgents,
+    RunCopied,
+    RunEnded,
+    RunTask,
+    StopRun,
+)
 from mesh.storage.chunks import ChunkStore
 
 Body = TypeVar("Body", bound=msgspec.Struct)
@@ -44,6 +58,39 @@ def speaker(code: str, **settings: Any) -> Pool:
     return python(SPEAKER + code, mode=Mode.LINES, **settings)
 
 
+def shell(mode: Mode = Mode.ONCE, **settings: Any) -> Pool:
+    """A pool whose agents run their input as a script in the task's directory, for `Desk.script`. $STATE names the
+    state directory, and $OUT the one whose files go back."""
+    if mode is Mode.ONCE:
+        return Pool(**{"type": "test", "command": ("sh", "-c", "STATE=$ZENMESH_STATE OUT=$PWD exec sh"), **settings})
+    code = """
+import subprocess
+for line in heard():
+    if line["op"] == "task":
+        env = {**os.environ, "STATE": line["state"], "OUT": line["out"]}
+        ran = subprocess.run("sh", input=line["input"], cwd=line["dir"], env=env, stdout=subprocess.PIPE, text=True)
+        say("result", task=line["id"], value=ran.stdout.strip())
+"""
+    return speaker(code, **settings)
+
+
+_found_sandbox = functools.cache(find_sandbox)
+
+
+def bubblewrap(*hidden: Path) -> Sandbox:
+    """The real sandbox. The test is skipped where there is none."""
+    if problem := _found_sandbox().problem:
+        pytest.skip(problem)
+    return replace(_found_sandbox(), hidden=hidden)
+
+
+async def eventually(condition: Callable[[], object]) -> None:
+    """Wait for what no report tells."""
+    with trio.fail_after(PATIENCE_S):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+
 class Desk:
     """Gives orders to agents and keeps what they report."""
 
@@ -51,12 +98,14 @@ class Desk:
         self.agents = agents
         self.chunks = chunks
         self.reports: list[msgspec.Struct] = []
+        self.history: list[msgspec.Struct] = []  # all reports; `heard` drops none of these
         self._more = trio.Event()
         self._runs = 0
 
     def report(self, body: msgspec.Struct) -> None:
         """Take a report."""
         self.reports.append(body)
+        self.history.append(body)
         self._more.set()
 
     def order(self, order: msgspec.Struct) -> None:
@@ -96,6 +145,30 @@ class Desk:
         assert ended.value is not None, ended
         return msgspec.json.decode(ended.value)
 
+    async def start(self, agent: str, value: object = None, **fields: Any) -> str:
+        """Wait until an agent is free now, whatever it said before, and give it a task; the name of the run."""
+        self.reports.clear()
+        self.order(ReportAgents())
+        await self.heard(AgentReady, agent=agent)
+        return self.begin(agent, value, **fields)
+
+    async def script(self, text: str, agent: str = "test-1", **fields: Any) -> RunEnded:
+        """Have an agent of a `shell` pool run a script."""
+        return await self.ended(await self.start(agent, input=text.encode(), raw=True, **fields))
+
+    async def printed(self, text: str, agent: str = "test-1", **fields: Any) -> str:
+        """The same, for a script that succeeds: what it printed."""
+        ended = await self.script(text, agent, **fields)
+        assert ended.value is not None, ended
+        return str(msgspec.json.decode(ended.value))
+
+    async def freeze(self, run: str) -> bytes:
+        """Stop a run for a move; its checkpoint."""
+        self.order(FreezeRun(run=run))
+        copied = await self.heard(RunCopied, run=run, final=True)
+        assert not copied.error, copied
+        return copied.root
+
     def stop(self, run: str) -> None:
         """Nobody wants it any more."""
         self.order(StopRun(run=run))
@@ -106,7 +179,7 @@ async def working(directory: Path, *pools: Pool, sandbox: Sandbox | None = None)
     """The agents of `pools`; at the end of the block none is left."""
     desk: Desk
     chunks = ChunkStore(directory / "chunks")
-    agents = Agents(pools, directory / "agents", lambda body: desk.report(body), chunks, sandbox)
+    agents = Agents(pools, directory / "agents", lambda body: desk.report(body), chunks, sandbox, CALL_SERVER)
     desk = Desk(agents, chunks)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(agents.run)

@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
+import trio.testing
 
 from mesh.protocol.agent_io import (
     AgentReady,
+    AnswerEffect,
     DropRun,
+    EffectAsked,
+    EffectDone,
     FreezeRun,
+    Mode,
     ReportAgents,
     RunCopied,
     RunEnded,
+    RunOutput,
     RunProgress,
     ThawRun,
 )
-from tests.support.agents import speaker, working
+from tests.support.agents import SPEAKER, Desk, bubblewrap, python, speaker, working
+from zenmesh import files
 
 # Works until it is drained, and writes down how often it began.
 WORKER = """
@@ -102,3 +112,98 @@ async def test_an_agent_may_end_its_task_while_it_is_drained(tmp_path: Path) -> 
         assert (await desk.heard(RunEnded)).value == b'"done"'
         assert (await desk.heard(RunCopied)).error == "the run has ended"
         assert await desk.heard(AgentReady)
+
+
+# Runs the first script of its input. If there is a second, it waits to be moved, and runs that afterwards.
+SCRIPTS = """
+for line in heard():
+    if line["op"] == "start": resume = line["resume"]
+    if line["op"] == "task":
+        os.environ.update(TASK=line["dir"], STATE=line["state"])
+        said = os.popen(line["input"][resume]).read().split()
+        if resume or len(line["input"]) == 1: say("result", task=line["id"], value=said)
+        else: say("progress", task=line["id"], value=0.5)
+        resume = False
+"""
+
+
+async def moved(desk: Desk, before: str, after: str, **fields: Any) -> str:
+    """Move a run of `SCRIPTS` from the first agent to the second; its name there."""
+    run = await desk.start("test-1", [before, after], **fields)
+    await desk.heard(RunProgress, run=run)
+    checkpoint = await desk.freeze(run)
+    desk.order(DropRun(run=run))
+    return await desk.start("test-2", [before, after], **{**fields, "files": None, "checkpoint": checkpoint})
+
+
+async def said_by(desk: Desk, agent: str, script: str) -> Any:
+    return json.loads((await desk.ended(await desk.start(agent, [script]))).value)
+
+
+@pytest.mark.parametrize("standby", [0, 1])
+@pytest.mark.parametrize(("state", "seen"), [(False, "source"), (True, "host")])
+async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, seen: str, standby: int) -> None:
+    """An agent that says `state` leaves its working directory at home."""
+    code = SPEAKER.replace("version=1", f"state={state}") + SCRIPTS
+    async with working(tmp_path, python(code, mode=Mode.LINES, count=2, standby=standby)) as desk:
+        await said_by(desk, "test-2", "touch host")
+        ended = await desk.ended(await moved(desk, "touch source $STATE/step", "ls; ls $STATE"))
+        assert json.loads(ended.value) == [seen, "step"]
+        assert await said_by(desk, "test-2", "ls; ls $STATE") == ["host"]
+        assert await said_by(desk, "test-1", "ls; ls $STATE") == ["source"]
+
+
+async def test_the_hosts_files_are_back_after_a_node_stopped_under_a_guest(tmp_path: Path) -> None:
+    async with working(tmp_path, speaker(SCRIPTS, count=2)) as desk:
+        await said_by(desk, "test-2", "touch host")
+        await desk.heard(RunOutput, run=await moved(desk, "touch source", "echo here >&2; read drain"))
+    async with working(tmp_path, speaker(SCRIPTS, count=2)) as desk:
+        assert await said_by(desk, "test-2", "ls") == ["host"]
+
+
+async def test_a_venv_and_the_changes_of_a_repository_survive_a_move(tmp_path: Path) -> None:
+    (repo := tmp_path / "repo").mkdir()
+    for name in ("early", "late", "same"):
+        (repo / name).write_text(name)
+    before = f"""{sys.executable} -m venv --without-pip v; rm $TASK/early
+        printf '#!%s\\nprint("works")' $PWD/v/bin/python > v/bin/tool; chmod +x v/bin/tool"""
+    pool = speaker(SCRIPTS, count=2, closed=True, standby=1)
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
+        fields = {"files": files.pack(repo, desk.chunks), "repo": True, "want_files": True}
+        ended = await desk.ended(await moved(desk, before, "v/bin/tool; date > $TASK/late", **fields))
+        assert ended.value == b'["works"]', ended
+        assert [entry.path for entry in files.entries_of(ended.files, desk.chunks)] == [b"late"]
+        assert files.deleted(ended.files, desk.chunks) == ["early"]
+
+
+# Asks for one effect after another, and exits as soon as it reads drain.
+POSTER = """
+for number, line in enumerate(heard()):
+    if line["op"] == "drain": break
+    if line["op"] == "effect": say("done", key=line["key"])
+    if line["op"] != "start": say("effect", key=str(number))
+"""
+
+
+async def test_a_move_leaves_no_effect_granted_and_undone(tmp_path: Path) -> None:
+    async with working(tmp_path, speaker(POSTER)) as desk:
+        run = await desk.start("test-1")
+        await desk.heard(EffectAsked)
+        desk.order(FreezeRun(run=run))
+        await trio.testing.wait_all_tasks_blocked()
+        desk.order(AnswerEffect(run=run, key="1", granted=True))
+        assert (await desk.heard(RunCopied)).root
+    effects = [report for report in desk.history if isinstance(report, EffectAsked | EffectDone)]
+    assert effects == [EffectAsked(run=run, key="1"), EffectDone(run=run, key="1")]
+
+
+async def test_an_agent_stays_while_its_effect_has_no_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.agents.lines.ANSWER_S", 0.01)
+    async with working(tmp_path, speaker(POSTER)) as desk:
+        run = await desk.start("test-1")
+        await desk.heard(EffectAsked)
+        desk.order(FreezeRun(run=run))
+        assert "waits for the borrower" in (await desk.heard(RunCopied, final=True)).error
+        desk.order(ThawRun(run=run))
+        desk.order(AnswerEffect(run=run, key="1", granted=True))
+        assert await desk.heard(EffectAsked, key="2")

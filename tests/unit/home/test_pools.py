@@ -78,3 +78,8 @@ def test_what_executes_code_of_others_is_lent_in_a_sandbox_only(home: Home) -> N
 def test_a_script_in_a_command_is_no_file(home: Home) -> None:
     command = ("python3", "-c", "print('x')\n" * 1000)
     assert pool_of(home, command=list(command)).command == command
+
+
+def test_no_pool_gets_the_variable_with_a_gateways_key(home: Home) -> None:
+    with pytest.raises(ConfigError, match="it holds the key of a gateway"):
+        pool_of(home, model_api="anthropic", key_env="MODEL_KEY", environment=["MODEL_KEY"])

@@ -1,0 +1,153 @@
+"""Whatever a task does to its files or writes, it reaches nothing else, and the next task gets a working place."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from mesh.agents.place import MAX_VALUE, is_json
+from mesh.protocol.agent_io import Mode, RunOutput
+from tests.support.agents import Desk, bubblewrap, eventually, shell, speaker, working
+from zenmesh import files
+
+pytestmark = pytest.mark.processes
+
+COUNTS = [1, pytest.param(30, marks=pytest.mark.soak)]
+POOLS = {
+    "closed": shell(closed=True),
+    "open": shell(),
+    "closed lines": shell(Mode.LINES, closed=True),
+    "open lines with a standby": shell(Mode.LINES, standby=1),
+    "lines that run code": shell(Mode.LINES, runs_code=True),
+}
+# Each acts on the directory $D, or on the name $N in it.
+STEPS = (
+    'rm -rf "$D"; ln -s "$DECOY" "$D"',
+    'rm -rf "$D"; touch "$D"',
+    'rm -rf "$D"',
+    'chmod 0 "$D"',
+    'chmod 500 "$D"',
+    'chmod 0 "$D/.."',
+    f'mkdir -p "$D/{"d/" * 1100}"',
+    'ln -s "$DECOY" "$D/$N"',
+    'ln -s "$DECOY/private" "$D/$N"',
+    'ln -s "$N" "$D/$N"',
+    'mkfifo "$D/$N"',
+    'mkdir -p "$D/$N/in"; echo x > "$D/$N/in/f"; chmod 0 "$D/$N/in/f" "$D/$N/in" "$D/$N"',
+    'echo x > "$D/$N"; chmod 4777 "$D/$N"',
+)
+NAMES = ("a", ".git", ".gitignore", r"\377\376", r"two\nlines", r"\033[2J", "n" * 255)
+IS_CLEAN = 'find . "$OUT" "$STATE" -mindepth 1; touch a "$OUT/b" "$STATE/c" && echo clean'
+
+
+def decoy_in(home: Path) -> Path:
+    decoy = home / "decoy"
+    decoy.mkdir()
+    (decoy / "private").write_text("of the lender")
+    return decoy
+
+
+def assert_untouched(decoy: Path, before: os.stat_result, desk: Desk, *roots: bytes | None) -> None:
+    assert decoy.stat().st_ctime_ns == before.st_ctime_ns
+    assert (decoy / "private").read_text() == "of the lender"
+    for root in filter(None, roots):
+        assert not any(entry.size == len("of the lender") for entry in files.entries_of(root, desk.chunks))
+
+
+@pytest.mark.parametrize("rounds", COUNTS)
+@pytest.mark.parametrize("kind", POOLS)
+async def test_any_tree_that_a_task_leaves_is_harmless(tmp_path: Path, kind: str, rounds: int) -> None:
+    rng, decoy = random.Random(kind), decoy_in(tmp_path)
+    before = decoy.stat()
+    places = ("$TASK", "$OUT", "$STATE")
+    trees = [[(place, STEPS[0]) for place in places]]
+    for _ in range(rounds):
+        steps = [(rng.choice(places), step) for step in rng.sample(STEPS, len(STEPS))]
+        trees += [steps[start::4] for start in range(4)]
+    async with working(tmp_path, POOLS[kind], sandbox=bubblewrap(tmp_path)) as desk:
+        sent = files.pack_file("a", b"sent", desk.chunks)
+        for tree in trees:
+            lines = [f"D={place} N=$(printf '{rng.choice(NAMES)}'); {step}" for place, step in tree]
+            script = "\n".join([f"TASK=$PWD DECOY='{decoy}'", *lines, "true"])
+            ended = await desk.script(script, files=sent, repo=rng.random() < 0.5, want_files=True, conversation="c")
+            assert not ended.lost, (script, ended)
+            assert str(tmp_path) not in ended.error
+            assert await desk.printed(IS_CLEAN) == "clean", script
+            assert_untouched(decoy, before, desk, ended.files, ended.state)
+        await eventually(lambda: not os.listdir(tmp_path / "agents" / ".private" / "trash"))
+
+
+async def test_a_tree_that_a_killed_node_left_is_harmless(tmp_path: Path) -> None:
+    decoy, top = decoy_in(tmp_path), tmp_path / "agents" / "test-1"
+    before = decoy.stat()
+    (top / "out" / "locked").mkdir(parents=True, mode=0)
+    for name in ("task", "work"):
+        (top / name).symlink_to(decoy)
+    top.chmod(0)
+    async with working(tmp_path, POOLS["closed lines"], sandbox=bubblewrap(tmp_path)) as desk:
+        assert await desk.printed(f"ls /agent; {IS_CLEAN}") == "clean"
+        assert_untouched(decoy, before, desk)
+
+
+async def test_a_checkpoint_with_links_for_its_tree_mounts_nothing(tmp_path: Path) -> None:
+    decoy, brought = decoy_in(tmp_path), tmp_path / "brought"
+    before = decoy.stat()
+    brought.mkdir()
+    for name in ("work", "task", "out", "state"):
+        (brought / name).symlink_to(decoy)
+    (brought / "baseline").symlink_to(decoy / "private")
+    async with working(tmp_path, POOLS["closed lines"], sandbox=bubblewrap(tmp_path)) as desk:
+        checkpoint = files.snapshot(brought, desk.chunks, pytest.fail)
+        assert await desk.printed(f"ls /agent; {IS_CLEAN}", checkpoint=checkpoint) == "clean"
+        assert_untouched(decoy, before, desk)
+
+
+def test_the_same_holds_for_an_ordinary_user(tmp_path: Path) -> None:
+    """Modes do not stop root, so a suite that runs as root would not meet them."""
+    bubblewrap()
+    as_user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
+    again = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/again"]
+    chosen = "killed or standby or (closed and lines)"
+    ran = subprocess.run([*as_user, *again, __file__, "-k", chosen], capture_output=True, text=True)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert " passed" in ran.stdout
+
+
+def any_line(rng: random.Random) -> bytes:
+    """A message with members of any type, sometimes damaged."""
+    values = ["null", "true", "-1", "0.5", "1e999", "9" * 5000, "NaN", '"\\ud800"', '"\\u001b[2J\\u0000"', '"TASK"']
+    values += ["{}", '{"programs": [1, {}]}', "[" * 900 + "]" * 900, "[" * 5000, json.dumps("ü" * 9000)]
+    op = rng.choice(["ready", "progress", "output", "output", "effect", "done", "result", "error", "other"])
+    names = rng.sample(
+        ["value", "note", "kind", "text", "key", "message", "retry_after_s", "dependencies", "task"], 3
+    )
+    members = "".join(f', "{name}": {rng.choice(values)}' for name in names)
+    line = f'{{"op": "{op}", "task": "TASK"{members}}}'.encode()
+    cut = rng.randrange(len(line))
+    return line if rng.random() < 0.8 else line[:cut] + rng.randbytes(20) + line[cut:]
+
+
+@pytest.mark.parametrize("rounds", COUNTS)
+async def test_any_line_ends_in_a_report_that_can_be_sent(tmp_path: Path, rounds: int) -> None:
+    code = """
+for line in heard():
+    if line["op"] == "task":
+        sys.stdout.buffer.write(bytes.fromhex(line["input"]).replace(b"TASK", line["id"].encode()) + b"\\n")
+        say("result", task=line["id"], value="alive")
+"""
+    rng = random.Random(31)
+    async with working(tmp_path, speaker(code)) as desk:
+        for _ in range(300 * rounds):
+            ended = await desk.work("test-1", any_line(rng).hex())
+            assert not ended.lost, ended
+            assert ended.error.encode() or (ended.value and is_json(ended.value) and len(ended.value) <= MAX_VALUE)
+            assert await desk.result("test-1", "") == "alive"
+    shown = "".join(text for report in desk.history if isinstance(report, RunOutput) for _, text in report.lines)
+    assert shown.encode()
+    assert not {"\x1b", "\0", "\n", "\r"} & set(shown)

@@ -1,0 +1,57 @@
+"""Limits count all that an agent uses, and the next task works after one has passed them."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from mesh.agents.place import SPARE_DISK
+from mesh.protocol.agent_io import Mode
+from tests.support.agents import bubblewrap, shell, working
+from zenmesh import files
+
+pytestmark = pytest.mark.processes
+
+PYTHON = f"{sys.executable} -I -S -c 'import mmap, os, time; M = 1 << 20; %s; time.sleep(600)'"
+MEMORY, DISK = "it used more than 32 MiB of memory", "it used more than 4 MiB of disk"
+WAYS = {
+    "a shared mapping": (PYTHON % "m = mmap.mmap(-1, 48 * M); [m.write(bytes(M)) for _ in range(48)]", MEMORY),
+    "a file in memory": (PYTHON % 'f = os.memfd_create(""); [os.write(f, bytes(M)) for _ in range(48)]', MEMORY),
+    "processes": ("for n in $(seq 12); do sleep 600 & done; wait", "it ran more than 8 processes"),
+    "/tmp": ("head -c 8M /dev/zero > /tmp/x; sleep 600", DISK),
+    "/dev/shm, just before the end": ("head -c 8M /dev/zero > /dev/shm/x", DISK),
+    "a deleted file": ("exec 3> x; rm x; head -c 8M /dev/zero >&3; sleep 600", DISK),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_limits_count_everything(tmp_path: Path, way: str) -> None:
+    script, error = WAYS[way]
+    pool = shell(closed=True, memory_mib=32, disk_mib=4, max_processes=8)
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
+        assert (await desk.script(script)).error == error
+        assert await desk.printed("head -c 3M /dev/zero > x && echo fits") == "fits"
+
+
+async def test_files_that_do_not_fit_are_not_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with working(tmp_path, shell(disk_mib=4)) as desk:
+        large, small = (files.pack_file("x", bytes(mib << 20), desk.chunks) for mib in (5, 3))
+        assert (await desk.script("", files=large)).error == "it cannot begin: its files need more than 4 MiB of disk"
+        usage = shutil.disk_usage(tmp_path)
+        monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=SPARE_DISK + (1 << 20)))
+        assert (await desk.script("", files=small)).error.endswith("has no room for 3 MiB")
+
+
+async def test_a_sparse_file_is_not_read_to_its_end(tmp_path: Path) -> None:
+    async with working(tmp_path, shell(disk_mib=4)) as desk:
+        ended = await desk.script("truncate -s 3G x", want_files=True)
+    assert ended.error.startswith("its files cannot be sent")
+
+
+async def test_one_tasks_temporary_files_do_not_fail_the_next(tmp_path: Path) -> None:
+    async with working(tmp_path, shell(Mode.LINES, closed=True, disk_mib=4), sandbox=bubblewrap(tmp_path)) as desk:
+        assert (await desk.script("head -c 8M /dev/zero > /tmp/x")).error == DISK
+        assert await desk.printed("echo fits") == "fits"

@@ -1,0 +1,152 @@
+"""What a run has in every mode: exact input and output, live lines, a repository, state, and a socket."""
+
+from __future__ import annotations
+
+import json
+import random
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+from mesh.agents import lines, live
+from mesh.agents.place import MAX_VALUE
+from mesh.agents.trash import Trash
+from mesh.protocol.agent_io import AnswerCall, Mode, Pool, RunCall, RunEnded, RunOutput
+from tests.support.agents import Desk, bubblewrap, shell, speaker, working
+from zenmesh import files
+
+MODES = [Mode.ONCE, Mode.LINES]
+
+
+def exact(desk: Desk, ended: RunEnded) -> bytes:
+    """What the borrower takes for the output."""
+    assert len(ended.value or b"") + len(ended.output or b"") <= MAX_VALUE
+    if ended.output_files is not None:
+        return b"".join(files.read_file(ended.output_files, desk.chunks))
+    if ended.output is not None:
+        return ended.output
+    assert ended.value is not None, ended
+    return (json.loads(ended.value).encode() if ended.value.startswith(b'"') else ended.value) + b"\n"
+
+
+async def test_any_bytes_come_back_through_cat(tmp_path: Path) -> None:
+    rng = random.Random(32)
+    pieces = [b"\n", b"\r\n", b" ", b'"', b"1", b"\xf6", b"\0", "grüße".encode(), b"\xef\xbb\xbf", b'{"op": "ready"}']
+    cases = [b"".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(40)]
+    cases += [b'"a"\n', b"1\n" * 400_000, b"x" * (MAX_VALUE - 2), b"1" * (MAX_VALUE + 1), rng.randbytes(3_000_000)]
+    async with working(tmp_path, Pool(type="test", command=("cat",))) as desk:
+        for data in cases:
+            large = len(data) > MAX_VALUE
+            given = {"input_files": files.pack_file("input", data, desk.chunks)} if large else {"input": data}
+            ended = await desk.work("test-1", raw=True, exact_output=True, **given)
+            assert (ended.error, exact(desk, ended) == data) == ("", True), data[:50]
+
+
+async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_path: Path) -> None:
+    async with working(tmp_path, shell()) as desk:
+        assert "more than 1048576 bytes as JSON" in (await desk.script("seq 150000")).error
+
+
+async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path) -> None:
+    async with working(tmp_path, shell()) as desk:
+        script = "echo warning >&2; echo 1 failed | tee report; exit 3"
+        ended = await desk.script(script, exact_output=True, want_files=True)
+        assert (ended.exit_status, exact(desk, ended)) == (3, b"1 failed\n")
+        assert [entry.path for entry in files.entries_of(ended.files, desk.chunks)] == [b"report"]
+
+
+async def test_an_agent_in_lines_gets_text_or_the_task_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lines, "MAX_INPUT", 1 << 20)
+    async with working(tmp_path, shell(Mode.LINES)) as desk:
+        for data, error in {b"\xf6": "not UTF-8", b"#" * (2 << 20): "at most 1 MiB"}.items():
+            ended = await desk.script("", input_files=files.pack_file("input", data, desk.chunks))
+            assert (error in ended.error, ended.lost) == (True, False)
+        assert await desk.printed("", input_files=files.pack_file("input", "echo ü".encode(), desk.chunks)) == "ü"
+
+
+@pytest.mark.parametrize("answer", ["json.dumps(m, indent=2)", 'json.dumps({"v": float("nan"), **m})', "m"])
+async def test_an_answer_that_cannot_be_read_fails_at_once(tmp_path: Path, answer: str) -> None:
+    code = f"""
+for line in heard():
+    if line["op"] == "task": m = dict(task=line["id"], op=line["input"]); print({answer}, flush=True)
+"""
+    async with working(tmp_path, speaker(code)) as desk:
+        for op in ("result", "error"):
+            assert (await desk.work("test-1", op)).error.startswith(f"its {op} is not valid JSON")
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_output_is_shown_while_the_agent_works(tmp_path: Path, mode: Mode) -> None:
+    async with working(tmp_path, shell(mode)) as desk:
+        script = rb"printf '\033[1mred\007\n' >&2; until test -e go; do sleep 0.01; done; printf end >&2"
+        run = await desk.start("test-1", input=script, raw=True)
+        assert (await desk.heard(RunOutput, run=run)).lines == (("stderr", "red\\x07"),)
+        (tmp_path / "agents" / "test-1" / "task" / "go").touch()
+        assert (await desk.heard(RunOutput, run=run)).lines == (("stderr", "end"),)
+        assert not (await desk.ended(run)).error
+
+
+def test_a_flood_of_lines_is_bounded_and_counted() -> None:
+    reports: list[RunOutput] = []
+    output = live.LiveOutput("r", reports.append)
+    output.write("stdout", b"y\n" * (live.BATCH_LINES + 7))
+    output.flush()
+    assert len(reports[0].lines) == live.BATCH_LINES + 1
+    assert "7 lines came too fast" in reports[0].lines[-1][1]
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_repository_has_one_commit_and_its_changes_come_back(tmp_path: Path, mode: Mode) -> None:
+    (repo := tmp_path / "repo").mkdir()
+    for name in ("edited", "removed", "same", ".gitignore"):
+        (repo / name).write_text("built\n")
+    script = "git status -s; git log --format=tformat:one; date > edited; mv removed built; git commit -qam x"
+    async with working(tmp_path, shell(mode, closed=True), sandbox=bubblewrap(tmp_path)) as desk:
+        sent = files.pack(repo, desk.chunks)
+        ended = await desk.script(script, files=sent, repo=True, want_files=True)
+        assert ended.value == b'"one"', ended
+        changes = files.changes(sent, ended.files, desk.chunks, pytest.fail)
+    assert [(change.path, change.status) for change in changes] == [("edited", "modified"), ("removed", "deleted")]
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_state_reaches_the_next_turn_and_no_other_task(tmp_path: Path, mode: Mode) -> None:
+    async with working(tmp_path, shell(mode)) as desk:
+        first = await desk.script("echo first > $STATE/history", conversation="a")
+        other = await desk.script("ls -A $STATE", conversation="b")
+        assert (other.value, other.state) == (b'""', None)
+        assert await desk.printed("cat $STATE/history", conversation="a", state=first.state) == "first"
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_cleaning_up_holds_no_agent(tmp_path: Path, mode: Mode, monkeypatch: pytest.MonkeyPatch) -> None:
+    slow_disk = threading.Event()
+    monkeypatch.setattr(Trash, "empty", lambda trash: slow_disk.wait())
+    try:
+        async with working(tmp_path, shell(mode)) as desk:
+            await desk.printed("mkdir modules; touch modules/left")
+            assert await desk.printed("ls") == ""
+            assert list((tmp_path / "agents" / ".private" / "trash").rglob("left"))
+    finally:
+        slow_disk.set()
+
+
+@pytest.mark.parametrize(("mode", "closed"), [(Mode.ONCE, True), (Mode.LINES, False)])
+async def test_a_task_has_a_socket_only_where_the_borrower_allows_it(
+    tmp_path: Path, mode: Mode, closed: bool
+) -> None:
+    script = f"""{sys.executable} -S -c '
+import zenmesh
+for _ in range(2):
+    try: print(zenmesh.connect().call("memory/get", dict(key="plan")))
+    except zenmesh.ZenmeshError as error: print(error)'"""
+    async with working(tmp_path, shell(mode, closed=closed), sandbox=bubblewrap(tmp_path)) as desk:
+        run = await desk.start("test-1", input=script.encode(), raw=True, calls=True)
+        for answer in ({"result": b'{"step": 1}'}, {"failure": "rejected", "message": "not yours"}):
+            call = await desk.heard(RunCall, run=run, operation="memory/get")
+            assert json.loads(call.body) == {"key": "plan"}
+            desk.order(AnswerCall(run=run, call=call.call, **answer))
+        assert json.loads((await desk.ended(run)).value) == "{'step': 1}\nnot yours"
+        assert await desk.printed('test -e "$ZENMESH_SOCKET" || echo none') == "none"
