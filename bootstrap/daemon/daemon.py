@@ -213,9 +213,7 @@ class Daemon:
 
     def _notice(self, body: msgspec.Struct) -> None:
         assert self._loop is not None, "agents live while the loop stands"
-        machine = self._loop.machine
-        if not isinstance(machine, Node) or type(body) in machine.services.notices:
-            self._loop.post(Notice(body=body))
+        self._loop.post(Notice(body=body))
 
     async def _scrub(self) -> None:
         """Read everything on disk again, slowly, for ever; what is damaged is written anew from memory."""

@@ -38,7 +38,7 @@ _KIND = "home archive"
 _LEFT_OUT = re.compile(
     r"lock|restored|access|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
     r"|(?!agents/)(.*/)?\..*"  # hidden: what was being written, and what editors and desktops leave
-    r"|agents/[^/]+(/(work|task|out)|\.log(\.1)?)"
+    r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )
 _PART = r"(?!\.\.?(?:/|$))[^/\x00-\x1f\ud800-\udfff]+"
 _SAFE = re.compile(rf"(?!.*: ){_PART}(/{_PART})*")  # relative, no way up, one line of the manifest
@@ -94,7 +94,7 @@ def _files_of(directory: Path, within: str = "") -> Iterator[str]:
         names = sorted(os.listdir(directory))
     for name in names:
         path, inner = directory / name, within + name
-        if _LEFT_OUT.fullmatch(inner):
+        if _LEFT_OUT.fullmatch(inner) or (within == _AGENTS and _is_workspace(path)):
             continue
         if path.is_dir() and not _is_kept_link(path, inner):
             yield from _files_of(path, f"{inner}/")
@@ -102,6 +102,11 @@ def _files_of(directory: Path, within: str = "") -> Iterator[str]:
             if not _SAFE.fullmatch(inner):
                 raise ConfigError(str(path), "not exported", "its name does not fit into an archive; give it another")
             yield inner
+
+
+def _is_workspace(path: Path) -> bool:
+    """Return True for the directory of an agent: it holds borrowers' files, and whatever their tasks left."""
+    return (path.parent / ".private" / "agents" / path.name).is_dir()
 
 
 def _is_kept_link(path: Path, name: str) -> bool:

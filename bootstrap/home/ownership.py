@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 _PLAINLY = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+_MAX_DEPTH = 100  # the walks recurse, and a task can leave directories of any depth
 
 
 def hand_to_owner(home: Path) -> None:
@@ -22,7 +23,9 @@ def hand_to_owner(home: Path) -> None:
     owner = home.stat()
     if owner.st_uid == 0:
         return
-    for _, directories, files, within in os.fwalk(home):
+    for directory, directories, files, within in os.fwalk(home):
+        if directory.count(os.sep) > _MAX_DEPTH:
+            directories.clear()
         for name in (*directories, *files):
             with suppress(OSError):  # a link, or gone meanwhile
                 handle = os.open(name, _PLAINLY, dir_fd=within)
@@ -48,6 +51,8 @@ def out_of_reach(home: Path) -> Iterator[Path]:
     if os.statvfs(home).f_flag & os.ST_RDONLY:
         return
     for directory, directories, files in os.walk(home):
+        if directory.count(os.sep) > _MAX_DEPTH:
+            directories.clear()
         for name in sorted((*directories, *files)):
             path = Path(directory) / name
             try:

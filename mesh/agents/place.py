@@ -25,10 +25,10 @@ from mesh.agents.gateway.control import Gateway, uses_gateway
 from mesh.agents.knows import update_copy
 from mesh.agents.log import AgentLog
 from mesh.agents.processes import READ_BYTES, Launcher, Process
-from mesh.agents.program import Setup, keeps_process, write_shared_files
+from mesh.agents.program import Setup, write_shared_files
 from mesh.agents.sandbox import Sandbox
 from mesh.agents.trash import Trash
-from mesh.agents.workspace import Workspace
+from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Pool
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
@@ -78,10 +78,10 @@ class Host:
         self.launcher = Launcher()
         self.trash = Trash(self.private / "trash")
 
-    def workspace(self, name: str, *, keeps_work: bool) -> Workspace:
+    def workspace(self, name: str, keeps: Keeps) -> Workspace:
         """The directories of the agent `name`."""
         side = self.private / "agents" / name
-        return Workspace(self.directory / name, side, self.chunks, self.trash, keeps_work=keeps_work)
+        return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
     def clean_up(self) -> None:
         """Remove what tasks left when the node last ended, also in pools that it has no more. This blocks."""
@@ -89,7 +89,7 @@ class Host:
             self.trash.take(self.private / "pools")
         for side in self.private.glob("agents/*"):
             with suppress(OSError, ZenmeshError):  # an agent that needs this place says what is wrong with it
-                self.workspace(side.name, keeps_work=True).reset()
+                self.workspace(side.name, Keeps.WORK).reset()
                 self.trash.take(side)
 
 
@@ -133,7 +133,7 @@ class Place:
         self.name = name
         self.shared, self.host, self.setup, self.pool = shared, shared.host, shared.setup, shared.setup.pool
         self.report = self.host.report
-        self.workspace = workspace or self.host.workspace(name, keeps_work=keeps_process(self.pool))
+        self.workspace = workspace or self.host.workspace(name, self.setup.keeps)
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
         self.changes = Changes()  # of this place, its agent, its process and its run

@@ -26,7 +26,7 @@ import zenmesh
 from mesh.agents.launch import GATEWAY_DIR, KNOWS_DIR, launch_of
 from mesh.agents.processes import Program, obstacle
 from mesh.agents.sandbox import SYSTEM, Isolation, Mount, Sandbox, is_below, read_only
-from mesh.agents.workspace import Workspace
+from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Mode, Pool
 
 # What an agent gets of the node's own environment. The rest may be secret; the pool names what it needs beyond these.
@@ -89,6 +89,13 @@ class Setup:
     @property
     def _has_fixed_paths(self) -> bool:
         return self._closed and (self.pool.closed or self.pool.mode is not Mode.LINES)
+
+    @property
+    def keeps(self) -> Keeps:
+        """What stays of an agent's directories after a task."""
+        if keeps_process(self.pool):
+            return Keeps.WORK
+        return Keeps.NOTHING if self.pool.runs_code and not self._has_fixed_paths else Keeps.TOP
 
     def obstacle(self) -> str:
         """Say why no process can start now; empty if one can, as far as we see."""

@@ -10,7 +10,7 @@ import trio
 
 from mesh.agents.place import LOGGER, Backoff, Place, Shared, in_thread
 from mesh.agents.processes import READ_BYTES, Ended, Process
-from mesh.agents.workspace import Workspace
+from mesh.agents.workspace import Keeps, Workspace
 from wire.errors import ZenmeshError
 
 _READY = b'"ready"'
@@ -73,7 +73,7 @@ class Standbys:
         async with trio.open_nursery() as nursery:
             for number in map(str, range(1, self._shared.setup.pool.standby + 1)):
                 top, side = host.directory / self._name / number, self._shared.directory / number
-                nursery.start_soon(self._keep, Workspace(top, side, host.chunks, host.trash, keeps_work=False))
+                nursery.start_soon(self._keep, Workspace(top, side, host.chunks, host.trash, Keeps.NOTHING))
 
     async def _keep(self, workspace: Workspace) -> None:
         backoff = Backoff()

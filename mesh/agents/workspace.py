@@ -18,6 +18,7 @@ import os
 import stat
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
 from pathlib import Path
 
 from mesh.agents.trash import Trash
@@ -30,10 +31,18 @@ _PRIVATE = 0o700
 _MAX_BASELINE = 256 << 20  # bytes
 
 
+class Keeps(Enum):
+    """What stays from one task to the next."""
+
+    WORK = auto()  # `work`, and whatever else is in `top`
+    TOP = auto()  # only what else is in `top`: the lender may have a directory of this name
+    NOTHING = auto()  # code of borrowers holds all of `top`
+
+
 class Workspace:
     """The directories below `top` and `side`; what travels is in `store`."""
 
-    def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, *, keeps_work: bool) -> None:
+    def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, keeps: Keeps) -> None:
         self.top, self.side = top, side
         self.work, self.task, self.out, self.state = (top / name for name in ("work", "task", "out", "state"))
         self._use(side / "scratch")
@@ -44,7 +53,8 @@ class Workspace:
         self._arriving = side / "arriving"
         self._baseline_file = side / "baseline"
         self._baseline = files.Baseline()  # what the borrower sent
-        self._keeps_work = keeps_work
+        discarded = {Keeps.WORK: self._of_task, Keeps.TOP: (self.work, *self._of_task), Keeps.NOTHING: (top,)}
+        self._discarded = discarded[keeps]
         self._store = store
         self._trash = trash
 
@@ -64,7 +74,7 @@ class Workspace:
         if self._host.exists():
             self._trash.take(self.work)
             self._host.rename(self.work)
-        for path in (*(self._of_task if self._keeps_work else [self.top]), self._arriving, self._baseline_file):
+        for path in (*self._discarded, self._arriving, self._baseline_file):
             self._trash.take(path)
         self._baseline, self.has_guest = files.Baseline(), False
         self.mend()
@@ -86,13 +96,13 @@ class Workspace:
 
     def _move_in(self) -> None:
         """Finish `adopt`. It can be repeated after a crash."""
-        for directory in (self.work, *self._of_task):
+        for directory in (self.work, *self._of_task, self.top):
             _make(directory)
-            _make(there := self._next / directory.name)
+            _make(there := self._next / directory.relative_to(self.top))
             for path in directory.iterdir():
                 self._trash.take(there / path.name)
                 _move(path, there / path.name)
-        self._trash.take(self.top)
+            directory.rmdir()
         self._next.rename(self.top)
 
     def restore(self, root: bytes) -> None:

@@ -7,12 +7,15 @@ import re
 import sys
 from pathlib import Path
 
+import pytest
+
 from bootstrap.home.config import POOL_FIELDS
 from mesh.agents import dialogue, log, place
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support.agents import working
+from tests.support.documents import ROOT
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "agents.md").read_text()
+GUIDE = (ROOT / "docs" / "agents.md").read_text()
 
 
 def rows(head: str) -> dict[str, str]:
@@ -39,8 +42,16 @@ def test_the_limits_are_those_of_the_code() -> None:
     assert f"after {place.Backoff.FIRST_S} s, and later up to {place.Backoff.LONGEST_S:.0f} s" in GUIDE
 
 
-async def test_the_agent_in_the_guide_works(tmp_path: Path) -> None:
-    (code,) = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
-    pool = Pool(type="count", command=(sys.executable, "-c", code), mode=Mode.LINES)
+@pytest.mark.parametrize("number", [0, 1])
+async def test_the_agents_in_the_guide_work(tmp_path: Path, number: int) -> None:
+    code = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[number]
+    pool = Pool(type="count", command=(sys.executable, "-S", "-c", code), mode=Mode.LINES)
     async with working(tmp_path, pool) as desk:
-        assert await desk.result("count-1", "four words to count") == 4
+        assert await desk.result("count-1", "four words\nto count") == 4
+
+
+def test_each_promise_names_a_test_that_exists() -> None:
+    named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs" / "security.md").read_text()))
+    tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
+    assert named
+    assert named <= set(re.findall(r"def (test_\w+)", tests))

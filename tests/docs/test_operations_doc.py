@@ -102,5 +102,6 @@ def test_the_service_lets_agents_live_in_their_sandbox() -> None:
     """Each of these keeps bubblewrap from starting, or ends the node with an agent."""
     settings = dict(re.findall(r"^(\w+)=(.*)$", SERVICE.read_text(), re.MULTILINE))
     assert settings.keys().isdisjoint({"RestrictNamespaces", "ProtectKernelTunables", "ProtectKernelLogs"})
+    assert settings.keys().isdisjoint({"ProtectHostname", "RestrictSUIDSGID"})
     assert "@mount" in settings["SystemCallFilter"]
     assert (settings["KillMode"], settings["OOMPolicy"]) == ("mixed", "continue")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from bootstrap.home import archive, ownership
 from mesh.agents.place import MAX_VALUE, is_json
 from mesh.protocol.agent_io import Mode, RunOutput
 from tests.support.agents import Desk, bubblewrap, eventually, shell, speaker, working
@@ -33,7 +34,7 @@ STEPS = (
     'rm -rf "$D"',
     'chmod 0 "$D"',
     'chmod 500 "$D"',
-    'chmod 0 "$D/.."',
+    'touch "$D/../stray"; chmod 0 "$D/.."',
     f'mkdir -p "$D/{"d/" * 1100}"',
     'ln -s "$DECOY" "$D/$N"',
     'ln -s "$DECOY/private" "$D/$N"',
@@ -79,6 +80,7 @@ async def test_any_tree_that_a_task_leaves_is_harmless(tmp_path: Path, kind: str
             assert not ended.lost, (script, ended)
             assert str(tmp_path) not in ended.error
             assert await desk.printed(IS_CLEAN) == "clean", script
+            assert not (POOLS[kind].runs_code and (tmp_path / "agents" / "test-1" / "stray").exists())
             assert_untouched(decoy, before, desk, ended.files, ended.state)
         await eventually(lambda: not os.listdir(tmp_path / "agents" / ".private" / "trash"))
 
@@ -106,6 +108,18 @@ async def test_a_checkpoint_with_links_for_its_tree_mounts_nothing(tmp_path: Pat
         checkpoint = files.snapshot(brought, desk.chunks, pytest.fail)
         assert await desk.printed(f"ls /agent; {IS_CLEAN}", checkpoint=checkpoint) == "clean"
         assert_untouched(decoy, before, desk)
+
+
+async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: Path) -> None:
+    script = f"touch $STATE/a ../b /tmp/c; mkdir -p ../{'d/' * 1100}; echo made >&2; sleep 600"
+    async with working(tmp_path, POOLS["lines that run code"], sandbox=bubblewrap(tmp_path)) as desk:
+        await desk.start("test-1", script)
+        await desk.heard(RunOutput)
+        try:
+            assert list(archive._files_of(tmp_path / "agents", "agents/")) == []
+            assert list(ownership.out_of_reach(tmp_path)) == []
+        finally:
+            files.remove(tmp_path / "agents" / "test-1" / "d")
 
 
 def test_the_same_holds_for_an_ordinary_user(tmp_path: Path) -> None:

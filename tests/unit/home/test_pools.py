@@ -81,5 +81,8 @@ def test_a_script_in_a_command_is_no_file(home: Home) -> None:
 
 
 def test_no_pool_gets_the_variable_with_a_gateways_key(home: Home) -> None:
+    ask = {"type": "ask", "command": ["true"], "model_api": "anthropic", "key_env": "MODEL_KEY"}
+    other = {"type": "other", "command": ["env"], "environment": ["MODEL_KEY"]}
+    config = check_config({"swarm": "alpha", "project": "demo", "agents": [ask, other]})
     with pytest.raises(ConfigError, match="it holds the key of a gateway"):
-        pool_of(home, model_api="anthropic", key_env="MODEL_KEY", environment=["MODEL_KEY"])
+        pools_of(home, config, Sandbox())
