@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 
 from zenmesh._batch import Batch
 from zenmesh._memory import Memory
-from zenmesh._session import RECONNECT_S, Session, given
+from zenmesh._session import POLL_S, RECONNECT_S, Session, given
 from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields
 from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import zenmesh.results as results
 
 _PAGE = 200
-_LOOK_S = 0.2  # between two looks at a move
+_LOOK_S = 0.2  # between two looks at a move or a proposal
 
 
 def _log(warning: str) -> None:
@@ -254,6 +254,10 @@ class Client:
         deadline = Deadline(timeout, f"proposal {proposal[:8]} was not decided")
         while any(one["proposal"].startswith(proposal) for one in self.proposals()):
             deadline.pause(_LOOK_S)
+            with suppress(UsageError):  # the answer while it is open, and also for an unknown id
+                self._session.retry(
+                    "decisions", {"proposal": proposal, "wait_s": min(POLL_S, deadline.left_s)}, deadline
+                )
         return cast("results.ProvenDecision", self._session.retry("decisions", {"proposal": proposal}))
 
     def decisions(self, since: int = 0) -> list[results.Decision]:

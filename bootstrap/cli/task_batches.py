@@ -71,10 +71,12 @@ def map_(
     node, inputs = node_of(home, credentials), _read_inputs(file, text)
     places = [os.path.abspath(place) for place in (repo, directory) if place]
     rows, failed = [], 0
-    with _batch_key(key, [type_, text, inputs, places, options]) as key, Bar() as bar:
+    with _batch_key(key, [home, type_, text, inputs, places, options]) as (key, resumed), Bar() as bar:
         bar.show(f"0 of {len(inputs):,}", 0, len(inputs))
         tasks = node.map_tasks(type_, inputs.values(), as_json=not text, key=key, **options)
         for done, (line, task) in enumerate(zip(inputs, tasks, strict=True), 1):
+            if resumed and done == 1:
+                warn(f"resuming batch {key}: finished tasks are not done again")
             try:
                 result = task.result()
             except TaskFailed as error:
@@ -110,21 +112,20 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
 
 
 @contextmanager
-def _batch_key(given: str | None, work: object) -> Iterator[str]:
-    """Yield the key of the batch, and forget it once the batch has ended."""
+def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
+    """Yield the key of the batch and whether it was interrupted before. Forget the key once the batch has ended."""
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     record = Path(state, "zenmesh", "batches", sha256(json.dumps([given, work]).encode()).hexdigest())
-    key, how = given or os.urandom(6).hex(), "the same command"
+    key, resumed, how = given or os.urandom(6).hex(), False, "the same command"
     try:
         record.parent.mkdir(parents=True, exist_ok=True)
         record.symlink_to(key)  # a link is written whole or not at all
     except FileExistsError:
-        key = os.readlink(record)
-        warn(f"resuming batch {key}: finished tasks are not done again")
+        key, resumed = os.readlink(record), True
     except OSError:
         how = f"the same command with --key {key}"
     try:
-        yield key
+        yield key, resumed
     except KeyboardInterrupt:
         warn(f"the submitted tasks go on: {how} resumes the batch")
         raise
