@@ -49,7 +49,7 @@ MEAN_PAUSE_MS = 1_500  # between two faults
 WRITES_PER_S = 2
 KEYS = 12  # per swarm, so that writes meet each other
 MEMOLESS = 16  # one in so many seeds verifies every signature anew
-WITH_AGENTS = 0.96  # of the seeds have swarms that lend agents to each other
+WITH_AGENTS = 0.98  # of the seeds have swarms that lend agents to each other
 TASKS_PER_S = 0.5
 DEMANDING_PER_S = 0.2  # tasks that name their lenders, or a budget
 COSTLY = 0.3  # of the lenders
@@ -106,7 +106,8 @@ def generate(
         failures = moments(council.split("moments"), backed, faults_s)
         actions += motions(council.split("motions"), hosts, late, faults_s, [at for _, at in failures])
         actions += lies(council.split("lies"), groups["hostile"], faults_s)
-        actions += restarts(council.split("restarts"), hosts, faults_s)
+        if "crash" in kinds or "storm" in kinds:
+            actions += restarts(council.split("restarts"), hosts, faults_s)
         actions += successions(council.split("successions"), hosts, backed, failures, faults_s)
     lending = Rng(seed).split("agents")
     lenders: tuple[str, ...] = ()
