@@ -101,6 +101,7 @@ class MessageType(IntEnum):
     TASK_CALL = 130
     CALL_ANSWER = 131
     TASK_MOVED = 132
+    MOVE_OFFERS = 133
 
 
 class ContentType(StrEnum):
@@ -213,4 +214,5 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.TASK_CALL: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK),
     MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
+    MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK),
 }

@@ -31,4 +31,5 @@ NEEDS = {  # messages that a node sends unasked, and the feature that their rece
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
     MessageType.TASK_CALL: Feature.CALLS,
     MessageType.TASK_MOVED: Feature.PERMITS,
+    MessageType.MOVE_OFFERS: Feature.PERMITS,
 }

@@ -94,6 +94,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.TASK_CALL: work_messages.TaskCall,
     MessageType.CALL_ANSWER: work_messages.CallAnswer,
     MessageType.TASK_MOVED: work_messages.TaskMoved,
+    MessageType.MOVE_OFFERS: migration_messages.MoveOffers,
 }
 
 

@@ -105,6 +105,7 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # by the page that has them
         MessageType.TASK_CALL: "TaskCall",
         MessageType.CALL_ANSWER: "CallAnswer",
         MessageType.TASK_MOVED: "TaskMoved",
+        MessageType.MOVE_OFFERS: "MoveOffers",
     },
     "[Transfers](transfers.md)": {
         MessageType.CHUNK_REQUEST: "ChunkRequest",

@@ -116,5 +116,5 @@ def _work_services(context: Context, writer: Writer, archive: TaskArchive | None
     moves = Moves(context, direct, parts, lending, borrowing)
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
-    lender = parts.keys, parts.conversations, runs, lending
+    lender = parts.keys, parts.conversations, parts.destinations, runs, lending
     return files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining, shared

@@ -340,6 +340,7 @@ class Lending(Service):
         self._roster.configure(notice.pools)
         self._parts.availability.reconfigured()
         self._parts.metering.share(now, out)
+        self._parts.destinations.publish(now, out)
         for loan in list(self._roster.loans.values()):
             if not self._entitlement.may_keep(loan) and (loan.run is None or not loan.run.started):
                 self.end(loan, "its agent is no longer lent", now, out)

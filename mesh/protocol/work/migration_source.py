@@ -44,7 +44,7 @@ from mesh.protocol.work.lender.departures import Departures, Work
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
 from mesh.protocol.work.lending import Lending
-from mesh.protocol.work.messages import NO_USAGE, Usage
+from mesh.protocol.work.messages import NO_USAGE, Offer, Usage
 from mesh.protocol.work.migration_messages import (
     MoveAbort,
     MoveActive,
@@ -171,6 +171,7 @@ class Moves(Service):
         self._roster = parts.roster
         self._conversations = parts.conversations
         self._files = parts.files
+        self._destinations = parts.destinations
         self._lending = lending
         self._borrowing = borrowing
         self._departures = Departures(context, direct, parts)
@@ -273,7 +274,8 @@ class Moves(Service):
             return Failure(kind=FailureKind.REJECTED, message=f"{agent} does not move: {why}")
         if wanted == self._context.me.name:
             return Failure(kind=FailureKind.USAGE, message=f"{agent} is at {wanted} already: name another swarm")
-        if wanted is not None and (refusal := self._borrowing.refusal(request.type, wanted, now)) is not None:
+        unknown = wanted is not None and not self._offers(request, wanted)
+        if unknown and (refusal := self._borrowing.refusal(request.type, wanted, now)) is not None:
             return refusal
         if any(move.work is work for move in self._moves.values()):
             return Failure(kind=FailureKind.REJECTED, message=f"{agent} moves already: see `zenmesh migration list`")
@@ -303,9 +305,13 @@ class Moves(Service):
     def _choose(
         self, request: MoveRequest, wanted: str | None, tried: Mapping[PeerId, str], now: Instant
     ) -> tuple[PeerId | None, str]:
-        offers = self._borrowing.offers(Want("", request.type))
-        named = [row for row in offers if wanted in (None, self._context.name_of_peer(row[0]))]
-        return self._departures.choose(request, named, tried, now)
+        return self._departures.choose(request, self._offers(request, wanted), tried, now)
+
+    def _offers(self, request: MoveRequest, wanted: str | None) -> list[tuple[PeerId, Offer]]:
+        """Pools of the type that are lent to the borrower by name, or to this node."""
+        offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
+        offers.update(self._borrowing.offers(Want("", request.type)))
+        return [row for row in offers.items() if wanted in (None, self._context.name_of_peer(row[0]))]
 
     def _ask_next(self, move: Move, now: Instant, out: Outbox) -> None:
         """Ask the next node that may have the work. No other node sees the task."""

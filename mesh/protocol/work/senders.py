@@ -52,6 +52,7 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.TASK_CALL: Sender.RUN_LENDER,
     MessageType.CALL_ANSWER: Sender.RUN_BORROWER,
     MessageType.TASK_MOVED: Sender.PERMITTED,
+    MessageType.MOVE_OFFERS: Sender.MEMBER,
     MessageType.MOVE_REQUEST: Sender.PERMITTED,
     MessageType.MOVE_ANSWER: Sender.DESTINATION,
     MessageType.MOVE_COPY: Sender.SOURCE,

@@ -73,6 +73,8 @@ from mesh.protocol.work.migration_messages import (
     MoveCopied,
     MoveCopy,
     MoveHandoff,
+    MoveOffer,
+    MoveOffers,
     MoveRequest,
 )
 from mesh.protocol.work.permits import permit_for
@@ -306,6 +308,7 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
             CallAnswer(run, 5, b'{"value": 1}'),
             CallAnswer(run, 5, b"null", "usage", "no key"),
         ],
+        MessageType.MOVE_OFFERS: [MoveOffers((MoveOffer("indexer", 400, (SWARM,)),))],
         MessageType.TASK_MOVED: [TaskMoved(_permit(task), 2, "indexer-2")],
     }
 

@@ -205,3 +205,18 @@ def test_a_move_needs_no_borrower_awake_and_leaves_its_story() -> None:
         ("gamma", TraceKind.LEASE, "RESERVED BUSY IDLE ENDED"),
     ]:
         assert [step["state"] for step in traced(town, name, kind)] == story.split()
+
+
+@pytest.mark.parametrize("in_a_turn", [False, True])
+@pytest.mark.parametrize("wanted", [None, "gamma"])
+def test_work_moves_between_swarms_that_lend_to_the_borrower_alone(wanted: str | None, in_a_turn: bool) -> None:
+    town, agents = lenders(beta=pool(lend_to=("alpha",)), delta=pool(lend_to=("gamma",)), gamma=pool(lend_to=()))
+    agents.ends = lambda run: {"state": bytes(32)}
+    tap, task = Tap(town), submit(town)
+    tell(town, "gamma", PoolsChanged(pools=(pool(lend_to=("alpha",)),)))
+    if not in_a_turn:
+        ended(town, task)
+        restart(town, "beta")
+    move = ask(town, "beta", MoveAgent(agent="indexer-1", swarm=wanted, wait=True))
+    assert (move["state"], move["to"]) == ("DONE", "gamma")
+    assert tap.to("delta", MessageType.MOVE_REQUEST, MoveRequest) == []

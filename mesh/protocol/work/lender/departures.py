@@ -28,7 +28,7 @@ from wire.time import Instant
 Work = Run | Conversation  # a conversation moves alone only between two turns
 
 REASONS_SHOWN = 4
-NOBODY = "no other node that can be reached has agents of this type"
+NOBODY = "no other node that can be reached lends agents of this type to the borrower"
 
 
 class Departures:

@@ -7,6 +7,7 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.availability import Availability
 from mesh.protocol.work.lender.conversations import Conversations
+from mesh.protocol.work.lender.destinations import Destinations
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.keys import Keys
 from mesh.protocol.work.lender.metering import Metering
@@ -27,3 +28,4 @@ class Parts:
         self.metering = Metering(context, ledger, self.availability)
         self.keys = Keys(context)
         self.conversations = Conversations(context, direct, self.roster, files)
+        self.destinations = Destinations(context, direct, self.roster, self.entitlement)
