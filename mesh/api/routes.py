@@ -20,57 +20,18 @@ from consensus.blocks import MAX_TX
 from consensus.governance.proposals import MAX_REASONING, Choice, Subject
 from mesh.protocol.commands import (
     SERVICE_OPERATIONS,
-    Admit,
-    DraftTakeover,
     Failure,
     FailureKind,
-    GetDecisions,
-    GetMembers,
-    GetPeers,
-    GetProposals,
-    GetStatus,
-    Invite,
-    Join,
-    Leave,
-    MemoryGet,
-    MemoryList,
-    MemoryPut,
-    MemoryRemove,
     Operation,
     Outcome,
-    Propose,
-    Renew,
-    ServiceOperation,
     Success,
-    TakeOver,
-    Vote,
 )
 from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
 from wire.types import KIB
 
 PREFIX = "/v1/"
 
-OPERATIONS: Mapping[str, type[Operation]] = {
-    "status": GetStatus,
-    "peers": GetPeers,
-    "memory/put": MemoryPut,
-    "memory/get": MemoryGet,
-    "memory/list": MemoryList,
-    "memory/remove": MemoryRemove,
-    "invite": Invite,
-    "join": Join,
-    "admit": Admit,
-    "members": GetMembers,
-    "propose": Propose,
-    "proposals": GetProposals,
-    "vote": Vote,
-    "decisions": GetDecisions,
-    "leave": Leave,
-    "renew": Renew,
-    "takeover/request": DraftTakeover,
-    "takeover/submit": TakeOver,
-    **SERVICE_OPERATIONS,
-}
+OPERATIONS: Mapping[str, type[Operation]] = SERVICE_OPERATIONS
 
 STATUS_CODES: Mapping[FailureKind, int] = {
     FailureKind.FAILED: 422,
@@ -88,7 +49,6 @@ MAX_LONG_TEXT = {"block": 2 * (MAX_TX + KIB)}  # but for these: in hexadecimal d
 MAX_VALUE_DEPTH = 64  # nested arrays and objects of a memory value
 MAX_EXPIRY_S = 366 * 24 * 3600
 MAX_DEADLINE_S = 7 * 24 * 3600
-GRACE_S = 60.0  # who waits for a decision waits so much longer than its deadline
 
 _BY_GET = ("status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases")
 _FEDERATION = re.compile(r"[0-9a-f]{64}")
@@ -106,7 +66,7 @@ class _Field:
     required: bool
 
 
-def _fields_of(operation: type[Operation]) -> tuple[_Field, ...]:
+def _fields_of(operation: type) -> tuple[_Field, ...]:
     hints = typing.get_type_hints(operation, include_extras=True)  # with the bounds of service operations
     assert is_dataclass(operation), "operations are dataclasses"
     return tuple(_Field(f.name, hints[f.name], f.default is MISSING) for f in fields(operation))
@@ -146,9 +106,7 @@ def by_get(name: str) -> bool:
 
 def patience_s(operation: Operation) -> float:
     """How much longer than others this operation may take: whoever waits for a decision waits for its deadline."""
-    if isinstance(operation, ServiceOperation):
-        return operation.patience_s()
-    return operation.deadline_s + GRACE_S if isinstance(operation, Propose) and operation.wait else 0.0
+    return operation.patience_s()
 
 
 def answer(outcome: Outcome) -> tuple[int, dict[str, object]]:

@@ -14,6 +14,8 @@ from typing import Annotated, TypeVar
 
 from msgspec import Meta
 
+GRACE_S = 60.0  # a request that waits for a decision may take so much longer than its deadline
+
 
 class FailureKind(IntEnum):
     """Why an operation failed; the value is the CLI's exit code."""
@@ -54,7 +56,7 @@ def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) ->
 
 class ServiceOperation:
     """An operation that a service of the node answers (`mesh.protocol.core.service`). A frozen dataclass of this base
-    gets its place in the control API by `@operation`; fields, checks and the answer's form are as with all others."""
+    gets its place in the control API by `@operation`, which checks each request against its fields."""
 
     __slots__ = ()
 
@@ -63,6 +65,7 @@ class ServiceOperation:
         return 0.0
 
 
+Operation = ServiceOperation
 ServiceOperationT = TypeVar("ServiceOperationT", bound=type[ServiceOperation])
 
 SERVICE_OPERATIONS: dict[str, type[ServiceOperation]] = {}
@@ -79,18 +82,21 @@ def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
     return register
 
 
+@operation("status")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetStatus:
+class GetStatus(ServiceOperation):
     """The node's whole visible state (see the status schema)."""
 
 
+@operation("peers")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetPeers:
+class GetPeers(ServiceOperation):
     """Links, pending dials, and failed dials with their causes."""
 
 
+@operation("memory/put")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryPut:
+class MemoryPut(ServiceOperation):
     """Write `value` (UTF-8 JSON text) under `key` in this swarm's namespace.
 
     Answered once durable here, or with `replicated` once held by weak-quorum weight.
@@ -101,16 +107,18 @@ class MemoryPut:
     replicated: bool = False
 
 
+@operation("memory/get")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryGet:
+class MemoryGet(ServiceOperation):
     """The value of `key` in every swarm's namespace, or in that of `swarm` (name or id) alone."""
 
     key: str
     swarm: str | None = None
 
 
+@operation("memory/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryList:
+class MemoryList(ServiceOperation):
     """Keys that start with `prefix`, of every swarm or of one. With `limit`: one page, from behind `after`."""
 
     prefix: str = ""
@@ -119,23 +127,26 @@ class MemoryList:
     after: str | None = None
 
 
+@operation("memory/remove")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryRemove:
+class MemoryRemove(ServiceOperation):
     """Remove `key` from this swarm's namespace."""
 
     key: str
     replicated: bool = False
 
 
+@operation("invite")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Invite:
+class Invite(ServiceOperation):
     """Mint a ticket that admits one swarm within `expires_s` seconds."""
 
     expires_s: int = 24 * 3600
 
 
+@operation("join")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Join:
+class Join(ServiceOperation):
     """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through whoever is on the LAN."""
 
     ticket: str | None = None
@@ -144,15 +155,17 @@ class Join:
     federation: str | None = None
 
 
+@operation("admit")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Admit:
+class Admit(ServiceOperation):
     """The creator's operator admits a swarm whose request is pending."""
 
     swarm: str
 
 
+@operation("propose")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Propose:
+class Propose(ServiceOperation):
     """Ask the queens to decide. Answered once the chain has the proposal, or with `wait` once it is decided."""
 
     subject: str
@@ -161,9 +174,13 @@ class Propose:
     deadline_s: int = 60
     wait: bool = False
 
+    def patience_s(self) -> float:
+        return self.deadline_s + GRACE_S if self.wait else 0.0
 
+
+@operation("vote")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Vote:
+class Vote(ServiceOperation):
     """This queen's answer to an open proposal, which is named by the beginning of its id."""
 
     proposal: str
@@ -171,16 +188,19 @@ class Vote:
     reason: str = ""
 
 
+@operation("members")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetMembers:
+class GetMembers(ServiceOperation):
     """Who belongs and who did, what each weighs, and whether a quorum is in reach."""
 
 
+@operation("proposals")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetProposals:
+class GetProposals(ServiceOperation):
     """What is open, and how the ballots stand."""
 
 
+@operation("decisions")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetDecisions(ServiceOperation):
     """The decisions from height `since` on, or the newest `limit` of them.
@@ -197,25 +217,29 @@ class GetDecisions(ServiceOperation):
         return self.wait_s
 
 
+@operation("leave")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Leave:
+class Leave(ServiceOperation):
     """This swarm leaves the federation."""
 
 
+@operation("renew")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Renew:
+class Renew(ServiceOperation):
     """A certificate of the present term by the root key, in hex, replaces that of this swarm: it may name backups."""
 
     certificate: str
 
 
+@operation("takeover/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DraftTakeover:
+class DraftTakeover(ServiceOperation):
     """The block by which the members that are ready take over from a creator that is lost: for root keys to sign."""
 
 
+@operation("takeover/submit")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TakeOver:
+class TakeOver(ServiceOperation):
     """That block, in hex, and who signed it: each the id of a swarm, then the signature of its root key, in hex."""
 
     block: str
@@ -226,19 +250,3 @@ class TakeOver:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadAgents(ServiceOperation):
     """Read the pools of config.toml again. Running tasks go on."""
-
-
-Read = GetStatus | GetPeers | MemoryGet | MemoryList | Invite | Join | GetMembers | GetProposals | GetDecisions
-Operation = (
-    Read
-    | MemoryPut
-    | MemoryRemove
-    | Admit
-    | Propose
-    | Vote
-    | Leave
-    | Renew
-    | DraftTakeover
-    | TakeOver
-    | ServiceOperation
-)

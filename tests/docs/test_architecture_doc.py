@@ -9,7 +9,6 @@ import pytest
 from tests.support.documents import ROOT
 
 GUIDE = (ROOT / "docs" / "architecture.md").read_text()
-EMPTY = {"mesh/agents"}  # a package that holds nothing but its docstring yet
 
 
 def section(title: str) -> str:
@@ -17,12 +16,12 @@ def section(title: str) -> str:
 
 
 def test_every_package_is_on_the_map() -> None:
-    tops = ("wire", "crdt", "consensus", "mesh", "chaos", "bootstrap")
+    tops = ("wire", "crdt", "consensus", "mesh", "chaos", "bootstrap", "zenmesh")
     packages = {path.parent.relative_to(ROOT).as_posix() for top in tops for path in ROOT.glob(f"{top}/__init__.py")}
     packages |= {path.parent.relative_to(ROOT).as_posix() for path in ROOT.glob("mesh/*/__init__.py")}
     on_map = {folder.rstrip("/") for folder in re.findall(r"^\| (.*?) \|", section("Directories"), re.MULTILINE)}
     named = {folder for cell in on_map for folder in re.findall(r"`([\w/]+?)/?`", cell)}
-    assert packages - named - EMPTY == {"mesh"}
+    assert packages - named == {"mesh"}
     assert [folder for folder in named if not (ROOT / folder).is_dir()] == []
 
 
@@ -36,3 +35,10 @@ def test_every_kind_of_test_is_on_the_map() -> None:
 @pytest.mark.parametrize("path", sorted(set(re.findall(r"(?<![\w/(])([\w/]+\.(?:py|toml))\b", GUIDE))))
 def test_a_file_that_is_named_is_there(path: str) -> None:
     assert (ROOT / path).exists()
+
+
+def test_the_examples_for_contributors_are_lines_of_the_product() -> None:
+    examples = re.findall(r"^# (\S+\.py)\n((?:[^`\n].*\n)+)", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
+    assert len(examples) == 9
+    for path, lines in examples:
+        assert [line for line in lines.splitlines() if line.strip() not in (ROOT / path).read_text()] == []

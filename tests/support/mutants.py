@@ -33,7 +33,14 @@ from cosmic_ray.work_db import use_db
 from cosmic_ray.work_item import MutationSpec
 
 ROOT = Path(__file__).parents[2]
-MACHINES = ("syncing", "writer", "commits", "startup", "compaction", "doubts")
+MACHINES = (
+    "replication/anti_entropy",
+    "replication/writer",
+    "group_commit",
+    "replication/own_log_check",
+    "node/compaction",
+    "replication/sync_scheduler",
+)
 MEMORY_BYTES = 4 << 30  # a mutant may well fill a list for ever
 
 PYTEST = "-m pytest -q -x -p no:cacheprovider"
