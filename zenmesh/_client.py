@@ -15,13 +15,13 @@ from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
 from zenmesh._transport import Transport
 from zenmesh._waiting import Deadline
-from zenmesh.errors import UsageError
+from zenmesh.errors import NoQuorum, UsageError
 
 if TYPE_CHECKING:
     import zenmesh.results as results
 
 _PAGE = 200
-_LOOK_S = 0.2  # between two looks at a move or a proposal
+_LOOK_S = 0.2  # between two looks at a move
 
 
 def _log(warning: str) -> None:
@@ -252,13 +252,11 @@ class Client:
     def decision(self, proposal: str, timeout: float | None = None) -> results.ProvenDecision:
         """Wait until a proposal is decided, and return the decision with its proof."""
         deadline = Deadline(timeout, f"proposal {proposal[:8]} was not decided")
-        while any(one["proposal"].startswith(proposal) for one in self.proposals()):
-            deadline.pause(_LOOK_S)
-            with suppress(UsageError):  # the answer while it is open, and also for an unknown id
-                self._session.retry(
-                    "decisions", {"proposal": proposal, "wait_s": min(POLL_S, deadline.left_s)}, deadline
-                )
-        return cast("results.ProvenDecision", self._session.retry("decisions", {"proposal": proposal}))
+        while True:
+            fields = {"proposal": proposal, "wait_s": max(0.001, min(POLL_S, deadline.left_s))}  # 0 does not wait
+            with suppress(NoQuorum):  # it is still open
+                return cast("results.ProvenDecision", self._session.retry("decisions", fields, deadline))
+            deadline.pause()
 
     def decisions(self, since: int = 0) -> list[results.Decision]:
         """List the decisions from the height `since` on."""

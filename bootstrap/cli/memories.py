@@ -7,14 +7,16 @@ counts are always shared. What `get` prints is JSON either way; `--json` only ch
 from __future__ import annotations
 
 import json
+import shlex
 from typing import Annotated, Any, NoReturn
 
 import typer
 
-from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text
+from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import UsageError
 from wire.text import clean, escape
+from zenmesh._session import given
 
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 SwarmOption = Annotated[
@@ -115,15 +117,19 @@ def ls(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
+    limit: Annotated[int | None, typer.Option("--limit", metavar="N", min=1, help="Only the first N keys.")] = None,
+    after: Annotated[str | None, typer.Option("--after", metavar="KEY", help="Only keys after this one.")] = None,
 ) -> None:
     """List the keys of every swarm."""
     _either(shared, swarm)
+    fields = given(prefix=prefix, swarm=swarm, limit=limit, after=after)
+    result = node_of(home, credentials).call("shared/list" if shared else "memory/list", fields)
     if shared:
-        hand_over(node_of(home, credentials).call("shared/list", {"prefix": prefix}), as_json, _show_shared)
-        return
-    fields = {"prefix": prefix} if swarm is None else {"prefix": prefix, "swarm": swarm}
-    result = node_of(home, credentials).call("memory/list", fields)
-    hand_over({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
+        hand_over(result, as_json, _show_shared)
+    else:
+        hand_over({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
+    if "next" in result and not as_json:
+        warn(f"there are more keys: add --after {shlex.quote(result['next'])}")
 
 
 def rm(

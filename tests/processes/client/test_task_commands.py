@@ -113,6 +113,13 @@ def test_a_batch_resumes_after_ctrl_c_and_a_finished_one_runs_anew(cli: Machine,
         assert (cli(*command).out, (tmp_path / "ran").read_text().count("x")) == ("1\n2\n", runs)
 
 
+def test_keys_are_listed_in_pages(cli: Machine) -> None:
+    for key in ("page a", "page b"):
+        cli.json("memory", "put", key, "1")
+    assert "--after 'page a'" in cli("memory", "ls", "page", "--limit", "1").err
+    assert cli.json("memory", "ls", "page", "--after", "page a")["keys"]["alpha"] == ["page b"]
+
+
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [

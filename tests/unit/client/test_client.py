@@ -95,6 +95,14 @@ def test_a_move_is_followed_to_its_end() -> None:
     assert zenmesh.Client(Scripted(lambda name, _: answers[name])).migrate("a-1", to="beta")["state"] == "DONE"
 
 
+def test_an_open_proposal_is_waited_for() -> None:
+    answers = iter([*[Failure(kind=FailureKind.NO_QUORUM, message="open")] * 2, {"status": "APPROVED"}])
+    node = zenmesh.Client(Scripted(lambda *_: next(answers)))
+    with pytest.raises(zenmesh.WaitTimeout):
+        node.decision("0a", timeout=0)
+    assert node.decision("0a")["status"] == "APPROVED"
+
+
 @pytest.mark.parametrize("kind", FailureKind)
 def test_each_failure_has_its_class(kind: FailureKind) -> None:
     node = zenmesh.Client(Scripted(lambda *_: Failure(kind=kind, message="no", retry_after_s=2.5)), reconnect_s=0)
