@@ -124,6 +124,14 @@ MODULES = {
 
 # By present module: an old name in it, and the new one, with its module if that is another.
 NAMES = {
+    "bootstrap.cli.tasks": {
+        "BRIEF": "bootstrap.cli.task_text.BRIEF",
+        "ENDED": "zenmesh._task.ENDED",
+        "LOOK_S": "zenmesh._session.POLL_S",
+        "MAX_INPUT": "zenmesh._submission.MAX_JSON",
+        "OutOption": "bootstrap.cli.task_options.OutOption",
+        "TaskArgument": "bootstrap.cli.task_options.TaskArgument",
+    },
     "chaos.canaries": {
         "hunt": "chaos.hunting.hunt",
         "noticed": "chaos.hunting.noticed",
