@@ -142,7 +142,8 @@ class ScriptedModel(ExitStack):
         if re.search("count_tokens|countTokens|input_tokens", request.path):
             return Raw(200, [json.dumps({"input_tokens": INPUT_TOKENS, "totalTokens": INPUT_TOKENS}).encode()])
         self.requests.append(request)
-        marked = [steps for mark, steps in self._scripts if mark in request.text]
+        text = request.text
+        marked = [steps for mark, steps in self._scripts if mark in text]
         works = request.tools and "format" not in request.body.get("text", {})  # Codex asks for titles with tools
         steps = self.queue or (marked[-1] if marked and works else None)
         step = steps.popleft() if steps else Say("ok")

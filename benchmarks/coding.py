@@ -1,0 +1,121 @@
+"""What lending costs: a turn of Claude Code beside the same agent at home, the gateway's delay, and idle memory.
+
+The model is scripted and answers at once. This needs bubblewrap and Node.js, as `make interop` does.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from statistics import median
+
+import psutil
+
+from benchmarks.report import Figure, milliseconds, percentile
+from mesh.agents.gateway import bridge
+from mesh.agents.launch import launch_of
+from mesh.agents.presets import PRESETS
+from mesh.protocol.agent_io import Mode, Pool
+from tests.support import npm
+from tests.support.coding import KEY, lend, repository, submit, wait_idle
+from tests.support.gateways import gateway
+from tests.support.loopback import loopback_only
+from tests.support.processes import Federation, Home
+from tests.support.scripted_model import Say, ScriptedModel, Shell
+
+FILES, TURNS = 5000, 5
+REQUESTS = 200
+
+# Prints the seconds until the first text of each answer. The request has 100 messages and 100 KB.
+CLIENT = """
+import http.client, json, sys, time
+message = {"role": "user", "content": [{"type": "text", "text": "word " * 200}]}
+body = json.dumps({"model": "scripted", "stream": True, "messages": [message] * 100}).encode()
+connection = http.client.HTTPConnection("127.0.0.1", int(sys.argv[1]))
+for _ in range(int(sys.argv[2])):
+    start = time.perf_counter()
+    connection.request("POST", "/v1/messages", body)
+    answer = connection.getresponse()
+    assert any(b"text_delta" in line for line in answer)
+    print(time.perf_counter() - start)
+    answer.read()
+"""
+
+
+def run() -> Iterator[Figure]:
+    """All figures of this module."""
+    with tempfile.TemporaryDirectory() as directory:
+        yield from _first_token(Path(directory))
+        try:
+            npm.node_directory()
+        except AssertionError as missing:
+            yield Figure(name="a turn of a coding agent", value=f"not measured: {missing}")
+            return
+        with ScriptedModel(KEY) as model, Federation(Path(directory)) as federation:
+            alice, bob = federation.form("alice", "bob")
+            yield from _idle_memory(alice, model)
+            yield from _turns(alice, bob, model, Path(directory))
+
+
+def _first_token(directory: Path) -> Iterator[Figure]:
+    with ScriptedModel() as model, gateway(model_api="anthropic", model_url=model.url) as open_run:
+        client = [sys.executable, "-c", CLIENT, str(model.port), str(REQUESTS)]
+        bridged = [sys.executable, "-I", bridge.__file__, str(model.port), open_run(max_tokens=10**9).socket, *client]
+        direct, through = (
+            [float(line) for line in subprocess.check_output(command).split()]
+            for command in (client, loopback_only(bridged, home=directory))
+        )
+    for share in (0.5, 0.99):
+        ours, base = percentile(through, share), percentile(direct, share)
+        name = f"the gateway delays the first token, p{share * 100:.0f}"
+        yield Figure(name=name, value=milliseconds(ours - base), ratio=ours / base, aim="10 ms")
+
+
+def _idle_memory(alice: Home, model: ScriptedModel) -> Iterator[Figure]:
+    node = psutil.Process(alice.status()["pid"])
+    before = node.memory_info().rss
+    lend(alice, model, "coder", "--preset", "claude", "--to", "bob", path=npm.coding_agents())
+    after = node.memory_info().rss
+    grown = f"{(after - before) / 1e6:.1f} MB"
+    yield Figure(name="an idle node grows with a coding agent", value=grown, ratio=after / before, aim="3 MB")
+    beside = sum(child.memory_full_info().pss for child in node.children(recursive=True))
+    yield Figure(name="its gateway and waiting adapter take", value=f"{beside / 1e6:.0f} MB")
+
+
+def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Iterator[Figure]:
+    files = {f"part{number % 100}/module{number}.py": f"VALUE = {number}\n" * 200 for number in range(FILES)}
+    repo = repository(directory / "repo", files)
+    steps = Shell("echo turn >> turns"), Say("Done.")
+    direct, lent = [], []
+    for turn in range(TURNS + 1):  # the first one sends the repository
+        wait_idle(alice, "coder")
+        direct.append(_turn_at_home(model, model.prompt("Work.", *steps), repo, directory / f"home{turn}"))
+        start = time.perf_counter()
+        submit(bob, model.prompt("Work.", *steps), "--type", "coder", "--repo", repo, "--wait", "--apply")
+        lent.append(time.perf_counter() - start)
+    assert (repo / "turns").read_text() == "turn\n" * 2 * (TURNS + 1)
+    base = median(direct[1:])
+    yield Figure(name=f"a turn at home, {FILES:,} files", value=f"{base:.2f} s")
+    for name, took, aim in (("sent before", median(lent[1:]), "1 s more"), ("sent for the first time", lent[0], "")):
+        yield Figure(name=f"a lent turn, {name}", value=f"{took - base:.2f} s more", ratio=took / base, aim=aim)
+
+
+def _turn_at_home(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> float:
+    """Seconds from the agent's start to its end, in the repository itself. The adapter stands in for an editor."""
+    preset = PRESETS["claude"]
+    launch = launch_of(Pool(type="coder", command=preset.command, mode=Mode.ACP, preset="claude"))
+    environment = {**launch.environment, "ANTHROPIC_BASE_URL": model.url, "ANTHROPIC_API_KEY": KEY}
+    command = loopback_only(launch.command, home=home, path=npm.coding_agents(), environment=environment, model=model)
+    task = {"op": "task", "id": "1", "input": prompt, "dir": str(repo), "state": str(home)}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as adapter:
+        adapter.stdout.readline()
+        start = time.perf_counter()
+        print(json.dumps(task), file=adapter.stdin, flush=True)
+        end = next(line for line in map(json.loads, adapter.stdout) if line["op"] != "output")
+        assert end["op"] == "result", end
+        return time.perf_counter() - start

@@ -1,0 +1,60 @@
+"""The smallest agent of the Agent Client Protocol. Its answer is all the prompts that its session has had.
+
+The last word of a prompt can change that: `wait` works until it is cancelled, `crash` exits, `refuse` refuses.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+HISTORY = Path.home() / "history"
+
+
+def send(**message):
+    sys.stdout.write(json.dumps({"jsonrpc": "2.0", **message}) + "\n")
+    sys.stdout.flush()
+
+
+def say(text):
+    update = {"sessionUpdate": "agent_message_chunk", "content": {"type": "text", "text": text}}
+    send(method="session/update", params={"sessionId": "one", "update": update})
+
+
+def prompt(text):
+    with HISTORY.open("a") as history:
+        history.write(f"{text}\n")
+    for part in ("Let me", " look.\nOne", " moment \ud83d"):
+        say(part)
+    options = [{"optionId": kind, "name": kind, "kind": kind} for kind in ("reject_once", "allow_once")]
+    asked = {"sessionId": "one", "toolCall": {"toolCallId": "1", "title": "cat\nhistory"}, "options": options}
+    send(id="may", method="session/request_permission", params=asked)
+    assert "allow_once" in sys.stdin.readline()
+    if text.endswith("crash"):
+        sys.exit("out of memory")
+    if text.endswith("wait"):
+        say("waiting\n")
+        assert "session/cancel" in sys.stdin.readline()
+        return "cancelled"
+    say(HISTORY.read_text())
+    return "refusal" if text.endswith("refuse") else "end_turn"
+
+
+def main():
+    for call in map(json.loads, sys.stdin):
+        match call["method"]:
+            case "initialize":
+                send(id=call["id"], result={"protocolVersion": 1, "agentCapabilities": {"loadSession": True}})
+            case "session/new":
+                HISTORY.write_text("")
+                send(id=call["id"], result={"sessionId": "one"})
+            case "session/load" if HISTORY.exists():
+                say("a replay of the history\n")
+                send(id=call["id"], result={})
+            case "session/prompt":
+                send(id=call["id"], result={"stopReason": prompt(call["params"]["prompt"][0]["text"])})
+            case _:
+                send(id=call["id"], error={"code": -32002, "message": "no such session"})
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,94 @@
+"""The ACP adapter as the node sees it, around the smallest agent. `make interop` has the real ones."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from mesh.agents.acp.turn import RECORD, UNKNOWN_OUTCOME
+from mesh.agents.launch import launch_of
+from mesh.agents.presets import PRESETS
+from mesh.protocol.agent_io import Mode, Pool
+from tests.support import small_acp_agent
+from tests.support.documents import ROOT
+
+POOL = Pool(type="small", mode=Mode.ACP, command=(sys.executable, "-I", "-S", small_acp_agent.__file__))
+
+
+class Adapter(subprocess.Popen):
+    def __init__(self):
+        super().__init__(launch_of(POOL).command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
+        assert json.loads(self.stdout.readline()) == {"op": "ready", "version": "acp:small", "state": True}
+
+    def order(self, **order):
+        """Return the answer, or None if the agent waits or the adapter exits. `shown` has the live output."""
+        self.stdin.write(json.dumps(order) + "\n")
+        self.stdin.flush()
+        self.shown = []
+        for line in map(json.loads, self.stdout):
+            if line["op"] != "output" or line["text"] == "waiting":
+                return f"error: {line['message']}" if line["op"] == "error" else line.get("value")
+            self.shown.append((line["kind"], line["text"]))
+        return None
+
+    def turn(self, state, prompt, task=""):
+        return self.order(op="task", id=task or str(prompt), input=prompt, dir=str(state), state=str(state))
+
+
+@pytest.fixture(scope="module")
+def adapter():
+    with Adapter() as adapter:
+        yield adapter
+
+
+def test_a_second_turn_knows_the_first_and_shows_only_its_own_lines(adapter, tmp_path):
+    assert adapter.turn(tmp_path, "grüße") == "grüße"
+    assert adapter.turn(tmp_path, "again") == "grüße\nagain"
+    said = [("text", "Let me look."), ("text", "One moment ?"), ("tool", "cat history")]
+    assert adapter.shown == [*said, ("text", "grüße"), ("text", "again")]
+
+
+def test_a_drained_turn_goes_on_in_another_process_with_a_warning(adapter, tmp_path):
+    with Adapter() as first:
+        first.turn(tmp_path, "wait", "moved")
+        assert (first.order(op="drain"), first.wait()) == (None, 0)
+    assert adapter.turn(tmp_path, "the prompt", "moved").startswith(f"wait\n{UNKNOWN_OUTCOME}\n\nGo on with")
+    assert adapter.turn(tmp_path, "next").count(UNKNOWN_OUTCOME) == 1
+
+
+def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
+    adapter.turn(tmp_path, "wait")
+    assert adapter.order(op="cancel", task="wait") == "error: it was stopped"
+    (tmp_path / "history").unlink()
+    assert adapter.turn(tmp_path, "next") == f"{UNKNOWN_OUTCOME}\n\nnext"
+
+
+def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
+    adapter.turn(tmp_path, "first")
+    (tmp_path / "history").unlink()
+    assert adapter.turn(tmp_path, "second") == "error: the agent cannot load the conversation: no such session"
+    (tmp_path / RECORD).write_text("[")
+    assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn damaged")
+
+
+@pytest.mark.parametrize(
+    ("prompt", "error"),
+    [(None, "a coding agent needs a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],
+)
+def test_a_turn_without_an_answer_fails(adapter, tmp_path, prompt, error):
+    assert adapter.turn(tmp_path, prompt).startswith(f"error: {error}")
+
+
+def test_a_long_answer_is_bounded(adapter, tmp_path):
+    answer = adapter.turn(tmp_path, "\x01" * 400_000)
+    assert answer.endswith("the rest of the answer is cut]")
+    assert len(json.dumps(answer)) < 2**20
+    assert max(len(text) for _, text in adapter.shown) == 1000
+
+
+def test_the_manual_names_the_tested_versions():
+    page = (ROOT / "docs" / "coding-agents.md").read_text()
+    assert all(f"`{name}` | `{preset.package}@{preset.version}`" in page for name, preset in PRESETS.items())
