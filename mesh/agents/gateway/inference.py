@@ -58,7 +58,7 @@ class Inference:
             await self._forward(upstream, connection)
 
     async def _forward(self, upstream: Upstream, connection: Connection) -> None:
-        began = trio.current_time()
+        began, cut_after_s = trio.current_time(), 0.0
         meter = Meter(len(upstream.body), hide_usage=upstream.hide_usage)
         billed = bool(upstream.most_tokens)  # a request that is cut costs tokens, too
         request = httpx.Request("POST", upstream.url, headers=upstream.headers, content=upstream.body)
@@ -79,9 +79,12 @@ class Inference:
             billed = billed and not unsent
             note(trouble := UNREACHABLE if unsent else CUT)
             raise Refused(trouble.reason, 502) from None
+        except trio.Cancelled:
+            cut_after_s = trio.current_time() - began
+            raise
         finally:
             meter.finish()
-            self._budget.settle(upstream.most_tokens, *(meter.tokens() if billed else (0, 0)))
+            self._budget.settle(upstream.most_tokens, *(meter.tokens(cut_after_s) if billed else (0, 0)))
         await connection.end()
 
     async def _pass_answer(

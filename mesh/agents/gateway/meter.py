@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 BYTES_PER_TOKEN = 3  # code and English have 3 to 4, so an estimate is rather too high
+TOKENS_PER_SECOND = 100  # that a model may write unseen: as reasoning, or in an answer that is not streamed
 
 _INPUT = (
     ("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"),
@@ -65,14 +66,18 @@ class Meter:
         self._read(rest)
         return b""
 
-    def tokens(self) -> tuple[int, int]:
-        """The input and output tokens of the request."""
+    def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
+        """The input and output tokens of the request.
+
+        If the end of its run cut it, its time counts too. Otherwise short tasks could spend without being counted.
+        """
         read, written = (
             max(sum(self._counts.get(name, 0) for name in names) for names in spellings)
             for spellings in (_INPUT, _OUTPUT)
         )
         uncounted = self._uncounted_bytes if written else self._text_bytes
-        return read or _estimate(self._prompt_bytes), written + _estimate(uncounted)
+        unseen = int(cut_after_s) * TOKENS_PER_SECOND
+        return read or _estimate(self._prompt_bytes), max(written + _estimate(uncounted), unseen)
 
     def _read_event(self, event: bytes) -> bytes:
         value = self._read(b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:")))

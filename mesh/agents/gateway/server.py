@@ -32,8 +32,7 @@ async def serve() -> None:
     """Follow the node's orders until its pipe closes."""
     runs: dict[str, tuple[trio.CancelScope, Budget]] = {}
     os.chdir("/")  # the directory in which the node started may be removed
-    for remote in (False, True):  # the first request does not wait for imports and certificates
-        _client(remote)
+    _client(False)  # the first run does not wait for imports
     async with trio.open_nursery() as nursery:
         async for line in json_lines(trio.lowlevel.FdStream(os.dup(0))):
             match order := msgspec.json.decode(line, type=Order):
@@ -68,13 +67,14 @@ def _report_spent(run: str, input_tokens: int, output_tokens: int) -> None:
 
 async def _serve_run(order: Open, scope: trio.CancelScope, budget: Budget) -> None:
     run = order.run
-    client = _client(order.access.url.startswith("https:"))
-    model = Inference(order.access, budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)))
     try:
+        client = _client(order.access.url.startswith("https:"))
         listener = _listen(order.directory)
-    except OSError as error:
-        _report(Opened(run=run, error=f"the lender's model gateway cannot listen: {error.strerror}"))
+    except (OSError, ImportError, ValueError, httpx.InvalidURL) as error:  # such as a proxy that httpx cannot use
+        LOGGER.error("the gateway cannot open: %s", error)
+        _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return
+    model = Inference(order.access, budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)))
     _report(Opened(run=run))
     free = trio.Semaphore(MAX_CONNECTIONS)
     with scope:

@@ -35,7 +35,7 @@ class Adapter(subprocess.Popen):
         return None
 
     def turn(self, state, prompt, task=""):
-        return self.order(op="task", id=task or str(prompt), input=prompt, dir=str(state), state=str(state))
+        return self.order(op="task", id=task or str(prompt)[:32], input=prompt, dir=str(state), state=str(state))
 
 
 @pytest.fixture(scope="module")

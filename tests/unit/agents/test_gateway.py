@@ -150,7 +150,7 @@ def test_a_cut_stream_counts(open_run, model, cut_by):
 
     def events():
         yield {"type": "message_start", "message": {"usage": {"input_tokens": 700, "output_tokens": 1}}}
-        yield {"type": "content_block_delta", "delta": {"text": "x" * 300}}
+        yield {"type": "content_block_delta", "delta": {"text": "x" * 15_000}}
         go_on.wait(30)
         if cut_by == "server":
             raise ConnectionError
@@ -170,7 +170,7 @@ def test_a_cut_stream_counts(open_run, model, cut_by):
                 list(lines)
     go_on.set()
     assert any(run.usage != (0, 0) for _ in patiently(20))
-    assert run.usage == (700, 9000 if cut_by == "agent" else 101)
+    assert run.usage == (700, 9000 if cut_by == "agent" else 5001)
     assert (run.close() is not None) == (cut_by == "server")
 
 

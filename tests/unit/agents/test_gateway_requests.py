@@ -160,3 +160,4 @@ def test_an_answer_without_usage_is_estimated():
     meter.feed(json.dumps({"choices": [{"message": {"content": "x" * 30}}]}).encode())
     meter.finish()
     assert meter.tokens() == (100, 10)
+    assert meter.tokens(cut_after_s=30.5) == (100, 3000)
