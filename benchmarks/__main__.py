@@ -23,6 +23,7 @@ MODULES = (
     "ended_tasks",
     "repositories",
     "moves",
+    "coding",
     "world",
 )
 
