@@ -1,0 +1,97 @@
+"""Bytes, trees and repositories go through real nodes and the command line, and come back whole."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+
+import pytest
+
+import zenmesh
+from tests.support.processes import ZENMESH, Federation
+from tests.support.trees import LINES, exactly, repository, scramble, sh, write
+from wire.types import MIB
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("task files")]
+
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))]
+
+# Runs one script where it begins, waits to be moved, and runs another one there.
+MOVER = """
+import json, os, subprocess, sys
+def say(op, **fields): print(json.dumps({"op": op, **fields}), flush=True)
+say("ready", version="1")
+for order in map(json.loads, sys.stdin):
+    if order["op"] == "drain":
+        break
+    if order["op"] == "task":
+        moved = os.path.exists(mark := os.path.join(order["state"], "begun"))
+        open(mark, "w").close()
+        subprocess.run(["sh", "-ec", order["input"][moved], order["out"]], cwd=order["dir"], check=True)
+        say("result" if moved else "progress", task=order["id"], value=0.5)
+"""
+
+
+@pytest.fixture(scope="module")
+def homes(tmp_path_factory):
+    pools = [
+        {"type": "cat", "command": ["cat"]},
+        {"type": "shell", "command": ["sh", "-e"]},
+        {"type": "mover", "mode": "lines", "command": [sys.executable, "-c", MOVER]},
+    ]
+    with Federation(tmp_path_factory.mktemp("files")) as federation:
+        bob, alice = federation.form("bob", "alice", agents={"bob": pools[2]})
+        alice.configure(agents=pools).call("agents/reload")
+        bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == len(pools), "all offers")
+        yield {"bob": bob, "alice": alice}
+
+
+def moved(homes, *options):
+    """Submit a task, move it once it is under way, and return its id."""
+    bob = homes["bob"]
+    task = {"task": bob.cli("task", "submit", "--type", "mover", *options).json["id"]}
+    bob.wait_until(lambda _: bob.call("task/show", task)["progress"], "the task is under way")
+    before = bob.call("task/show", task)
+    homes[before["swarm"]].cli("migrate", before["agent"], "--wait")
+    assert bob.cli("task", "wait", task["task"]).json["swarm"] != before["swarm"]
+    return task["task"]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_any_bytes_come_back_from_cat(homes, seed, tmp_path):
+    draw = random.Random(seed)
+    words = [b"", b"\r\n", b"\n", b" ", b"\0", b"\xef\xbb\xbf", b"1.0", b"null", b'"', "ü".encode(), b"\xfc", b"\x1b"]
+    samples = [b"", *words, *(b"".join(draw.choices(words, k=draw.randint(2, 5))) for _ in range(20))]
+    samples += [draw.randbytes(size) for size in (draw.randrange(MIB), MIB - 1, MIB + 1)]
+    samples += [word * draw.randrange(MIB // 4, MIB) for word in (b"\0", b"\n", b"a")]
+    with zenmesh.connect(homes["bob"].directory) as node:
+        for data in samples:
+            assert node.submit("cat", data=data).output() == data
+    (tmp_path / "input").write_bytes(data := draw.randbytes(3 * MIB))
+    options = "--type", "cat", "--input-file", tmp_path / "input", "--wait", "--raw", "--home", homes["bob"].directory
+    assert subprocess.check_output([*ZENMESH, "task", "submit", *options], timeout=60) == data
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_any_tree_comes_back_through_a_task_and_a_move(homes, seed, tmp_path):
+    tree = write(tmp_path / "tree", {"first": ""})
+    scramble(tree, random.Random(seed), 80)
+    task = moved(homes, "--dir", str(tree), "--files", "--input", '["true", "cp -a . \\"$0\\""]')
+    homes["bob"].cli("task", "wait", task, "--out", str(tmp_path / "out"))
+    assert exactly(tmp_path / "out") == exactly(tree)
+
+
+def test_a_patch_has_the_work_before_and_after_a_move(homes, tmp_path):
+    top = repository(tmp_path / "shop", {"a": "a", "b": "b", "c": "c", "kept": "", ".gitignore": "*.o\n"})
+    task = moved(homes, "--repo", str(top), "--input", '["rm a; echo x > b", "git rm -q c; touch d d.o"]')
+    homes["bob"].cli("task", "apply", task)
+    assert sh(top, "git status -s --ignored").splitlines() == [" D a", " M b", " D c", "?? d"]
+
+
+def test_a_second_turn_brings_the_first_one_along(homes, tmp_path):
+    bob, top = homes["bob"], repository(tmp_path / "my shop", {"app.py": LINES})
+    first = bob.cli("task", "submit", "--type", "shell", "--repo", str(top), "--text", "echo 1 >> app.py", "--wait")
+    write(top, {"app.py": "mine\n" + LINES})
+    bob.cli("task", "submit", "--continue", first.json["id"], "--text", "git mv app.py main.py", "--apply")
+    assert sh(top, "ls; cat main.py") == f"main.py\nmine\n{LINES}1\n"
