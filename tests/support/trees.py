@@ -91,7 +91,7 @@ def scramble(top: Path, draw: random.Random, steps: int = 15, *, any_link: bool 
         step = draw.choice(["text", "bytes", "directory", "directory", "link", "rename", "mode", "edit", "delete"])
         if step == "directory":
             path.mkdir(draw.choice([0o700, 0o755]))
-        elif step == "link":
+        elif step == "link" and (any_link or path.name not in NAMES[:3]):  # `git apply` cannot handle a loop
             path.symlink_to(draw.choice([*NAMES[:3], "./a", *(["/no/such", "../../..", "a/../.."] * any_link)]))
         elif step == "bytes":
             path.write_bytes(draw.randbytes(draw.choice([0, 1, 100, 100, 70_000, SMALL, CHUNK + 1])))

@@ -110,7 +110,10 @@ class Patch:
         """Return the patch as `git apply` takes it, with paths from the top of the repository."""
         if _size(self.edits) > MAX_DIFF:
             raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB, too much for a diff: use --out")
-        return _compare(self.edits, self.prefix, "--patch", "--binary")
+        # `git apply` refuses a directory in the place of a link that the same patch renames.
+        links = {path for path, edit in self.edits.items() if edit.base and edit.base.kind is Kind.LINK}
+        plain = any(not links.isdisjoint(parents(path)) for path in self.edits)
+        return _compare(self.edits, self.prefix, "--patch", "--binary", "--no-renames" if plain else "--find-renames")
 
     @cached_property
     def renames(self) -> dict[bytes, bytes]:
@@ -119,7 +122,7 @@ class Patch:
         gone = {path: edit for path, edit in self.edits.items() if edit.result is None}
         if not added or not gone or _size(added | gone) > MAX_DIFF:
             return {}
-        rows = git.names(_compare(added | gone, b"", "-z", "--name-status", "--diff-filter=R"))
+        rows = git.names(_compare(added | gone, b"", "-z", "--name-status", "--find-renames", "--diff-filter=R"))
         return dict(zip(rows[2::3], rows[1::3], strict=True))
 
     def describe(self, steps: dict[bytes, tuple[Blob | None, Blob | None]]) -> list[Change]:
@@ -186,4 +189,4 @@ def _compare(edits: dict[bytes, Edit], prefix: bytes, *options: str) -> bytes:
                     prefix + path: (blob.kind, writer.add(blob.size, blob.pieces())) for path, blob in side if blob
                 }
                 trees.append(writer.add_tree(blobs).hex())
-        return git.run(Path(scratch), "diff-tree", "-r", "--find-renames", *options, *trees, scratch=True).stdout
+        return git.run(Path(scratch), "diff-tree", "-r", *options, *trees, scratch=True).stdout

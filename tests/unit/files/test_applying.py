@@ -39,6 +39,12 @@ def test_edits_renames_modes_and_binaries_come_back(loan):
     assert loan.apply() == []
 
 
+def test_git_applies_a_directory_in_the_place_of_a_renamed_link(loan):
+    sh(loan.directory, "ln -s lib link")
+    loan.turn("mv link other; mkdir link; echo new > link/file")
+    assert sh(loan.directory, "git apply; cat link/file other/util.py", loan.diff()) == "new\nutil\n"
+
+
 def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
     loan.turn(MIXED)
     write(loan.directory, {"app.py": "mine\n" + LINES, "old.py": "mine\n" + LINES.upper()})
