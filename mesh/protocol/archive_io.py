@@ -93,6 +93,10 @@ class ArchiveWritten(Struct, frozen=True, kw_only=True):
     evicted: int = 0  # tasks that the size limit removed before anybody fetched them
 
 
+class CompactionDue(Struct, frozen=True):
+    """The journal holds many tasks that the archive has taken over. Each start would read them again."""
+
+
 class TaskArchive(Protocol):
     """Reads of the archive. Each may raise StoreError."""
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from consensus import checkpoint
 from crdt.ops import Author
 from crdt.snapshot import encode_snapshot
+from mesh.protocol.archive_io import CompactionDue
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Compact, Persist, SaveFile
@@ -36,7 +37,13 @@ class Compaction(Service):
         self._written = 0
 
     def notices(self) -> Mapping[type, OnNotice]:
-        return {DamageFound: lambda found, now, out: self.repair(found.path, found.detail, out)}
+        return {
+            DamageFound: lambda found, now, out: self.repair(found.path, found.detail, out),
+            CompactionDue: self._on_due,
+        }
+
+    def _on_due(self, due: CompactionDue, now: Instant, out: Outbox) -> None:
+        self._written = self._context.config.compact_bytes
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         """Account for the records of this step; compact when it is time."""

@@ -59,6 +59,7 @@ LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # since the last renewal that w
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 REUSE = seconds(60)  # so old may a lease be that gets another task: the task has its whole time but for that
+MAX_REQUESTS = 64  # without an answer: a lender may claim any number of free agents
 TOLD_AT_MOST = 4  # lenders are told that we wait
 SLEPT = RENEW_EVERY + seconds(3)  # without a renewal: this node stood still
 
@@ -318,7 +319,11 @@ class Borrowing(Service):
     def ask(self, want: Want, now: Instant, out: Outbox) -> bool:
         """Ask a lender that has a free agent; return False if none has. `User.granted` or `declined` follows."""
         refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
-        peer = None if want.lease is not None or refused else self._offers.choose(want)
+        peer = (
+            None
+            if want.lease is not None or refused or len(self._requests) >= MAX_REQUESTS
+            else self._offers.choose(want)
+        )
         if peer is None:
             return False
         correlation = self._request_one(peer, want, now, out)
@@ -479,7 +484,7 @@ class Borrowing(Service):
                 request.order.got.append(loan)
         if request.order is not None:
             self._go_on_asking(request.order, now, out)
-        elif request.decision is not None:
+        elif request.decision is not None or len(self._requests) >= MAX_REQUESTS - 1:
             self._user.may_begin(now, out)
 
     def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:

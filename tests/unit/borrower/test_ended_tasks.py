@@ -58,6 +58,16 @@ def test_a_crash_on_the_way_to_the_archive_leaves_the_task_once(written: bool) -
     assert (show(town, task), status(town)["work"]["tasks_done"], in_memory(town)) == (task, 1, [])
 
 
+def test_archived_tasks_leave_the_journal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.work.borrower.store.COMPACT_AFTER", 10)
+    town, _ = town_of({"beta": (pool(),)})
+    ask(town, "alpha", batch(10))
+    town.world.run(3 * SECOND)
+    assert RecordKind.TASK not in [kind for kind, _ in town["alpha"].disk.records]
+    restart(town)
+    assert len(listed(town, state=TaskState.DONE)) == 10
+
+
 def test_tasks_stay_in_the_journal_while_the_archive_fails() -> None:
     town, _ = town_of({"beta": (pool(),)})
     archive = town["alpha"].disk.archive

@@ -201,6 +201,15 @@ def test_a_conversation_whose_lender_left_never_starts_empty() -> None:
     assert len(agents.runs) == 1
 
 
+def test_an_expired_conversation_never_starts_empty() -> None:
+    town, agents, first = conversation()
+    for name in ("alpha", "beta", "gamma"):
+        town[name].clock_skew_ms = 8 * 24 * 3600 * 1000
+    restart(town, "beta")
+    assert "its conversation has ended at beta" in submit(town, continues=first["id"], wait_s=30)["error"]
+    assert len(agents.runs) == 1
+
+
 def test_a_turn_after_an_agent_without_state_says_so_and_keeps_the_demands() -> None:
     town, _ = town_of({"alpha": (pool(),), "beta": (pool(),)})
     second = submit(town, continues=submit(town, swarm="beta", wait_s=30)["id"], wait_s=30)

@@ -10,6 +10,7 @@ import pytest
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command, PeerDown
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.borrowing import Borrowing
 from mesh.protocol.work.commands import ReleaseAgent, RequestAgents, TaskList, TaskSubmit, TaskWaitMany
 from mesh.protocol.work.messages import LeaseRequest
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, submit, town_of, wait
@@ -116,6 +117,15 @@ def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
         return sum(events)
 
     assert calls(1000) < 1.1 * calls(30)
+
+
+def test_requests_are_bounded_and_still_fill_a_large_pool() -> None:
+    town, agents = town_of({"alpha": (pool(count=100),)})
+    agents.takes = 10 * SECOND
+    ask(town, "alpha", batch(100))
+    assert len(town.node("alpha").services.find(Borrowing).asked_for()) < 70
+    town.world.run(SECOND // 2)
+    assert len(agents.runs) == 100
 
 
 def test_a_request_carries_the_priority_of_its_task() -> None:

@@ -18,6 +18,7 @@ from mesh.protocol.archive_io import (
     ArchivedEffect,
     ArchivedTask,
     ArchiveWritten,
+    CompactionDue,
     Retention,
     Search,
     TaskArchive,
@@ -42,6 +43,7 @@ ARCHIVE_WITHIN = seconds(0.5)
 ARCHIVE_AT_BYTES = 2 * MIB  # of results in memory: then without delay
 RETRY_AFTER = seconds(5)
 EXPIRE_EVERY = seconds(3600)
+COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
 NEARLY_FULL = 80  # per cent of the archive that nobody has fetched
@@ -89,6 +91,7 @@ class TaskStore(Service):
         self._writing: WriteArchive | None = None
         self._write_at: Instant | None = None
         self._error = ""
+        self._obsolete = 0  # archived tasks that may still have records in the journal
 
     # as a service
 
@@ -395,8 +398,12 @@ class TaskStore(Service):
         if archived.tasks or archived.effects:
             out.persist(RecordKind.ARCHIVED, cbor.encode_struct(archived))
             self._forget(archived)
+        if self._obsolete >= max(COMPACT_AFTER, len(self._tasks)):  # a snapshot costs by the tasks that remain
+            self._obsolete = 0
+            out.notify(CompactionDue())
 
     def _forget(self, archived: Archived) -> None:
+        self._obsolete += len(archived.tasks)
         for id_ in archived.tasks:
             task = self._tasks.pop(id_, None)
             self._live.pop(id_, None)
