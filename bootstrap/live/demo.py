@@ -21,6 +21,7 @@ from typing import Any
 
 import typer
 
+from bootstrap.live import demo_work
 from bootstrap.live.demo_agent import index
 from bootstrap.live.swarm import INVITES, Swarm
 from wire.errors import Unavailable
@@ -28,11 +29,12 @@ from wire.errors import Unavailable
 NAMES = ("atlas", "boreas", "ceres", "daphne", "eos", "faunus", "gaia", "helios")
 STEP_S = 30.0
 POLL_S = 0.05
+TURN_S = 1.5
 KILL_AT = 0.3  # so much of the task is done then
 MOVE_AT = 0.1
 URGENT = ("PRIORITY_CHANGE", "--action", "set_priority")
 WISH = {"kind": "swarm", "priority": "high"}
-LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0")
+LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns")
 
 
 @dataclass(slots=True)
@@ -69,16 +71,37 @@ class _Story:
 
 def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
     """Play the story, and tell it if `aloud`; how it ended. Raises Unavailable when a step does not come true."""
+    story = _Story(aloud)
+    with _swarms(story, count, keep) as (swarms, directory):
+        rows = _play(story, swarms, directory)
+        return {"directory": str(directory) if keep else None, "steps": story.steps, "swarms": rows}
+
+
+def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
+    """Keep the swarms at work, and serve the first one's page until a signal comes. `ready` gets the login link."""
+    story = _Story(aloud)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    with _swarms(story, count, keep) as (swarms, directory), contextlib.suppress(KeyboardInterrupt):
+        _form(story, swarms, demo_work.lend)
+        _until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
+        with swarms[0].web() as link:
+            ready({"directory": str(directory), "steps": story.steps, "swarms": story.show(swarms), "link": link})
+            for _ in demo_work.turns(swarms, directory / "packages"):
+                time.sleep(TURN_S)
+
+
+@contextlib.contextmanager
+def _swarms(story: _Story, count: int, keep: bool) -> Iterator[tuple[list[Swarm], Path]]:
+    """Swarms in a new directory. Unless they are kept, they are stopped and removed at the end."""
     directory = Path(tempfile.mkdtemp(prefix="zenmesh-demo-"))
     names = [NAMES[i % len(NAMES)] + (str(i // len(NAMES)) if i >= len(NAMES) else "") for i in range(count)]
     swarms = [Swarm(name, directory / name, LISTEN) for name in names]
-    story = _Story(aloud)
     try:
-        rows = _play(story, swarms, directory)
+        yield swarms, directory
         if keep:
             story.say(f"\nThe nodes run on; their homes are in {directory}. Try:")
             story.say(f"  zenmesh status --home {swarms[0].path}")
-        return {"directory": str(directory) if keep else None, "steps": story.steps, "swarms": rows}
     finally:
         if not keep:
             for swarm in swarms:
@@ -86,13 +109,17 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def _play(story: _Story, swarms: list[Swarm], directory: Path) -> list[dict[str, Any]]:
-    first, last = swarms[0], swarms[-1]
+def _lend_indexers(swarms: list[Swarm]) -> None:
+    for lender in swarms[1:]:
+        lender.lend("indexer", (sys.executable, "-m", "bootstrap.live.demo_agent"))
+
+
+def _form(story: _Story, swarms: list[Swarm], lend: Callable[[list[Swarm]], None]) -> None:
+    first = swarms[0]
     with story.step(f"{len(swarms)} swarms make their homes; {first.name} founds the federation `demo`"):
         for swarm in swarms:
             swarm.zenmesh("init", "--swarm", swarm.name, "--project", "demo")
-        for lender in swarms[1:]:
-            lender.lend("indexer", (sys.executable, "-m", "bootstrap.live.demo_agent"))
+        lend(swarms)
         first.zenmesh("federation", "create", "--name", "demo", *INVITES)
     with story.step(f"{first.name} runs, and invites the others by one-line tickets"):
         first.start()
@@ -101,6 +128,11 @@ def _play(story: _Story, swarms: list[Swarm], directory: Path) -> list[dict[str,
             swarm.zenmesh("join", first.zenmesh("invite"))
             swarm.start()
         _until(lambda: _operational(swarms, len(swarms)), "all members are operational")
+
+
+def _play(story: _Story, swarms: list[Swarm], directory: Path) -> list[dict[str, Any]]:
+    first, last = swarms[0], swarms[-1]
+    _form(story, swarms, _lend_indexers)
     _work(story, first, swarms[1:], directory / "library")
     with story.step(f"{last.name} writes, {first.name} reads"):
         last.zenmesh("memory", "put", "plan", '{"step": 1, "goal": "ship"}')
