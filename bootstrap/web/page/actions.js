@@ -58,6 +58,7 @@ async function newTask() {
         (error) => toast(error.message),
     );
     if (!pools) return;
+    if (!pools.length) return toast("No swarm offers you an agent yet. See: zenmesh lend --help");
     const types = distinct(pools.map((pool) => pool.type));
     const swarms = distinct(pools.map((pool) => pool.swarm));
     const form = [
@@ -65,10 +66,7 @@ async function newTask() {
         h(
             "div.pair",
             {},
-            field(
-                "Agent type",
-                h("input", { name: "type", list: "types", required: true, value: types.length === 1 && types[0] }),
-            ),
+            field("Agent type", select({ name: "type" }, types)),
             field("Send as", select({ name: "format" }, ["Text", "JSON"])),
             field("Swarm", select({ name: "swarm" }, [["", "Any swarm"], ...swarms])),
             field("Priority", select({ name: "priority" }, ["low", "normal", "high", "critical"], "normal")),
@@ -91,7 +89,7 @@ async function newTask() {
         const content = format === "JSON" ? { input: parse(input) } : { data: base64(input) };
         const task = await call("task/submit", {
             ...content,
-            type: type.trim(),
+            type,
             swarm: swarm || null,
             priority,
             key,

@@ -20,6 +20,10 @@ export async function agents({ status, query }) {
             (pools.draining || pools.agents.length > 0) && drainButton(pools.draining),
         ),
         pools.draining && notice("warn", "Draining.", "This swarm takes no new work."),
+        pools.pools?.map(
+            ({ type, problem, remedy }) =>
+                problem && notice("bad", `${type} has no sandbox.`, [problem, remedy].filter(Boolean).join("; ")),
+        ),
         lanes(status.swarm, pools, tasks, query.window),
         card("Your agents", null, own(pools, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
@@ -27,7 +31,7 @@ export async function agents({ status, query }) {
     ];
 }
 
-function own({ agents }, status) {
+function own({ agents, pools = [] }, status) {
     if (!agents.length)
         return empty("This swarm lends no agents yet.", "zenmesh lend coder --preset claude --key-file FILE");
     const others = distinct(
@@ -37,7 +41,7 @@ function own({ agents }, status) {
         ["Agent", (row) => [h("strong", {}, row.agent), row.problem && h("p.problem", {}, row.problem)], "grow"],
         ["State", (row) => badge(row.state)],
         ["Works for", (row) => row.for, "wide"],
-        ["Sandbox", (row) => row.isolation, "wide"],
+        ["Sandbox", (row) => pools.find((pool) => pool.type === row.type)?.isolation, "wide"],
         ["Cost", (row) => row.cost, "wide right"],
         ["", (row) => row.state === "busy" && moveButton(row.agent, others), "action"],
     ]);
@@ -67,7 +71,12 @@ function offers(rows) {
             ["Type", (row) => h("strong", {}, row.type), "grow"],
             ["Swarm", (row) => row.swarm],
             ["Tags", (row) => row.tags.join(", ") || null, "wide"],
-            ["Free", (row) => `${row.free} of ${row.total}`, "right"],
+            [
+                "Free",
+                (row) =>
+                    row.paused ? h("span", { title: row.paused }, badge("paused")) : `${row.free} of ${row.total}`,
+                "right",
+            ],
             ["Cost", (row) => row.cost, "wide right"],
         ],
     );

@@ -1,6 +1,6 @@
 // Numbers, times and values as people read them.
 
-const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 export const number = (value) => (value < 10_000 ? value.toLocaleString("en") : COMPACT.format(value));
 export const plural = (count, word) => `${number(count)} ${word}${count === 1 ? "" : "s"}`;

@@ -68,12 +68,12 @@ function borrowedRuns(task) {
     return (task.attempts ?? []).map((attempt, index, { length }) => ({
         ...attempt,
         type: task.type,
-        failed: index === length - 1 ? task.state === "FAILED" : !/\bmoved\b/.test(attempt.cause),
+        failed: index === length - 1 ? task.state === "FAILED" : !/^moved to /.test(attempt.cause),
         text: title(task),
         href: `#/tasks/${task.id}`,
     }));
 }
 
 function lentRun(me, run) {
-    return { ...run, swarm: me, failed: run.outcome?.toLowerCase() === "failed", text: `For ${run.borrower}` };
+    return { ...run, swarm: me, failed: ["failed", "lost"].includes(run.outcome), text: `For ${run.borrower}` };
 }

@@ -96,7 +96,7 @@ function recentMoves({ attempts = [] }) {
     return attempts
         .slice(1)
         .map((attempt, index) => ({ ...attempts[index], from: attempts[index].swarm, to: attempt.swarm }))
-        .filter(({ cause, ended_ms }) => /\bmoved\b/.test(cause) && Date.now() - ended_ms < RECENT_MOVE_MS);
+        .filter(({ cause, ended_ms }) => /^moved to /.test(cause) && Date.now() - ended_ms < RECENT_MOVE_MS);
 }
 
 function firstSteps(swarms) {
@@ -127,8 +127,16 @@ function figures(swarms, totals) {
             sum(swarms, (swarm) => swarm.busy),
             `of ${number(sum(swarms, (swarm) => swarm.agents))}`,
         ),
-        figure("Tasks running", totals.tasks_running, `${number(totals.tasks_queued)} queued`),
-        figure("Tasks done", totals.tasks_done, `${number(totals.tasks_failed)} failed`),
+        figure(
+            "Tasks running",
+            totals.tasks_running,
+            totals.tasks_queued > 0 && `and ${number(totals.tasks_queued)} queued`,
+        ),
+        figure(
+            "Tasks done",
+            totals.tasks_done,
+            totals.tasks_failed > 0 && `and ${number(totals.tasks_failed)} failed`,
+        ),
     );
 }
 

@@ -43,7 +43,14 @@ function chart(rows, days, swarms) {
             title: `${swarm}, ${DATE.format(spent[0].day_ms)}: ${plural(sum(spent, tokens), "token")}`,
         });
     const column = (spent) =>
-        h("div.day", {}, spent && [bySwarm(spent).map(part), h("small", {}, number(sum(spent, tokens)))]);
+        h(
+            "div.day",
+            {},
+            spent && [
+                bySwarm(spent).map(part),
+                h("small", { class: sum(spent, tokens) < highest && "wide" }, number(sum(spent, tokens))),
+            ],
+        );
     return h(
         "div.padded",
         {},

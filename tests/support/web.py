@@ -1,0 +1,56 @@
+"""A real `zenmesh web` and a real browser, for tests and benchmarks."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from bootstrap.live.swarm import Swarm
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser
+
+# Chromium calls nobody.
+FLAGS = [
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+]
+
+
+@dataclass(frozen=True)
+class Site:
+    link: str
+    page: str
+    api: str
+    port: int
+
+
+@contextmanager
+def site(home: Path, *arguments: str) -> Iterator[Site]:
+    """Serve `home` on loopback."""
+    with Swarm(home.name, home).web(*arguments) as link:
+        url = urlsplit(link)
+        yield Site(link, f"http://{url.netloc}", f"https://{url.netloc}", url.port or 0)
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """The system's Chromium, headless and with an empty profile."""
+    from playwright.sync_api import sync_playwright
+
+    with (
+        sync_playwright() as driver,
+        driver.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS) as browser,
+    ):
+        yield browser

@@ -1,0 +1,282 @@
+"""The page in Chromium, on three real nodes. The viewer is alice; she and bob lend an editor each."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Locator, Page, expect
+
+import zenmesh
+from tests.support.commands import conforms
+from tests.support.processes import ZENMESH, Federation, Home, all_vote
+from tests.support.web import chromium, site
+
+pytestmark = [pytest.mark.chromium, pytest.mark.processes, pytest.mark.xdist_group("page")]
+
+MARKUP = "\"'><img src=x onerror=alert(1)><script>alert(2)<\\script><u>grüße"
+# Repeats its input wherever an agent can. With "stay" it works until it has moved.
+EDITOR = """
+from zenmesh.agent import Failed, agent
+
+@agent()
+def edit(task):
+    task.say(f"working on {task.input}")
+    task.progress(0.5, task.input)
+    while task.input.startswith("stay") and not task.resumed:
+        task.sleep(60)
+    if task.input.startswith("fail"):
+        raise Failed(task.input)
+    (task.dir / "a.txt").write_text(f"same\\n{task.input}\\n")
+    (task.dir / "<u>grüße.txt").write_text("++ new\\n")
+    return f"did {task.input}"
+
+edit.run()
+"""
+
+
+@dataclass
+class Scene:
+    alice: Home
+    bob: Home
+    carol: Home
+    page: Page
+    url: str
+
+    def open(self, view: str) -> None:
+        self.page.goto(f"{self.url}/#/{view}")
+
+    def card(self, title: str) -> Locator:
+        return self.page.get_by_role("region", name=title, exact=True)
+
+    def press(self, verb: str) -> None:
+        """Press a button, and confirm its dialog."""
+        self.page.get_by_role("button", name=verb).click()
+        self.page.get_by_role("dialog").get_by_role("button", name=verb).click()
+        expect(self.page.get_by_role("dialog")).to_have_count(0)
+
+    def submit(self, text: str, **options: object) -> zenmesh.Task:
+        return zenmesh.connect(self.alice.directory).submit("editor", text=text, **options)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    expect.set_options(timeout=30_000)
+    with chromium() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def shared(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    pool = {"type": "editor", "mode": "lines", "command": [sys.executable, "-c", EDITOR], "tags": ["gpu"]}
+    with Federation(tmp_path_factory.mktemp("page")) as federation:
+        homes = federation.form("alice", "bob", "carol", agents={"alice": pool, "bob": {**pool, "cost": 5}})
+        for home in homes:
+            home.wait_until(all_vote, "all have a vote")
+        with site(homes[0].directory, "--token-lifetime", "5s") as running:  # so the page must renew its token
+            page = browser.new_page(reduced_motion="reduce")
+            page.goto(running.link)
+            expect(page.get_by_role("region", name="First steps")).to_contain_text("zenmesh task submit")
+            assert page.url == f"{running.page}/", "the key has left the address bar"
+            yield Scene(*homes, page, running.page)
+
+
+@pytest.fixture
+def scene(shared: Scene) -> Iterator[Scene]:
+    """Each test also shows that no script failed, no policy was broken, and nothing was loaded from elsewhere."""
+    faults: list[object] = []
+    watchers = {
+        "pageerror": lambda error: faults.append(error),
+        "console": lambda line: "Failed to load resource" in line.text or faults.append(line.text),
+        "request": lambda request: request.url.startswith(f"{shared.url}/") or faults.append(request.url),
+    }
+    for event, watcher in watchers.items():
+        shared.page.on(event, watcher)
+    yield shared
+    for event, watcher in watchers.items():
+        shared.page.remove_listener(event, watcher)
+    assert faults == []
+
+
+def repository(directory: Path) -> Path:
+    subprocess.run(["git", "init", "-q", directory], check=True)
+    (directory / "a.txt").write_text("same\n-- old\n")
+    return directory
+
+
+def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
+    page = scene.page
+    page.get_by_role("button", name="New task").press("Enter")
+    expect(page.get_by_label("Input")).to_be_focused()
+    page.keyboard.type("stay, grüße\t")
+    page.get_by_role("dialog").get_by_label("Swarm").press("b")
+    page.get_by_label("Send as").press("j")
+    page.get_by_role("button", name="Submit").press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("not valid JSON")
+    page.get_by_label("Send as").press("ArrowUp")
+    page.get_by_role("button", name="Submit").press("Enter")
+    expect(page.get_by_role("log")).to_contain_text("working on stay, grüße")
+    scene.open("")
+    expect(page.locator(".loan")).to_have_text("bob lends 1 agent to alice")
+    page.go_back()
+    scene.press("Cancel task")
+    expect(page.locator(".heading .badge")).to_have_text("cancelled")
+
+
+def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
+    page, task = scene.page, scene.submit("stay and edit", repo=repository(tmp_path))
+    scene.open("agents")
+    scene.press("Move")
+    scene.open("")
+    expect(page.locator(".move")).to_have_text("An agent moves from alice to bob")
+    scene.open("agents")
+    bars = scene.card("Timeline").locator(f'a[href$="{task.id}"]')
+    expect(bars).to_have_count(2)
+    bars.first.click()
+    expect(scene.card("Attempts").locator("strong")).to_have_text(["alice", "bob"])
+    expect(page.locator(".diff strong")).to_have_text(["<u>grüße.txt", "a.txt"])
+    expect(page.locator(".added span")).to_have_text(["+++ new", "+stay and edit"])
+    expect(page.locator(".removed span")).to_have_text(["--- old"])
+
+
+def test_drain_and_resume(scene: Scene) -> None:
+    scene.open("agents")
+    for verb, draining in (("Drain", True), ("Resume", False)):
+        scene.press(verb)
+        assert scene.alice.call("agents")["draining"] is draining
+
+
+def test_filters_and_pages_lead_to_a_task_that_says_why_it_waits(scene: Scene) -> None:
+    holder = scene.submit("stay in the way", to="bob")
+    next(iter(holder.events()))
+    page, made = scene.page, [scene.submit(f"number {number}", to="bob") for number in range(52)]
+    made[-1].cancel()
+    scene.open("tasks")
+    page.get_by_label("Filter by type").select_option("editor")
+    expect(page.get_by_role("link", name="Queued")).to_have_attribute("href", "#/tasks?type=editor&state=QUEUED")
+    page.get_by_role("link", name="Queued").click()
+    expect(page.locator("tbody a").first).to_have_text("number 50")
+    page.get_by_role("link", name="Older").click()
+    expect(page.locator("tbody a")).to_have_text(["number 0"])
+    page.locator("tbody a").click()
+    expect(page.locator("main .notice")).to_contain_text(
+        scene.alice.call("task/show", {"task": made[0].id})["reason"]
+    )
+    for task in (*made[:-1], holder):
+        task.cancel()
+
+
+def test_vote(scene: Scene) -> None:
+    proposal = scene.bob.cli("expel", "carol", "--reason", MARKUP, "--deadline", "10m").json["proposal"]
+    scene.open("proposals")
+    expect(scene.card("expel")).to_contain_text(MARKUP)
+    expect(scene.card("expel")).to_contain_text("alice: no vote yet")
+    scene.press("Reject")
+    expect(scene.card("Decided")).to_contain_text("rejected")
+    expect(scene.card("Decided")).to_contain_text(MARKUP)
+    assert scene.alice.call("decisions", {"proposal": proposal})["tally"]["reject"] == 1
+
+
+def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: Path) -> None:
+    page, text = scene.page, MARKUP + "W" * 60
+    done, failed = scene.submit(text, repo=repository(tmp_path), key=text), scene.submit(f"fail {text}")
+    scene.alice.call("shared/put", {"key": text, "value": ["<u>value", 2**63 - 1]})
+    scene.bob.put(text, "<u>value")
+    places = {
+        f"tasks/{done.id}": dict.fromkeys(["h1", "pre", "[role=log]", "[aria-label=Changes]", "dl"], text),
+        f"tasks/{failed.id}": {".notice.bad": text},
+        "": {".list": text},
+        "tasks": {"table": text},
+        "agents": {"[aria-label='Offered to you']": "gpu"},
+        "tokens": {"h1": "Tokens"},
+        "memory": {".list": text, "pre": f'"<u>value", {2**63 - 1}'},
+        "proposals": {"h1": "Proposals"},
+        "memory?space=swarms": {".list": text, "pre": "<u>value"},
+    }
+    page.set_viewport_size({"width": 360, "height": 740})
+    for view, expected in places.items():
+        scene.open(view)
+        for selector, shown in expected.items():
+            expect(page.locator(f"main {selector}").first).to_contain_text(shown)
+        assert page.locator("main :is(img, script, u)").count() == 0, view
+        assert page.evaluate("document.documentElement.scrollWidth") <= 360, view
+    page.set_viewport_size({"width": 1280, "height": 720})
+
+
+def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> None:
+    """Our commands refuse such names, and these agents have no model: so the answers are changed on their way."""
+    page = scene.page
+
+    def alter(route) -> None:
+        answer = route.fetch()
+        spent = {
+            "day_ms": time.time() // 86_400 * 86_400_000,
+            "swarm": "carol",
+            "input_tokens": 700,
+            "output_tokens": 50,
+        }
+        body = answer.text().replace('"borrowed":[]', f'"borrowed":{json.dumps([spent, spent])}')
+        body = body.replace('"carried_by":null', '"carried_by":"carol"')
+        route.fulfill(response=answer, body=re.sub(r'"(carol|editor|gpu|demo|test)"', r'"<u>\1"', body))
+
+    page.route("**/v1/**", alter)
+    scene.open("")
+    page.reload()
+    expect(page.locator(".carried").first).to_contain_text("carried by <u>carol")
+    for view, shown in (("", "<u>demo"), ("agents", "<u>editor"), ("tasks", "<u>carol"), ("tokens", "1,500 tokens")):
+        scene.open(view)
+        expect(page.locator("main")).to_contain_text(shown)
+        assert page.locator("u").count() == 0
+    expect(page.locator(".day").last).to_have_text("1,500")
+    page.unroute_all(behavior="wait")
+
+
+def test_a_redraw_keeps_focus_and_typing_and_a_reload_keeps_the_theme(scene: Scene) -> None:
+    page = scene.page
+    scene.open("memory")
+    page.get_by_label("Key prefix").press_sequentially("nothing", delay=20)
+    expect(scene.card("Keys")).to_contain_text("No key begins like that")
+    expect(page.get_by_label("Key prefix")).to_be_focused()
+    expect(page.get_by_label("Key prefix")).to_have_value("nothing")
+    light = page.evaluate("getComputedStyle(document.body).backgroundColor")
+    page.get_by_label("Switch light and dark").click()
+    page.reload()
+    expect(page.locator("body")).not_to_have_css("background-color", light)
+
+
+def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
+    page = scene.page
+    scene.open("")
+    expect(page.locator(".swarm.good")).to_have_count(3)
+    scene.carol.kill()
+    expect(page.locator(".swarm:not(.good)")).to_contain_text("carol")
+    scene.alice.kill()
+    expect(page.locator("#banner")).to_contain_text("The node is not running")
+    scene.alice.run()
+    scene.carol.run()
+    expect(page.locator("#banner")).to_be_empty()
+    expect(page.locator(".swarm.good")).to_have_count(3)
+
+
+def test_the_demo_shows_work_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
+    line = [*ZENMESH, "demo", "--web", "--swarms", "2", "--json"]
+    with subprocess.Popen(line, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as demo:
+        try:
+            said = json.loads(demo.stdout.readline())
+            conforms(said, "demo")
+            page = browser.new_page(reduced_motion="reduce")
+            page.goto(said["link"])
+            page.locator(".list a").last.click()
+            expect(page.get_by_role("log")).to_contain_text("read __init__.py")
+        finally:
+            demo.terminate()
+    assert (demo.returncode, list(tmp_path.iterdir())) == (0, [])
+    expect(page.locator("#banner")).to_contain_text("The web server does not answer")
