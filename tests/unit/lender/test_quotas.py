@@ -8,6 +8,7 @@ from mesh.protocol.agent_io import (
     PoolsChanged,
     RunUsage,
 )
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.work.commands import Drain, TaskStop
 from mesh.protocol.work.usage import GetUsage
 from tests.support.lenders import (
@@ -91,3 +92,23 @@ def test_trouble_with_the_model_pauses_the_pool_until_a_reload() -> None:
     agents.ends = lambda run: {}
     tell(town, "beta", PoolsChanged(pools=(METERED,)))
     assert ended(town, task)["state"] == "DONE"
+
+
+def test_a_snapshot_holds_all_that_the_journal_did() -> None:
+    town, agents = lenders(beta=METERED)
+    agents.ends = lambda run: {"state": bytes(32)}
+    first = submit(town, key="nightly")
+    spend(town, agents.runs[0], 400)
+    ended(town, first)
+    ask(town, "beta", Drain())
+    kinds, disk = (RecordKind.USAGE, RecordKind.KEYS, RecordKind.CONVERSATION, RecordKind.DRAIN), town["beta"].disk
+    saved = [row for service in town.node("beta").services for row in service.records() if row[0] in kinds]
+    disk.records = [row for row in disk.records if row[0] not in kinds] + saved
+    restart(town, "beta")
+    assert submit(town, continues=first["id"])["state"] == "QUEUED"
+    ask(town, "beta", Drain(undo=True))
+    town.world.run(3 * SECOND)
+    submit(town, "gamma", key="nightly")
+    _, turn, other = (run.order for run in agents.runs)
+    assert (turn.state, turn.max_tokens) == (bytes(32), 600)
+    assert other.key != "nightly"

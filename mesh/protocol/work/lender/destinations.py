@@ -1,6 +1,6 @@
 """MOVE_OFFERS: finding swarms that lend to a borrower, but not to this node.
 
-Alice and Carol both lend to Bob alone. AGENT_OFFERS tell Alice nothing of Carol's pool, yet Bob's work may move there.
+Alice and Carol both lend to Bob alone. AGENT_OFFERS tell Alice nothing of Carol's pool, yet his work may move there.
 So each node tells the members which pools it lends to named swarms, and to which.
 """
 
