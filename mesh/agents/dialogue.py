@@ -31,12 +31,14 @@ from typing import Any
 import msgspec
 import trio
 
+from mesh.agents.log import FILE_BYTES
 from mesh.agents.place import MAX_VALUE, QUIET_S, Place, is_json
 from mesh.agents.processes import READ_BYTES, Ended, Process
 from mesh.agents.run import Run
 from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, EffectDone, RunEnded, RunProgress
 
-MAX_LINE = MAX_VALUE + 4096
+MAX_RESULT = 16 << 20  # bytes, where the borrower takes it as a file: it passes through the node's memory
+AROUND_RESULT = 4096  # bytes of a line beside its result
 NOISY = 100  # lines at once: then the agent has to wait, and the node can do other things
 PROGRESS_S = 0.1  # between two reports of how far a run is
 NOTE_CHARS = 500
@@ -132,6 +134,10 @@ class Dialogue:
         """The run that it works on."""
         return self._given if self._given is not None and self._given.outcome is None else None
 
+    @property
+    def _max_result(self) -> int:
+        return MAX_RESULT if self._given is not None and self._given.order.exact_output else MAX_VALUE
+
     # what the node says
 
     def say(self, op: str, **members: object) -> None:
@@ -193,21 +199,25 @@ class Dialogue:
         self._place.changes.notify()
 
     async def _read(self, heard: bytes) -> None:
-        begun, whole = b"", False  # `whole`: the last message came without the end of its line, which may follow
+        begun = bytearray()
+        whole = False  # the last message came without the end of its line, which may follow
         part = heard or await self.process.output.receive_some()
         while part and not self.fault:
-            *lines, begun = (begun + (part.lstrip(b"\r\n") if whole else part)).split(b"\n")
-            if whole := begun.endswith(b"}") and _understood(begun)[1] is not None:
-                lines, begun = [*lines, begun], b""
+            *lines, rest = (part.lstrip(b"\r\n") if whole else part).split(b"\n")
+            if lines:
+                lines[0], begun = bytes(begun) + lines[0], bytearray()
+            begun += rest
+            if whole := begun.endswith(b"}") and len(begun) <= MAX_VALUE and _understood(bytes(begun))[1] is not None:
+                lines, begun = [*lines, bytes(begun)], bytearray()
             self._hear(lines)
             if len(lines) > NOISY:
                 await trio.sleep(QUIET_S)
-            if len(begun) > MAX_LINE:
-                self._kill(f"it wrote a line of more than {MAX_LINE} bytes: write files instead")
+            if len(begun) > (most := self._max_result + AROUND_RESULT):
+                self._kill(f"it wrote a line of more than {most} bytes: write files instead")
                 return
             part = await self.process.output.receive_some()
         if begun:
-            self._hear([begun])
+            self._hear([bytes(begun)])
 
     def _hear(self, lines: list[bytes]) -> None:
         texts: list[bytes] = []
@@ -225,7 +235,7 @@ class Dialogue:
 
     def _log(self, kind: str, data: bytes) -> None:
         if data:
-            self._place.log.write(data)
+            self._place.log.write(data[-FILE_BYTES:])
             self._show(kind, data)
 
     def _show(self, kind: str, data: bytes) -> None:
@@ -309,9 +319,9 @@ class Dialogue:
         if (run := self._ended_by(said)) is None:
             return
         value = bytes(said.value)
-        if len(value) > MAX_VALUE:
-            run.fail(f"its result has more than {MAX_VALUE} bytes: write files instead")
-        elif not is_json(value):
+        if len(value) > self._max_result:
+            run.fail(f"its result has more than {self._max_result} bytes: write files instead")
+        elif len(value) <= MAX_VALUE and not is_json(value):  # no node decodes a larger one
             run.fail("its result has a number that is out of range")
         else:
             run.end(RunEnded(run=run.order.run, value=value))

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
 from mesh.agents.live import LiveOutput
-from mesh.agents.place import MAX_ERROR, SPARE_DISK, STOP_S, Place, in_thread
+from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place, in_thread
 from mesh.agents.processes import Process
 from mesh.agents.program import TASK_SOCKET
 from mesh.protocol.agent_io import Mode, RunEnded, RunTask, RunUsage
@@ -179,6 +179,9 @@ class Run:
         space = self._place.workspace
         left_out: list[str] = []
         try:
+            if ended.value is not None and len(ended.value) > MAX_VALUE:
+                root = await in_thread(files.pack_file, "output", ended.value, self._place.host.chunks)
+                ended = replace(ended, value=b"null", output_files=root)
             if self.order.want_files:
                 made = space.task if self.returns_changes else space.out
                 ended = replace(ended, files=await in_thread(space.pack, made, left_out.append, self.caps))

@@ -37,7 +37,7 @@ def test_every_operation_of_an_agent_is_explained() -> None:
 
 def test_the_limits_are_those_of_the_code() -> None:
     assert place.MAX_VALUE == log.FILE_BYTES == 1024 * 1024
-    assert "1 MiB. Use files for more" in GUIDE
+    assert f"{dialogue.MAX_RESULT >> 20} MiB. Use files for more" in GUIDE
     assert f"the process is ended after {place.STOP_S:.0f} seconds" in GUIDE
     assert f"after {place.Backoff.FIRST_S} s, and later up to {place.Backoff.LONGEST_S:.0f} s" in GUIDE
 

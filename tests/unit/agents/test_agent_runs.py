@@ -49,6 +49,13 @@ async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_pa
         assert "more than 1048576 bytes as JSON" in (await desk.script("seq 150000")).error
 
 
+async def test_a_large_result_in_lines_travels_as_a_file(tmp_path: Path) -> None:
+    async with working(tmp_path, shell(Mode.LINES)) as desk:
+        ended = await desk.script("seq 400000", exact_output=True)
+        assert json.loads(exact(desk, ended)).split() == [str(number) for number in range(1, 400001)]
+        assert "write files instead" in (await desk.script("seq 3000000", exact_output=True)).error
+
+
 async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path) -> None:
     async with working(tmp_path, shell()) as desk:
         script = "echo warning >&2; echo 1 failed | tee report; exit 3"
