@@ -1,0 +1,97 @@
+"""Whatever lenders say about their runs, in any order: the borrower lives, each task ends, and its end is final."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from mesh.protocol.agent_io import Mode
+from mesh.protocol.work.commands import Drain, RequestAgents, TaskList, TaskStop, TaskSubmit
+from mesh.protocol.work.messages import (
+    MAX_TOKENS,
+    EffectRequest,
+    LeaseState,
+    OutputLine,
+    TaskOrder,
+    TaskOutput,
+    TaskProgress,
+    TaskResult,
+    Usage,
+)
+from tests.support.borrower import ask, batch, overhear, pool, restart, running, says, status, town_of
+from tests.support.small_swarms import Town
+from wire import cbor
+from wire.time import SECOND
+from wire.types import MessageType
+
+LENDERS = ("beta", "gamma")
+
+
+def nonsense(town: Town, rng: random.Random, order: TaskOrder) -> None:
+    """Both lenders say it, so the one that has the run is among them."""
+    pick, run = rng.choice, order.run
+    usage, root = Usage(pick((0, 7, MAX_TOKENS)), 0), pick((None, b"r" * 32))
+    elsewhere = pick(("", "nobody", *(town[name].peer for name in ("alpha", *LENDERS))))
+    result = TaskResult(
+        run, pick((None, b"1", b"{")), pick(("", "no")), pick((False, True)), usage=usage, output_files=root
+    )
+    kind, body = pick(
+        (
+            (MessageType.TASK_RESULT, result),
+            (MessageType.LEASE_STATE, LeaseState(order.lease, False, "", elsewhere)),
+            (MessageType.TASK_PROGRESS, TaskProgress(run, 5, "", usage)),
+            (MessageType.TASK_OUTPUT, TaskOutput(run, 0, pick((0, (1 << 63) - 1)), (OutputLine("", ""),))),
+            (MessageType.EFFECT, EffectRequest(run, "mail", 1, pick((False, True)))),
+        )
+    )
+    for name in LENDERS:
+        if town[name].peer in town["alpha"].links:
+            says(town, name, kind, body)
+
+
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.soak] * (seed > 3)) for seed in range(60)])
+def test_every_task_ends_once(seed: int) -> None:
+    rng = random.Random(seed)
+    town, agents = town_of(dict.fromkeys(LENDERS, (pool(count=2, mode=Mode.LINES),)))
+    world, orders, ended = town.world, overhear(town, MessageType.TASK), {}
+    agents.ends = lambda run: {"state": b"s" * 32}
+    running(town, agents, 3)
+
+    def rows() -> list[dict]:
+        found = ask(town, "alpha", TaskList())["tasks"]
+        now = {row["id"]: (row["state"], row["result"]) for row in found if row["ended_ms"]}
+        assert ended.items() <= now.items()
+        ended.update(now)
+        return found
+
+    for step in range(120):
+        order = cbor.decode_as(rng.choice(orders[-5:]), TaskOrder)
+        requests = (
+            TaskSubmit(type="indexer", retries=2, swarm=rng.choice((None, "beta")), max_tokens=99),
+            TaskSubmit(continues=order.task),
+            batch(2, f"{step}-", retries=1),
+            TaskStop(task=order.task),
+            RequestAgents(type="indexer", duration_s=20),
+        )
+        match rng.randrange(16):
+            case 0:
+                restart(town, rng.choice(("alpha", *LENDERS)))
+            case 1:
+                world.partition([town["alpha"]], [town[name] for name in LENDERS])
+                world.run(rng.choice((1, 7)) * SECOND)
+                world.heal()
+            case 2:
+                ask(town, "beta", Drain(undo=rng.random() < 0.5))
+            case 3 | 4 | 5 | 6 | 7:
+                world.ask(town["alpha"], rng.choice(requests))
+                rows()
+            case _:
+                nonsense(town, rng, order)
+        world.run(rng.choice((0, 0, 1000, SECOND)))
+    ask(town, "beta", Drain(undo=True))
+    for _ in range(40):
+        world.run(10 * SECOND * any(row["ended_ms"] is None for row in rows()))
+    assert [row for row in rows() if row["ended_ms"] is None] == []
+    world.run(SECOND)
+    assert sum(count for name, count in status(town)["work"].items() if name.startswith("tasks_")) == len(ended)
