@@ -41,6 +41,8 @@ def run(
 
 def top_of(directory: Path) -> Path:
     """Return the top of the working tree that holds `directory`."""
+    if not os.path.isdir(directory):
+        raise DirectoryError(f"{directory} is not a directory")
     return Path(_line(directory, "rev-parse", "--show-toplevel"))
 
 
