@@ -24,6 +24,7 @@ MODULES = (
     "repositories",
     "moves",
     "coding",
+    "web_page",
     "world",
 )
 
