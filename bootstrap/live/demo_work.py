@@ -17,7 +17,7 @@ from bootstrap.live.swarm import Swarm
 from zenmesh.errors import ZenmeshError
 
 PROMPTS = {"formatter": "Use double quotes in {}", "reviewer": "Find long functions in {}"}
-PACKAGES = ("json", "html", "http", "tomllib", "wsgiref", "urllib", "zoneinfo", "logging")  # of Python's library
+PACKAGES = ("json", "http", "ctypes", "wsgiref", "urllib", "dbm", "logging")  # of Python's library
 _MOVE_EVERY = 12  # turns
 _MAX_OPEN = 3  # tasks of the first swarm; each other has one
 

@@ -106,7 +106,10 @@ class App:
             self._authorize(request)
             await self._router(connection, receive, send_with_headers)
         except (HTTPException, ZenmeshError) as error:
-            await _refusal(request, error)(connection, receive, send_with_headers)
+            refusal = _refusal(request, error)
+            if request.headers.get("content-length", "0") != "0":  # unread, so the client must not send more here
+                refusal.headers["Connection"] = "close"
+            await refusal(connection, receive, send_with_headers)
         except ClientDisconnect:
             return
 
