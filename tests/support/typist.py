@@ -62,7 +62,7 @@ class Machine:
             timeout=_COMMAND_S,
         )
 
-    def start(self, text: str) -> Node:
+    def start(self, text: str, typed: str = "") -> Node:
         """Start a node."""
         words = shlex.split(text)
         home = self.directory / (words[words.index("--home") + 1] if "--home" in words else ".zenmesh")
@@ -72,10 +72,12 @@ class Machine:
                 [*self.prefix, "sh", "-c", f"exec {text}"],
                 cwd=self.directory,
                 env=self.environment,
-                stdin=subprocess.DEVNULL,
+                stdin=subprocess.PIPE,
                 stdout=out,
                 stderr=out,
             )
+        with process.stdin as keyboard:
+            keyboard.write(typed.encode())
         return Node(process, home, log)
 
 
@@ -136,7 +138,7 @@ class Typist:
         for word, meant in self._meant.items():
             text, typed = text.replace(word, meant), typed.replace(word, meant)
         if command.is_node:
-            node = machine.start(text)
+            node = machine.start(text, typed)
             self._nodes.append(node)
             self._patiently(lambda: node.serves() and self._shown(command, node.said), lambda: node.said, command)
             return
