@@ -190,7 +190,9 @@ def test_codex_calls_failures_a_success_and_the_task_is_not_done(swarms, model):
     )
     assert (costly["state"], "tokens" in costly["error"]) == ("FAILED", True)
     submit(bob, model.prompt("Hurry.", *[Raw(429)] * 20), "--type", "codex")
-    bob.wait_until(lambda _: "429" in (last_task(bob)["reason"] or ""), "the task says why it waits", TURN_S)
+    bob.wait_until(lambda _: any(one["cause"] for one in last_task(bob)["attempts"]), "an attempt ends", TURN_S)
+    waiting = last_task(bob)
+    assert (waiting["state"], "429" in str(waiting["reason"])) == ("QUEUED", True), waiting
 
 
 @pytest.mark.parametrize("api", ["anthropic", "gemini"])

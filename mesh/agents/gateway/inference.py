@@ -1,7 +1,7 @@
 """Pass the requests of one run to the model server, within its budget.
 
 Agents cannot be trusted to report that their model failed: some call it a success, others try again for minutes.
-So the gateway keeps the run's trouble itself. A later request that succeeds clears it. Trouble that will not pass
+So the gateway keeps the run's trouble itself. A retry that succeeds clears it. Trouble that will not pass
 soon ends the run, and the task can go to another lender.
 """
 
@@ -43,6 +43,7 @@ class Inference:
         self._under_way = trio.Semaphore(MAX_REQUESTS)
         self._failures = 0
         self._failed_at = float("-inf")
+        self._failed_bytes = 0  # of the largest request that failed
         self._final: Trouble | None = None
 
     async def serve(self, request: h11.Request, connection: Connection) -> None:
@@ -65,7 +66,7 @@ class Inference:
 
         def note(trouble: Trouble | None) -> None:
             if upstream.most_tokens:  # many servers cannot count tokens, and agents do without
-                self._note(trouble, began)
+                self._note(trouble, began, len(upstream.body))
 
         try:
             async with aclosing(await self._client.send(request, stream=True)) as answer:
@@ -115,18 +116,22 @@ class Inference:
         await connection.begin(answer.status_code, _passed(answer))
         await connection.write(body.replace(key, b"***") if key else body)
 
-    def _note(self, trouble: Trouble | None, began: float) -> None:
-        """Only a request that began after the last failure says whether the trouble has passed."""
+    def _note(self, trouble: Trouble | None, began: float, size: int) -> None:
+        """Agents ask for titles and the like beside their work, and such a success mends nothing. Sizes tell them
+        apart: a retry is about as large as the request that failed, and the work is much larger than a title."""
         if self._final:
             return
-        is_retry = began > self._failed_at
-        if trouble is not None:
-            self.trouble, self._failed_at = trouble, trio.current_time()
-            self._failures += is_retry
-            if self._failures >= MAX_FAILURES or trouble.retry_after_s > PATIENCE_S:
-                self._give_up(trouble)
-        elif is_retry:
-            self.trouble, self._failures = None, 0
+        is_later = began > self._failed_at
+        if trouble is None:
+            self._failures = 0
+            if size >= self._failed_bytes * (0.9 if is_later else 2):
+                self.trouble, self._failed_bytes = None, 0
+            return
+        self.trouble, self._failed_at = trouble, trio.current_time()
+        self._failed_bytes = max(size, self._failed_bytes)
+        self._failures += is_later
+        if self._failures >= MAX_FAILURES or trouble.retry_after_s > PATIENCE_S:
+            self._give_up(trouble)
 
     def _give_up(self, trouble: Trouble) -> None:
         if not self._final:

@@ -221,6 +221,19 @@ def test_an_agent_may_try_again_a_few_times(open_run, model, failures, recovers)
     assert (answers[-1].is_success, run.close() is None) == (recovers, recovers)
 
 
+def test_a_title_neither_mends_nor_spoils_the_work(open_run, model):
+    work = {**ASK, "system": "Long instructions. " * 100}
+    run = open_run()
+    model.queue.append(failure(429))
+    assert [run.http.post(CHAT, json=body).status_code for body in (work, ASK)] == [429, 200]
+    assert "429" in run.close().reason
+
+    run = open_run()
+    model.queue.extend([lambda _: Say(f"title: {run.http.post(CHAT, json=ASK).status_code}"), failure(404)])
+    assert "title: 404" in run.http.post(CHAT, json=work).text
+    assert run.close() is None
+
+
 def test_a_wrong_request_is_the_agents_own_fault(open_run, model):
     model.queue.append(failure(400, message="prompt is too long"))
     run = open_run("anthropic")
