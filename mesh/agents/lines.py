@@ -289,7 +289,7 @@ class LinesAgent:
         if failure:
             run.fail(failure, lost=True)
         elif run.order.checkpoint is not None and not run.has_files:
-            await run.restore(run.order.checkpoint)
+            await run.restore(run.order.checkpoint, with_work=not self._uses_state)
         elif run.outcome is None and run.returns_changes:
             await in_thread(self.place.workspace.save_baseline)
         while self._move is Move.FREEZING and not (run.outcome or run.reason):

@@ -100,11 +100,11 @@ class Run:
 
     # its course
 
-    async def restore(self, checkpoint: bytes) -> None:
+    async def restore(self, checkpoint: bytes, *, with_work: bool) -> None:
         """Fill the directories with what the agent left elsewhere. No process lives."""
         try:
             await in_thread(self._check_room, checkpoint)
-            await in_thread(self._place.workspace.restore, checkpoint)
+            await in_thread(partial(self._place.workspace.restore, checkpoint, with_work=with_work))
             self.has_files = True
         except (ZenmeshError, OSError) as error:
             self.cannot_begin(error)

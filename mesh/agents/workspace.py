@@ -105,12 +105,14 @@ class Workspace:
             directory.rmdir()
         self._next.rename(self.top)
 
-    def restore(self, root: bytes) -> None:
+    def restore(self, root: bytes, *, with_work: bool) -> None:
         """Put in place what an agent left elsewhere. If it brings its `work`, this agent's own steps aside."""
         self.reset()
         _make(self._arriving)
         files.restore(root, self._store, self._arriving)
-        if _is(stat.S_ISDIR, self._arriving / self.work.name):
+        if not with_work:
+            self._trash.take(self._arriving / self.work.name)
+        elif _is(stat.S_ISDIR, self._arriving / self.work.name):
             self.work.rename(self._host)
             self.has_guest = True
         for directory in (self.work, *self._of_task):

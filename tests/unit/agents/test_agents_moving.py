@@ -153,6 +153,13 @@ async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, 
         assert await said_by(desk, "test-1", "ls; ls $STATE") == ["source"]
 
 
+async def test_an_agent_that_says_state_takes_no_working_directory_of_others(tmp_path: Path) -> None:
+    (tmp_path / "brought" / "work" / "planted").mkdir(parents=True)
+    code = SPEAKER.replace("version=1", "state=True") + SCRIPTS
+    async with working(tmp_path, python(code, mode=Mode.LINES)) as desk:
+        assert await desk.result("test-1", ["", "ls"], checkpoint=files.pack(tmp_path / "brought", desk.chunks)) == []
+
+
 async def test_the_hosts_files_are_back_after_a_node_stopped_under_a_guest(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(SCRIPTS, count=2)) as desk:
         await said_by(desk, "test-2", "touch host")
