@@ -6,6 +6,7 @@ from typing import TypedDict
 
 import msgspec
 
+from wire.text import clean
 from zenmesh import Client
 from zenmesh.errors import UsageError
 
@@ -20,10 +21,11 @@ class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Diff(TypedDict):
-    """A patch in git's format. `truncated` says that it was cut at 1 MiB."""
+    """A patch in git's format. `truncated` says that it was cut at 1 MiB; `warnings` name what was left out."""
 
     diff: str
     truncated: bool
+    warnings: list[str]
 
 
 def diff(node: Client, body: bytes) -> Diff:
@@ -32,5 +34,11 @@ def diff(node: Client, body: bytes) -> Diff:
         request = msgspec.json.decode(body, type=GetDiff)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise UsageError(f'{OPERATION} takes {{"task": ID}}: {error}') from None
-    patch = node.task(request.task).diff()
-    return {"diff": patch[:MAX_DIFF].decode(errors="replace"), "truncated": len(patch) > MAX_DIFF}
+    warnings: list[str] = []
+    patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff()
+    whole_lines = patch[: patch.rfind(b"\n", 0, MAX_DIFF) + 1]
+    return {
+        "diff": whole_lines.decode(errors="replace"),
+        "truncated": len(patch) > MAX_DIFF,
+        "warnings": [clean(warning) for warning in warnings],
+    }

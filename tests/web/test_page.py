@@ -37,6 +37,7 @@ def edit(task):
         raise Failed(task.input)
     (task.dir / "a.txt").write_text(f"same\\n{task.input}\\n")
     (task.dir / "<u>grüße.txt").write_text("++ new\\n")
+    (task.dir / "outward").symlink_to("../elsewhere")
     return f"did {task.input}"
 
 edit.run()
@@ -145,6 +146,7 @@ def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
     expect(page.locator(".diff strong")).to_have_text(["<u>grüße.txt", "a.txt"])
     expect(page.locator(".added span")).to_have_text(["+++ new", "+stay and edit"])
     expect(page.locator(".removed span")).to_have_text(["--- old"])
+    expect(page.locator(".notice.warn")).to_contain_text("outward")
 
 
 def test_drain_and_resume(scene: Scene) -> None:
@@ -225,6 +227,7 @@ def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> No
         }
         body = answer.text().replace('"borrowed":[]', f'"borrowed":{json.dumps([spent, spent])}')
         body = body.replace('"carried_by":null', '"carried_by":"carol"')
+        body = re.sub(r'"health":{[^}]*}', '"health":null', body)  # as under the creator's rule
         route.fulfill(response=answer, body=re.sub(r'"(carol|editor|gpu|demo|test)"', r'"<u>\1"', body))
 
     page.route("**/v1/**", alter)
@@ -250,6 +253,21 @@ def test_a_redraw_keeps_focus_and_typing_and_a_reload_keeps_the_theme(scene: Sce
     page.get_by_label("Switch light and dark").click()
     page.reload()
     expect(page.locator("body")).not_to_have_css("background-color", light)
+
+
+def test_a_browser_with_a_certificate_gets_the_scope_of_its_grant(
+    scene: Scene, browser: Browser, tmp_path: Path
+) -> None:
+    file, url = tmp_path / "guest.pem", scene.url.replace("http:", "https:")
+    scene.alice.cli("access", "grant", "guest", "--scope", "read", "--out", str(file))
+    certificate = {"origin": url, "certPath": file, "keyPath": file}
+    with browser.new_page(client_certificates=[certificate], ignore_https_errors=True) as page:
+        page.goto(f"{url}/login")
+        page.get_by_role("link", name="Agents").click()
+        expect(page.get_by_role("region", name="Your agents")).to_contain_text("editor-1")
+        expect(page.get_by_role("button", name=re.compile("New task|Drain"))).to_have_count(0)
+        scene.alice.cli("access", "revoke", "guest")
+        expect(page.locator("#banner")).to_contain_text("You are logged out")
 
 
 def test_lose_another_node_and_then_the_own(scene: Scene) -> None:

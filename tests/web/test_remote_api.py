@@ -147,7 +147,8 @@ def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path
 
 def test_the_table_names_real_operations_and_keeps_the_local_ones_out() -> None:
     assert set(SCOPES) <= OPERATIONS
-    assert not {"reload", "invite", "join", "leave", "renew", "takeover/request", "takeover/submit"} & set(SCOPES)
+    local = {"agents/reload", "invite", "join", "leave", "renew", "takeover/request", "takeover/submit"}
+    assert local <= OPERATIONS - set(SCOPES)
     assert {SCOPES[name] for name in ("vote", "propose", "admit", "migrate", "drain")} == {Scope.ADMIN}
     assert {SCOPES[name] for name in ("task/submit", "task/cancel", "task/rm", "shared/put")} == {Scope.TASKS}
 
@@ -177,6 +178,15 @@ def test_a_name_that_is_granted_again_does_not_revive_its_old_file(server: Serve
         server.grant("again")
         with pytest.raises(Rejected, match="revoked"):
             node.call("status")
+
+
+def test_an_archive_brings_no_grant_back(tmp_path: Path) -> None:
+    cli = machine(tmp_path, "alpha")
+    cli.json("access", "grant", "ci", "--scope", "read", "--out", str(tmp_path / "ci.pem"))
+    cli.json("home", "export", str(tmp_path / "alpha.tar"))
+    restored = Machine(HomeFiles(tmp_path / "restored"))
+    restored.json("home", "restore", str(tmp_path / "alpha.tar"))
+    assert restored.json("access", "list") == {"grants": []}
 
 
 def test_wrong_credentials_are_named(server: Server, tmp_path: Path) -> None:
@@ -287,6 +297,11 @@ def test_commands_work_without_a_home_and_carry_files(server: Server, tmp_path: 
         processes.zenmesh(*line, env=env, launch=subprocess.Popen)
     assert (repo / "a.txt").read_text() == text.upper()
     assert server.node.get("k") == {"alpha": 7}
+    with zenmesh.connect(server.site.api, credentials=file) as node:
+        (task,) = node.call("task/list", {"type": "upper"})["tasks"]
+        shown = node.call(diffs.OPERATION, {"task": task["id"]})
+    assert shown["truncated"]
+    assert shown["diff"].endswith("\n")
 
 
 def test_a_wait_outlives_its_token_and_the_server(server: Server) -> None:

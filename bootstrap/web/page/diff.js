@@ -59,6 +59,13 @@ function fileBlock({ name, notes, rows }) {
         " ",
         h("b.bad", {}, `−${count("removed")}`),
     );
-    const summary = h("summary", {}, counts, h("strong", {}, visible(name)), " ", muted(notes.join(", ")));
+    const summary = h(
+        "summary",
+        {},
+        rows.length > 0 && counts,
+        h("strong", {}, visible(name)),
+        " ",
+        muted(notes.join(", ")),
+    );
     return h("details.diff", { open: true }, summary, rows.map(line));
 }

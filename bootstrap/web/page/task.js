@@ -23,7 +23,9 @@ export async function task({ id, memo }) {
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
         task.state === "QUEUED" && notice("warn", "Why it waits:", task.reason ?? "it is looking for an agent"),
         task.state === "FAILED" && notice("bad", "Why it failed:", task.error),
-        task.warnings?.map((warning) => notice("warn", "Warning.", warning)),
+        [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])].map((warning) =>
+            notice("warn", "Warning.", warning),
+        ),
         h(
             "div.split.top-aligned",
             {},
