@@ -146,7 +146,7 @@ def join(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Ask to be admitted. At once if the node runs, else when it starts."""
+    """Ask to join a federation. At once if the node runs, else when it starts."""
     from bootstrap.identity.founding import check_join, keep_join
     from mesh.runtime import clock
 
@@ -224,7 +224,7 @@ def discover(
     patience: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to listen.")] = "3s",
     as_json: JsonOption = False,
 ) -> None:
-    """Who is on this LAN: federations, swarms, addresses. Needs no home and no node."""
+    """List the federations and swarms on this LAN. Needs no home and no node."""
     import trio
 
     from bootstrap.client.lan_discover import discover as look

@@ -47,7 +47,7 @@ def propose(
 
 
 def proposals(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show what is open, and how the ballots stand."""
+    """Show open proposals and their votes."""
     client = client_to(home)
     hand_over(client.call("proposals"), as_json, lambda result: _show_proposals(result, names_in(client)))
 

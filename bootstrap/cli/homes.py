@@ -99,7 +99,7 @@ def recover(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Let the swarm speak again, in a new term. After a lost or restored disk, or a stolen queen key."""
+    """Replace the queen key after a restore or a theft. The swarm begins a new term."""
     if not new_term:
         raise UsageError(
             "recovering takes --new-term: the swarm gets a new queen key, the old one is shut out for ever"
@@ -174,7 +174,7 @@ def _show_restore(result: Result) -> None:
 
 
 def version(as_json: JsonOption = False) -> None:
-    """Which zenmesh this is."""
+    """Show the version of zenmesh."""
     from platform import python_version
 
     from bootstrap.home.format import FORMAT

@@ -23,7 +23,7 @@ Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Why; the 
 
 
 def members(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show who belongs and who did, and how each is. What each weighs, too, and what can be decided."""
+    """Show present and former members, with their health. What each weighs, too, and what can be decided."""
     hand_over(ask(home, "members"), as_json, _show_members)
 
 

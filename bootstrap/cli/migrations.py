@@ -28,7 +28,7 @@ def migrate(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Move an agent's task, or its last conversation, to another swarm."""
+    """Move an agent's task or last conversation to another swarm."""
     result = ask(home, "migrate", {"agent": agent} | ({} if to is None else {"swarm": to}))
     while wait and result["state"] == "MOVING":  # for hours, if there is much to copy
         time.sleep(LOOK_S)

@@ -42,7 +42,7 @@ def run(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Be the node of this home, in the foreground. SIGTERM or Ctrl-C ends it."""
+    """Run the node in the foreground. SIGTERM or Ctrl-C ends it."""
     from bootstrap.cli.node_process import Order, become_node
 
     options = RunOptions(
@@ -63,7 +63,7 @@ def status(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the state of this node, or with --all of the whole federation."""
+    """Show the state of this node. With --all, that of the whole federation."""
     result = ask(home, "status")
     if everyone:
         result["federation"] = ask(home, "federation/status", {"wait_s": _ANSWERS_S})
@@ -71,7 +71,7 @@ def status(
 
 
 def peers(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show links, and whom the node tries to reach. Each with what came of it."""
+    """Show connections to other nodes, and why some fail."""
     hand_over(ask(home, "peers"), as_json, lambda result: show_peers(result["peers"]))
 
 
