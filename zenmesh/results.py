@@ -619,6 +619,12 @@ class Capabilities(TypedDict):
     memory_available: Annotated[int, _doc("bytes")]
 
 
+class Announced(TypedDict):
+    """The node tells the members these capabilities."""
+
+    ends_ms: Annotated[int, _doc("it goes back to the configured ones then")]
+
+
 class MemberStatus(_Member):
     """A member, as this node sees it."""
 
@@ -850,6 +856,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "decisions": (Decisions, ProvenDecision),
     "status": (Status,),
     "federation/status": (FederationStatus,),
+    "announce": (Announced,),
     "peers": (Peers,),
     "members": (Members,),
     "invite": (Invitation,),

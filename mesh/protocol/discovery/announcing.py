@@ -18,30 +18,50 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
+from typing import Annotated
 
+from msgspec import Meta
+
+from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import (
     HeartbeatReceived,
     Refuted,
     SigningChanged,
 )
-from mesh.protocol.core.service import Gossip, OnNotice, Service
+from mesh.protocol.core.service import Gossip, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Publish
 from mesh.protocol.events import AddressesChanged
-from mesh.protocol.messages import Discovery, Heartbeat
+from mesh.protocol.messages import Capabilities, Discovery, Heartbeat
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
 from mesh.protocol.topics import state_topic
 from wire import cbor, cose
 from wire.errors import BadSignature, Offence, ProtocolViolation, RemoteError
 from wire.ids import ZERO_DIGEST, PeerId, SwarmId
-from wire.time import Instant
+from wire.time import Instant, seconds
 from wire.types import REGISTRY, Channel, ContentType, MessageType
 
 FUTURE_TOLERANCE_MS = 5_000
 _P2P = "/p2p/"
 MAX_HELD = 64
 _TWICE = 256  # bodies kept: what is judged before it is relayed is read again at once, where it is booked
+ANNOUNCED_FOR = seconds(60)
+_GATHER = seconds(3)  # changes within this time go out as one DISCOVERY
+_Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
+
+
+@operation("announce")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Announce(ServiceOperation):
+    """For the next 60 s, tell the members these workers and this load instead of the configured ones.
+
+    It is for a runtime beside the node, such as a hive. It lends nothing.
+    """
+
+    worker_types: Annotated[tuple[_Label, ...], Meta(max_length=64)]
+    max_workers: Annotated[int, Meta(ge=0, le=1_000_000)]
+    current_load: Annotated[float, Meta(ge=0, le=1)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +77,7 @@ class Announcing(Service):
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self.capabilities = context.config.capabilities
         self.announcements: dict[SwarmId, Announcement] = {}
         self.heartbeats: dict[SwarmId, Heartbeat] = {}
         self._next_announce: Instant = context.started
@@ -79,6 +100,9 @@ class Announcing(Service):
             MessageType.HEARTBEAT: Gossip(partial(self.verify, MessageType.HEARTBEAT), self.on_heartbeat),
         }
 
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {Announce: self._on_announce}
+
     def notices(self) -> Mapping[type, OnNotice]:
         return {
             AddressesChanged: self._moved,
@@ -87,6 +111,19 @@ class Announcing(Service):
         }
 
     # speaking
+
+    def _on_announce(self, request_id: int, command: Announce, now: Instant, out: Outbox) -> None:
+        configured, load = self._context.config.capabilities, round(1000 * command.current_load)
+        given = Capabilities(command.worker_types, command.max_workers, load, configured.memory_available)
+        self._set_capabilities(given, now, out)
+        self._context.timers.set("announced", now + ANNOUNCED_FOR, partial(self._set_capabilities, configured))
+        out.reply(request_id, Success(result={"ends_ms": self._context.wall_ms(now + ANNOUNCED_FOR)}))
+
+    def _set_capabilities(self, capabilities: Capabilities, now: Instant, out: Outbox) -> None:
+        if capabilities != self.capabilities:
+            self.capabilities = capabilities
+            self._next_announce = min(self._next_announce, now + _GATHER)
+            self._set_timers()
 
     def _moved(self, event: AddressesChanged, now: Instant, out: Outbox) -> None:
         self._context.addresses = event.addresses
@@ -245,7 +282,7 @@ class Announcing(Service):
             term=context.me.term,
             project_id=context.me.project,
             addresses=tuple(f"{address}{_P2P}{context.me.peer}" for address in context.addresses[:16]),
-            capabilities=context.config.capabilities,
+            capabilities=self.capabilities,
             timestamp_ms=context.wall_ms(now),
         )
 
@@ -264,7 +301,7 @@ class Announcing(Service):
             view=0,
             head=head.hash if head else ZERO_DIGEST,
             state_root=context.replica.root(),
-            load_permille=context.config.capabilities.current_load_permille,
+            load_permille=self.capabilities.current_load_permille,
             chain_head=context.chain.head_hash,
         )
 
