@@ -124,6 +124,7 @@ COMMANDS = _Commands(
         "chaos canaries": "chaos_hunts.canaries",
         "chaos twins": "chaos_twins.twins",
         "chaos live": "chaos_live.live",
+        "hive attach": "hive.attach",
         "mcp": "mcp_server.mcp",
         "demo": "demo.demo",
         "version": "homes.version",
@@ -132,6 +133,7 @@ COMMANDS = _Commands(
 
 GROUPS = {
     "access": "Let programs on other hosts use this node.",
+    "hive": "Connect a Hive Mind of claude-flow or ruflo.",
     "migration": "List, show and cancel moves of agents.",
     "task": "Submit tasks, follow them, and get their results.",
     "federation": "Found a federation, admit swarms, hand out its genesis.",

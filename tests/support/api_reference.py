@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
+from bootstrap.cli.hive import Attached
 from bootstrap.cli.lend_change import Lent
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
@@ -84,6 +85,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task list": (results.TaskList,),
     "task logs": (results.TaskLog,),
     "agents": (results.Agents,),
+    "hive attach": (Attached,),
     "lend": (Lent,),
     "reload": (results.Reloaded,),
     "leases": (results.Leases,),

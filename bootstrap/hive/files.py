@@ -1,0 +1,95 @@
+"""Careful access to a hive's files. Its own programs use them at the same time, and know nothing of the bridge."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from zenmesh import Busy, UsageError
+
+T = TypeVar("T")
+_LOCK_WAIT_S = 2
+
+
+class UnknownSchema(UsageError):
+    """The bridge does not know this file's format, and does not write to it."""
+
+    def __init__(self, path: Path, problem: object) -> None:
+        super().__init__(f"unknown schema in {path}: {problem}. zenmesh knows claude-flow 2 and ruflo 3")
+
+
+@contextmanager
+def database(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open an existing database for a short time.
+
+    Readers open it for writing too: only then does SQLite remove the `-wal` file when it closes. Without its native
+    addon, ruflo refuses to work while that file exists.
+    """
+    try:
+        with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True, timeout=_LOCK_WAIT_S)) as db, db:
+            db.text_factory = lambda raw: raw.decode(errors="replace")
+            yield db
+    except sqlite3.OperationalError as error:
+        raise Busy(f"{path}: {error}") from None
+    except sqlite3.DatabaseError as error:
+        raise UnknownSchema(path, error) from None
+
+
+def has_table(db: sqlite3.Connection, path: Path, table: str, columns: str) -> bool:
+    """Return False if there is no such table. Raises UnknownSchema if it lacks one of `columns`."""
+    found = [name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,))]
+    if found and (missing := [name for name in columns.split() if name not in found]):
+        raise UnknownSchema(path, f"the table {table} has no column {', '.join(missing)}")
+    return bool(found)
+
+
+def read_bytes(path: Path) -> bytes | None:
+    """Return None if there is no such file."""
+    return path.read_bytes() if path.is_file() else None
+
+
+def parse(path: Path, raw: bytes | None, kind: type[T]) -> T:
+    """Decode a JSON file. A missing file counts as `{}`."""
+    try:
+        return msgspec.json.decode("{}" if raw is None else raw.decode("utf-8-sig"), type=kind)
+    except msgspec.ValidationError as error:
+        raise UnknownSchema(path, error) from None
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise Busy(f"{path} is being written, or is damaged: {error}") from None
+
+
+def read_json(path: Path, kind: type[T]) -> T:
+    """Read and `parse` a file."""
+    return parse(path, read_bytes(path), kind)
+
+
+def replace_if_unchanged(path: Path, old: bytes | None, new: bytes) -> None:
+    """Replace a file that claude-flow rewrites in place and without a lock. If both write, claude-flow wins.
+
+    The old file keeps a second name during the swap. If a write to it began meanwhile, it gets its place back.
+    """
+    path = path.resolve()
+    path.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".zenmesh-") as scratch:
+        ours, theirs = Path(scratch, "new"), Path(scratch, "old")
+        with ours.open("wb") as file:
+            file.write(new)
+            file.flush()
+            os.fsync(file.fileno())
+        if old is None:
+            os.link(ours, path)  # fails if it exists by now
+            return
+        shutil.copymode(path, ours)
+        os.link(path, theirs)
+        if theirs.read_bytes() == old:
+            ours.replace(path)
+            if theirs.read_bytes() != old:
+                theirs.replace(path)
