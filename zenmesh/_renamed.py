@@ -175,6 +175,10 @@ NAMES = {
     "mesh.protocol.governance.evidence_pool": {"Docket": "EvidencePool"},
     "mesh.protocol.governance.replica_driver": {"Deciding": "ReplicaDriver"},
     "mesh.protocol.governance.vote_recovery": {"Reminding": "VoteRecovery"},
+    "mesh.protocol.members.admission": {
+        "append": "mesh.protocol.legacy.creator_rule.append",
+        "MOST_OPEN": "mesh.protocol.members.queens_rule.MOST_OPEN",
+    },
     "mesh.protocol.node.services": {"Services": "mesh.protocol.node.registry.Services"},
     "mesh.protocol.peers.addresses": {"Places": "KnownAddresses"},
     "mesh.protocol.peers.rate_limit": {"Allowance": "RateLimit"},

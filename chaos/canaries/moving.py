@@ -7,11 +7,12 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from msgspec import structs
+
 from chaos.canaries.voting import Hasty
 from chaos.rules import Rules
 from chaos.shelf import Shelf
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.work.migration_messages import MoveHandoff
 from mesh.protocol.work.migration_target import Arrivals
 from mesh.storage.chunks import MissingChunk
 from mesh.storage.store import Recovered
@@ -34,11 +35,12 @@ class Eager(Rules):
         arrivals: Any = process.node.services.find(Arrivals)
 
         def start(arrival: Any, now: int) -> None:
-            request = arrival.request
-            handoff = MoveHandoff(move=request.move, root=arrival.root, epoch=request.lease.epoch + 1)
-            arrivals._context.timers.set(
-                "eager", now + 1, lambda then, out: arrivals._on_handoff(arrival.source, handoff, then, out)
-            )
+            def take(then: int, out: Any) -> None:
+                if arrival.request.move in arrivals._arrivals and not arrival.ours:
+                    staged = structs.replace(arrival.staged, epoch=arrival.request.lease.epoch + 1)
+                    arrivals._take(arrival, staged, then, out)
+
+            arrivals._context.timers.set("eager", now + 1, take)
 
         arrivals._ask_later = start
 
