@@ -51,7 +51,7 @@ def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         borrower, *lenders = federation.form("alpha", "beta", "gamma", agents=dict.fromkeys(("beta", "gamma"), pool))
         borrower.wait_until(lambda _: _free(borrower) == len(lenders), "agents are free")
-        pauses = [_pause(borrower, lenders) for _ in range(MOVES)]
+        pauses = [move(borrower, lenders) for _ in range(MOVES)]
     typical, longest = median(pauses), max(pauses)
     yield Figure(
         name=f"pause of an agent that moves with {FILES // MIB} MiB",
@@ -62,10 +62,10 @@ def run() -> Iterator[Figure]:
 
 
 def _free(borrower: Home) -> int:
-    return sum(offer["free"] for offer in borrower.call("agents")["offers"])
+    return sum(offer["free"] for offer in borrower.call("agents")["offers"] if offer["type"] == "worker")
 
 
-def _pause(borrower: Home, lenders: list[Home]) -> float:
+def move(borrower: Home, lenders: list[Home]) -> float:
     """Have an agent move in the middle of its work; seconds from its last step here to the first one there."""
     borrower.wait_until(lambda _: _free(borrower) == len(lenders), "agents are free")
     task = borrower.call("task/submit", {"type": "worker"})["id"]
