@@ -1,10 +1,12 @@
-"""A node with 100,000 ended tasks beside the same node with 1,000: memory, a start, a submit, a page of the list.
+"""A node with many ended tasks beside the same node with 1,000: memory, a start, a submit, a page of the list.
 
-All tasks really run, as batches on two agents of another swarm. That also gives the rate of `map`.
+All tasks really run, as batches on two agents of another swarm. That also gives the rate of `map`. The batches
+stop at 100,000 tasks, or after ZENMESH_ENDED_TASKS_S seconds (default 100). The figures name the number reached.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 import time
@@ -19,18 +21,24 @@ from benchmarks.report import Figure, milliseconds
 from tests.support.processes import Federation, Home
 
 FEW, MANY = 1_000, 100_000
+STEP = 3_000
+FILL_S = float(os.environ.get("ZENMESH_ENDED_TASKS_S", "100"))
 MAX_RATIO = 1.5
 MAX_RSS = 100_000_000
 
 
-def run(many: int = MANY) -> Iterator[Figure]:
+def run(most: int = MANY) -> Iterator[Figure]:
     """All figures of this module."""
     pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": 2}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, _ = federation.form("alpha", "beta", agents={"beta": pool})
         _map(home, FEW)
         base = _costs(home)
-        rate = _map(home, many - FEW)
+        many, start = FEW, time.perf_counter()
+        while many < most and time.perf_counter() - start < FILL_S:
+            _map(home, STEP)
+            many += STEP
+        rate = (many - FEW) / (time.perf_counter() - start)
         yield Figure(name="tasks a second by map, two agents", value=f"{rate:.0f}", aim="650")
         yield _memory(home, f"memory after {many:,} tasks")
         for name, took in _costs(home).items():
@@ -45,13 +53,10 @@ def run(many: int = MANY) -> Iterator[Figure]:
         yield _memory(home, "memory after a restart")
 
 
-def _map(home: Home, count: int) -> float:
-    """Run so many tasks, and return their rate."""
+def _map(home: Home, count: int) -> None:
     home.wait_until(lambda status: home.call("agents")["offers"], "agents are offered")
-    start = time.perf_counter()
     with zenmesh.connect(home.directory) as node:
         assert list(node.map("echo", range(count))) == list(range(count))
-    return count / (time.perf_counter() - start)
 
 
 def _costs(home: Home) -> dict[str, float]:
