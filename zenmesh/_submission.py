@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Literal, TypedDict
 
+from zenmesh._keys import RANDOM_BYTES, default_key
 from zenmesh._session import Session, encode, given
 from zenmesh._target import StrPath
 from zenmesh.errors import UsageError
@@ -42,7 +43,7 @@ class TaskOptions(TypedDict, total=False):
 
 def new_key() -> str:
     """Return a key that no task has. It makes a submission safe to repeat when its answer is lost."""
-    return os.urandom(16).hex()
+    return default_key(os.urandom(RANDOM_BYTES))
 
 
 def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None = None) -> dict[str, object]:

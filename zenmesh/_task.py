@@ -109,6 +109,8 @@ class Task:
         """As `output`, in pieces: for output that does not fit in memory."""
         self.wait(timeout)
         found = self._session.retry("task/output", {"task": self.id})
+        for warning in found["warnings"]:
+            self._session.warn(warning)
         if found["output_files"]:
             from zenmesh.files import read_file
 

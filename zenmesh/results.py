@@ -94,6 +94,7 @@ class TaskOutput(TypedDict):
     id: str
     output: Annotated[str | None, _doc("in base64")]
     output_files: Annotated[str | None, _doc("for large output: root of a directory with the file `output`")]
+    warnings: list[str]
 
 
 class TaskEvent(TypedDict):

@@ -16,6 +16,7 @@ from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import Service
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.borrower.offers import Offers, Want
@@ -270,7 +271,7 @@ class Tasks(Service):
         task.attempt, task.on, task.epoch = task.attempt + 1, loan.lease.id, 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
-        task.warning = self._offers.warning(want_of(task), [loan.lender]) or task.warning
+        task.warning = self._offers.warning(task, [loan.lender]) or task.warning
         self.borrowing.start(loan, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
@@ -363,6 +364,7 @@ class Tasks(Service):
             self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
         else:
             _keep_result(task, stay, result)
+            task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
             self._end(task, TaskState.DONE if good else TaskState.FAILED, result.error, now, out)
         if loan is not None:
             self._free(loan, now, out, reuse=current and not result.lost, others_wait=result.others_wait)

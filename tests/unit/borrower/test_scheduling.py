@@ -11,13 +11,14 @@ from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command, PeerDown
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrowing import Borrowing
-from mesh.protocol.work.commands import ReleaseAgent, RequestAgents, TaskList, TaskSubmit, TaskWaitMany
+from mesh.protocol.work.commands import ReleaseAgent, RequestAgents, TaskGetOutput, TaskList, TaskSubmit, TaskWaitMany
 from mesh.protocol.work.messages import LeaseRequest
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, submit, town_of, wait
 from tests.support.small_swarms import Town
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh._submission import new_key
 
 
 def pauses_ms(task: dict) -> list[int]:
@@ -219,3 +220,17 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
     )
     assert "beta is too old to honour --to" in submit(town, swarm="beta")["warnings"][0]
     assert submit(town, swarm="gamma")["warnings"] == []
+    for swarm, old in (("beta", True), ("gamma", False)):
+        output = ask(town, "alpha", TaskGetOutput(task=submit(town, swarm=swarm, wait_s=30)["id"]))
+        assert ("too old to send exact output" in str(output["warnings"])) == old
+        assert ("to report deleted files" in str(submit(town, swarm=swarm, files="ab" * 32)["warnings"])) == old
+
+
+def test_the_key_that_a_client_draws_is_the_id_and_can_be_repeated() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    key, failing = new_key(), new_key()
+    assert [submit(town, key=key, wait_s=5)["id"] for _ in range(2)] == [key, key]
+    assert len(agents.runs) == 1
+    assert submit(town, key="0" * 32, wait_s=5)["id"] != "0" * 32
+    agents.fails = lambda run: "no paper"
+    assert [submit(town, key=failing, wait_s=5)["id"] == failing for _ in range(2)] == [True, False]

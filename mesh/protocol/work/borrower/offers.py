@@ -17,6 +17,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import Offer
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
@@ -215,12 +216,19 @@ class Offers:
         message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
         return Failure(kind=FailureKind.REJECTED, message=self._too_old(want) or message)
 
-    def warning(self, want: Want, lenders: Iterable[PeerId]) -> str:
-        """Name the lenders that could pass a task on against its demands."""
-        old = [peer for peer in lenders if not self._direct.knows(peer, Feature.PERMITS)]
-        if not old or (not want.swarms and want.budget_milli is None):
-            return ""
-        return f"the zenmesh of {self._names(old)} is too old to honour --to and --budget when it moves an agent"
+    def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:
+        """Name the lenders that would take the task, but are too old for a part of it."""
+        lacks = {}
+        if task.swarms or task.budget_milli is not None:
+            lacks[Feature.PERMITS] = "honour --to and --budget when it moves an agent"
+        if task.files is not None:
+            lacks[Feature.REPOSITORIES] = "keep the modes and times of files, or to report deleted files"
+        peers = list(lenders)
+        return "; ".join(
+            f"the zenmesh of {self._names(old)} is too old to {what}"
+            for feature, what in lacks.items()
+            if (old := [peer for peer in peers if not self._direct.knows(peer, feature)])
+        )
 
     def _away_with(self, want: Want) -> list[PeerId]:
         """Members that offered such agents, and may come back."""

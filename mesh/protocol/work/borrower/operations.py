@@ -144,10 +144,12 @@ class TaskOperations(Service):
             raise Refused(FailureKind.REJECTED, f"task {short} has not ended: `zenmesh task wait {short}`")
         if root is not None and not self._store.has_files(task, now):
             raise Refused(FailureKind.FAILED, f"the output of task {short} is gone: large output is kept for 7 days")
+        inexact = f"the zenmesh of {task.at} is too old to send exact output: this may differ from what was printed"
         result = {
             "id": task.id,
             "output": b64encode(output_of(task)).decode() if root is None else None,
             "output_files": None if root is None else root.hex(),
+            "warnings": [inexact] if task.value_only else [],
         }
         self._answers.reply(request_id, result, now, out)
 

@@ -24,6 +24,7 @@ from mesh.protocol.work.tasks import Tasks
 from wire.ids import sha256
 from wire.time import SECOND, Instant
 from wire.types import MIB
+from zenmesh._keys import is_default_key
 
 MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
@@ -82,6 +83,8 @@ class Submission(Service):
         for item in items:
             task = self._task(draft, item, parent)
             known = None if item.key is None else new.get(task.key) or self._store.with_key(task.key)
+            if known is None and is_default_key(task.key):
+                task.id = task.key
             if known is None or known.state in _REPEATABLE:
                 task.reuses_key = known is not None
                 known = new[task.key] = task
@@ -166,7 +169,7 @@ class Submission(Service):
         if not first.keeper:  # else only the keeper knows where the conversation can go on
             _refuse(self._offers.refusal(want, now))
         self._check_room(tasks)
-        warning = self._offers.warning(want, (peer for peer, _ in self._offers.matching(want)))
+        warning = self._offers.warning(first, (peer for peer, _ in self._offers.matching(want)))
         for task in tasks:
             task.warning = task.warning or warning
 

@@ -124,6 +124,7 @@ class Task(Struct, array_like=True, kw_only=True):
     permille: Natural = 0  # the last progress of a task that has ended
     note: str = ""
     files_known: bool = True  # earlier versions forgot `files` when a task ended
+    value_only: bool = False  # its lender was too old to send the exact output
 
     @property
     def ended(self) -> bool:
