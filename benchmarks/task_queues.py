@@ -1,0 +1,67 @@
+"""Tasks that return their input, on zenmesh and on three task queues: one client, two workers, one machine.
+
+zenmesh runs them on another swarm's agents. It and Celery (on Redis, with an fsync for each write) keep every task
+and result on disk. Dask and Ray keep them in memory. Each ratio is zenmesh's time over the other's.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import zenmesh
+from benchmarks import other_queues
+from benchmarks.lending import ECHO
+from benchmarks.other_queues import BATCH, WORKERS, Times, measure
+from benchmarks.report import Figure, milliseconds
+from tests.support import pypi
+from tests.support.loopback import loopback_only
+from tests.support.processes import Federation
+
+PINS = "celery==5.7.0", "redis==8.2.1", "dask==2026.11.0", "distributed==2026.11.0"
+NEEDS = {"Celery": ("bwrap", "redis-server"), "Dask": ("bwrap",), "Ray": ("bwrap",)}
+PATIENCE_S = 300
+
+
+def run(batch: int = BATCH) -> Iterator[Figure]:
+    """All figures of this module."""
+    ours = _zenmesh(batch)
+    yield Figure(name="one task, p50", value=milliseconds(ours.one_s), aim="sooner than Celery")
+    yield Figure(name=f"a batch of {batch:,}", value=f"{batch / ours.batch_s:.0f} tasks/s", aim="faster than Ray")
+    for name, programs in NEEDS.items():
+        if missing := [program for program in programs if not shutil.which(program)]:
+            yield Figure(name=f"beside {name}", value=f"needs {', '.join(missing)}")
+            continue
+        one_s, batch_s = _other(name, batch)
+        yield Figure(name=f"one task, beside {name}'s", value=milliseconds(one_s), ratio=ours.one_s / one_s)
+        rate = f"{batch / batch_s:.0f} tasks/s"
+        yield Figure(name=f"the batch, beside {name}'s", value=rate, ratio=ours.batch_s / batch_s)
+
+
+def _zenmesh(batch: int) -> Times:
+    pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": WORKERS}
+    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
+        home, _ = federation.form("alpha", "beta", agents={"beta": pool})
+        home.wait_until(lambda _: home.call("agents")["offers"], "agents are offered")
+        with zenmesh.connect(home.directory) as node:
+            return measure(lambda n: node.submit("echo", n).result(), lambda many: node.map("echo", many), batch)
+
+
+def _other(name: str, batch: int) -> Times:
+    python = pypi.ray() if name == "Ray" else pypi.installed("task-queues", *PINS)
+    with tempfile.TemporaryDirectory() as directory:
+        command = loopback_only(
+            [python, "-m", other_queues.__name__, name, str(batch)],
+            home=Path(directory),
+            path=os.environ["PATH"],
+            environment={"PYTHONPATH": str(Path(__file__).parents[1]), "RAY_USAGE_STATS_ENABLED": "0"},
+        )
+        ran = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=PATIENCE_S)
+        assert ran.returncode == 0, f"{name} failed\n{ran.stdout}\n{ran.stderr}"
+        return Times(*json.loads(Path(directory, other_queues.RESULT).read_text()))
