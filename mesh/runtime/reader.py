@@ -5,7 +5,8 @@ unpacked, so everybody pays for these: a kilobyte on the line may hold megabytes
 bucket of bytes, and few messages; members get a bucket of messages, far more than an honest node has to say. Who has
 no messages left waits, a stranger only until it is known as a member. Whatever breaks the form (length, compression,
 CBOR, a stranger's bytes) becomes a `StreamOffence` event and ends the stream; a member's flood becomes one for each
-second of messages that is too much, and the stream goes on.
+second of messages that is too much, and the stream goes on. Messages about tasks have a bucket of their own, and
+are only slowed: an honest batch sends them as fast as the agents answer.
 """
 
 from __future__ import annotations
@@ -20,10 +21,11 @@ import trio
 from libp2p.network.stream.exceptions import StreamError
 
 from mesh.protocol.events import MessageReceived, StreamOffence
+from mesh.protocol.work.senders import SENDERS, Sender
 from mesh.runtime.inbox import Inbox
 from mesh.runtime.tokens import Tokens
 from wire.errors import DecodeError, Offence
-from wire.frame import LENGTH_SIZE, MAX_BODY, body_size, decode_frame, unpacked_size
+from wire.frame import LENGTH_SIZE, MAX_BODY, body_size, code_of, decode_frame, unpacked_size
 from wire.ids import PeerId
 from wire.types import KIB, MIB, Channel
 
@@ -40,10 +42,14 @@ MEMBER_MESSAGES_S = 500  # refill of a member's bucket
 MEMBER_BURST = 1000
 SYNC_MESSAGES_S = 2000  # refill of a member's bucket on the lane of what was asked for
 SYNC_BURST = 4000
+WORK_MESSAGES_S = 4000  # refill and burst of a member's bucket for leases and tasks
+WORK_UNIT = 8 * KIB  # as MESSAGE_UNIT: both buckets allow the same bytes a second
 MESSAGE_UNIT = 64 * KIB  # a message counts once more for each of these that it fills
 REST_S = 1.0  # a member is made to wait by the second, not by the message
 JOIN_FRAME = 64 * KIB
 READ_CHUNK = 256 * KIB
+
+_WORK = frozenset(kind for kind, sender in SENDERS.items() if sender is not Sender.PERMITTED)  # no signature to check
 
 
 @dataclass(slots=True)
@@ -54,6 +60,7 @@ class Bucket:
     visit: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_MESSAGES, rate=STRANGER_MESSAGES_S))
     member: Tokens = field(default_factory=lambda: Tokens(burst=MEMBER_BURST, rate=MEMBER_MESSAGES_S))
     sync: Tokens = field(default_factory=lambda: Tokens(burst=SYNC_BURST, rate=SYNC_MESSAGES_S))
+    work: Tokens = field(default_factory=lambda: Tokens(burst=WORK_MESSAGES_S, rate=WORK_MESSAGES_S))
 
 
 class Reader:
@@ -107,7 +114,7 @@ class Reader:
         self._stats["bytes_received"] += size
         self._charge(max(0, unpacked_size(body, self._limit()) - size), bucket)
         for message in decode_frame(body, self._limit()):
-            await self._keep_pace(len(message), bucket)
+            await self._keep_pace(message, bucket)
             event = MessageReceived(peer=self._peer, channel=self._channel, message=message)
             await self._inbox.put(self._peer, event)
 
@@ -130,13 +137,13 @@ class Reader:
         del self._ahead[:size]
         return taken
 
-    async def _keep_pace(self, size: int, bucket: Bucket) -> None:
-        """Wait until one more message of `size` bytes may be heard.
+    async def _keep_pace(self, message: bytes, bucket: Bucket) -> None:
+        """Wait until this message may be heard.
 
         Raises:
             EOFError: the stranger is gone meanwhile. A small frame holds seconds of messages.
         """
-        cost, now = 1 + size // MESSAGE_UNIT, trio.current_time()
+        cost, now = 1 + len(message) // MESSAGE_UNIT, trio.current_time()
         if not self._trusted():
             if debt := bucket.visit.take(1, now):
                 await trio.sleep(debt)
@@ -146,6 +153,9 @@ class Reader:
             return  # each chunk was asked for; the node blames whoever sends others
         elif self._channel is Channel.SYNC:  # which has bounds of its own: what was asked for
             if (debt := bucket.sync.take(cost, now)) >= REST_S:
+                await trio.sleep(debt)
+        elif self._channel is Channel.MESH and code_of(message) in _WORK:
+            if debt := bucket.work.take(1 + len(message) // WORK_UNIT, now):
                 await trio.sleep(debt)
         elif (debt := bucket.member.take(cost, now)) >= REST_S:
             await self._report(Offence.FLOOD, f"a second of messages too much on {self._channel}")

@@ -16,7 +16,7 @@ from tests.support.station import open_station, serving
 from wire.errors import Offence
 from wire.frame import encode_frame, pack_message
 from wire.ids import PeerId
-from wire.types import Channel
+from wire.types import Channel, MessageType
 
 PATIENCE_S = 60
 
@@ -58,6 +58,21 @@ async def test_what_a_member_was_asked_for_has_no_pace(monkeypatch: pytest.Monke
                 await lane.write(encode_frame([pack_message(999, b"x")] * 50))
             await lane.write(encode_frame([pack_message(998, b"x")]))
             await victim.until(MessageReceived, message=pack_message(998, b"x"))
+            assert not [event for event in victim.events if isinstance(event, StreamOffence)]
+
+
+async def test_a_fast_batch_is_no_flood(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader, "MEMBER_BURST", 10)
+    monkeypatch.setattr(reader, "MEMBER_MESSAGES_S", 10)
+    last = pack_message(MessageType.TASK_RESULT, b"x")
+    batch = [pack_message(kind, b"x") for kind in (MessageType.TASK, MessageType.TASK_ACK)] * 20
+    with within(PATIENCE_S):
+        async with open_station(1) as victim, connected_attacker(victim.address) as attacker, serving(victim.address):
+            victim.network.set_trusted(PeerId(str(attacker.bare.peer)), True)
+            attacker.take(Channel.MESH)
+            lane = await attacker.speak(Channel.MESH)
+            await lane.write(encode_frame([*batch, last]))
+            await victim.until(MessageReceived, message=last)
             assert not [event for event in victim.events if isinstance(event, StreamOffence)]
 
 
