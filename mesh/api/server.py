@@ -332,7 +332,8 @@ class _Door:
                 return
             await self._send(stream, connection, answer)
             if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
-                await self._linger(stream)
+                if connection.their_state is not h11.MUST_CLOSE or connection.trailing_data[0]:
+                    await self._linger(stream)
                 return
             connection.start_next_cycle()
 

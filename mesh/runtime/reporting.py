@@ -107,6 +107,15 @@ def configure_logging(log_format: str, level: int = logging.INFO) -> None:
     handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
     LOGGER.setLevel(level)
+    # No format shows these. The logging HOWTO names the switches under "Optimization".
+    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
+
+
+def _repeats_a_task(record: TraceRecord) -> bool:
+    """Return True if a borrower's lease only goes between IDLE and BUSY. The records of its task say the same."""
+    fields = record.fields
+    borrowed = record.kind is TraceKind.LEASE and fields.get("side") == "borrower"
+    return borrowed and {fields["was"], fields["state"]} == {"IDLE", "BUSY"}
 
 
 class Reporting:
@@ -119,7 +128,7 @@ class Reporting:
 
     def trace(self, record: TraceRecord, now: int) -> None:
         """Log, write down and show one record."""
-        level = LEVELS[record.kind]
+        level = logging.DEBUG if _repeats_a_task(record) else LEVELS[record.kind]
         if LOGGER.isEnabledFor(level):
             text = " ".join(f"{name}={value}" for name, value in record.fields.items())
             LOGGER.log(level, "%s %s", record.kind.value, text, extra={"trace": record})

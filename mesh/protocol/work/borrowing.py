@@ -59,6 +59,7 @@ LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # since the last renewal that w
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 REUSE = seconds(60)  # so old may a lease be that gets another task: the task has its whole time but for that
+LINGER = seconds(0.025)  # of a lease after its task, while tasks follow each other at least so closely
 MAX_REQUESTS = 64  # without an answer: a lender may claim any number of free agents
 TOLD_AT_MOST = 4  # lenders are told that we wait
 SLEPT = RENEW_EVERY + seconds(3)  # without a renewal: this node stood still
@@ -105,6 +106,7 @@ class Loan:
     run: str = ""
     held: HeldLease | None = None  # it was asked for by name, and is kept when idle
     adopted: bool = False  # after a restart or a move: its terms are not known
+    in_series: bool = False  # it was requested right after another task had ended
     state: LoanState | None = None
 
     def step(self, state: LoanState, out: Outbox, **fields: str) -> None:
@@ -178,6 +180,8 @@ class Borrowing(Service):
         self._woke: Instant | None = None
         self._requests: dict[bytes, _Request] = {}
         self._loans: dict[bytes, Loan] = {}
+        self._spare: Loan | None = None  # it lingers for the next task
+        self._series_until: Instant = 0
         self._followed = directive_table()  # what was decided when it was looked at last
         self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # to this swarm, and until when
 
@@ -295,9 +299,10 @@ class Borrowing(Service):
     # for the user
 
     def idle(self, want: Want) -> Loan | None:
-        """An agent that is held by name, fits, and does nothing."""
+        """An agent that is held by name or lingers, fits, and does nothing."""
         held = (loan for loan in self._loans.values() if loan.held is not None and not loan.run)
-        return next((loan for loan in held if self.fits(loan, want)), None)
+        spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
+        return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
 
     def fits(self, loan: Loan, want: Want, *, asked: bool = False) -> bool:
         """Return True if this agent may get the task. `asked`: the lender granted it for this task."""
@@ -318,6 +323,7 @@ class Borrowing(Service):
 
     def ask(self, want: Want, now: Instant, out: Outbox) -> bool:
         """Ask a lender that has a free agent; return False if none has. `User.granted` or `declined` follows."""
+        self._release_spare(now, out)
         refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
         peer = (
             None
@@ -363,6 +369,7 @@ class Borrowing(Service):
     def start(self, loan: Loan, run: str, out: Outbox) -> None:
         """The agent gets a run."""
         loan.run = run
+        self._unspare(loan)
         loan.step(LoanState.BUSY, out, task=task_of(run))
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
@@ -398,6 +405,25 @@ class Borrowing(Service):
         loan.run = ""
         loan.step(LoanState.IDLE, out)
         return loan.held is not None or (reuse and not loan.adopted and now - loan.granted <= REUSE)
+
+    def linger(self, loan: Loan, now: Instant, out: Outbox) -> None:
+        """Give back an agent that has done the last task. In a series, first wait a moment for the next one."""
+        self._release_spare(now, out)
+        self._series_until = now + LINGER
+        if loan.in_series:
+            self._spare = loan
+            self._context.timers.set("spare lease", now + LINGER, self._release_spare)
+        else:
+            self.release(loan, now, out)
+
+    def _release_spare(self, now: Instant, out: Outbox) -> None:
+        if self._spare is not None:
+            self.release(self._spare, now, out)
+
+    def _unspare(self, loan: Loan) -> None:
+        if self._spare is loan:
+            self._spare = None
+            self._context.timers.cancel("spare lease")
 
     def release(self, loan: Loan, now: Instant, out: Outbox, others_wait: bool = False) -> None:
         """Give an agent back. If others wait for it, its owner says when it is free for us."""
@@ -473,6 +499,7 @@ class Borrowing(Service):
             if lease.id in self._loans:
                 continue
             loan = self._loans[lease.id] = Loan(lease, peer, request.want.type, request.sent, request.sent, now)
+            loan.in_series = request.sent < self._series_until
             loan.step(LoanState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
             self._plan_renewal(loan, now)
             if request.decision is not None:
@@ -562,6 +589,7 @@ class Borrowing(Service):
     def _forget(self, loan: Loan, why: str, out: Outbox) -> None:
         loan.step(LoanState.ENDED, out, why=why)
         self._loans.pop(loan.lease.id, None)
+        self._unspare(loan)
         self._context.timers.cancel(("renew", loan.lease.id))
         if loan.held is not None:
             out.persist(RecordKind.LEASE, cbor.encode_struct(msgspec.structs.replace(loan.held, ends_ms=0)))
@@ -623,6 +651,7 @@ class Borrowing(Service):
         if refusal is not None:
             out.add(Reply(request_id=request_id, outcome=refusal))
         else:
+            self._release_spare(now, out)
             self._go_on_asking(_Order(request_id, operation), now, out)
 
     def _go_on_asking(self, order: _Order, now: Instant, out: Outbox) -> None:

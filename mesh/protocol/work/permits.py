@@ -10,6 +10,8 @@ which travels in TASK and MOVE_HANDOFF alone. Showing the token proves that a le
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
+from hashlib import blake2b
 from typing import Annotated
 
 import msgspec
@@ -21,7 +23,7 @@ from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Conversation
 from wire import cbor, cose
 from wire.errors import BadSignature, RemoteError
 from wire.ids import PeerId, sha256
-from wire.keys import Verify
+from wire.keys import SigningKey, Verify
 from wire.time import Instant
 from wire.types import ContentType
 
@@ -90,7 +92,7 @@ def with_permit(
     """Sign a complete order. `swarms` has the names of `--to`; if it is empty, any member may run the task."""
     named = (context.chain.state.membership.by_name(name) for name in swarms)
     ids = tuple(member.swarm for member in named if member is not None) if swarms else None
-    token = sha256(context.me.queen_key.sign(_TOKEN_DOMAIN + order.run.encode()))  # nobody else can work it out
+    token = blake2b(order.run.encode(), key=_secret(context.me.queen_key), digest_size=32).digest()
     order = msgspec.structs.replace(order, token=token)
     permit = permit_for(order, type_, ids, budget_milli, context.chain_ms(now))
     sealed = cose.seal(ContentType.PERMIT, cbor.encode_struct(permit), context.me.queen_key, context.federation)
@@ -119,6 +121,12 @@ def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
     if permit is None or not permit.is_token(moved.token):
         return None
     return permit if permit.admits(context.swarm_of(peer)) else None
+
+
+@lru_cache(maxsize=1)
+def _secret(key: SigningKey) -> bytes:
+    """A signature that is never sent, so nobody else can work out a token."""
+    return key.sign(_TOKEN_DOMAIN)
 
 
 def _keys_of(context: Context, peer: PeerId) -> list[bytes]:

@@ -209,14 +209,16 @@ class Tasks(Service):
 
     def granted(self, loan: Loan, want: Want, now: Instant, out: Outbox) -> None:
         """Run the task that the agent was asked for, or the next one that fits. Without one, give it back."""
-        first = self._store.active(want.name)
+        if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
+            self.borrowing.release(loan, now, out)
+
+    def _run_next(self, loan: Loan, first: Task | None, now: Instant, out: Outbox) -> bool:
         for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
             group = self.queue.group_of(task)
             if group is not None and self.borrowing.fits(loan, group.want, asked=task is first):
                 self._run(task, loan, now, out)
-                return
-        if loan.held is None:
-            self.borrowing.release(loan, now, out)
+                return True
+        return False
 
     def declined(self, want: Want, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
         task = self._store.active(want.name)
@@ -367,7 +369,7 @@ class Tasks(Service):
             task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
             self._end(task, TaskState.DONE if good else TaskState.FAILED, result.error, now, out)
         if loan is not None:
-            self._free(loan, now, out, reuse=current and not result.lost, others_wait=result.others_wait)
+            self._free(loan, now, out, reuse=current and not result.lost, others_wait=result.others_wait, good=good)
         self.may_begin(now, out)
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
@@ -383,11 +385,13 @@ class Tasks(Service):
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
-    def _free(self, loan: Loan, now: Instant, out: Outbox, *, reuse: bool, others_wait: bool) -> None:
-        if self.borrowing.done(loan, reuse and not others_wait, now, out):
-            self.granted(loan, Want("", loan.type), now, out)
-        else:
+    def _free(
+        self, loan: Loan, now: Instant, out: Outbox, *, reuse: bool, others_wait: bool, good: bool = False
+    ) -> None:
+        if not self.borrowing.done(loan, reuse and not others_wait, now, out):
             self.borrowing.release(loan, now, out, others_wait)
+        elif not self._run_next(loan, None, now, out) and loan.held is None:
+            (self.borrowing.linger if good else self.borrowing.release)(loan, now, out)
 
     def _again(self, task: Task, cause: str, delay: int, now: Instant, out: Outbox, *, cut_off: bool = False) -> None:
         """Queue the task for another attempt, or fail it if that is useless."""

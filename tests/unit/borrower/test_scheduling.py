@@ -11,7 +11,15 @@ from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command, PeerDown
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrowing import Borrowing
-from mesh.protocol.work.commands import ReleaseAgent, RequestAgents, TaskGetOutput, TaskList, TaskSubmit, TaskWaitMany
+from mesh.protocol.work.commands import (
+    GetLeases,
+    ReleaseAgent,
+    RequestAgents,
+    TaskGetOutput,
+    TaskList,
+    TaskSubmit,
+    TaskWaitMany,
+)
 from mesh.protocol.work.messages import LeaseRequest
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, submit, town_of, wait
 from tests.support.small_swarms import Town
@@ -148,6 +156,26 @@ def test_tasks_and_leases_leave_their_story() -> None:
 
     assert story(TraceKind.TASK) == "QUEUED RUNNING QUEUED RUNNING DONE"
     assert story(TraceKind.LEASE) == "IDLE BUSY IDLE ENDED IDLE BUSY IDLE ENDED"
+
+
+def test_tasks_in_a_series_share_a_lease_and_give_it_back() -> None:
+    town, _ = town_of({"beta": (pool(),)})
+    requests = overhear(town, MessageType.LEASE_REQUEST)
+    assert {submit(town, wait_s=30)["state"] for _ in range(10)} == {"DONE"}
+    assert len(requests) == 2
+    town.world.run(SECOND // 10)
+    assert ask(town, "beta", GetLeases())["lent"] == []
+    for _ in range(3):
+        submit(town, wait_s=30)
+    assert len(ask(town, "alpha", RequestAgents(type="indexer"))["leases"]) == 1
+
+
+@pytest.mark.parametrize("better", ["alpha", "gamma"])
+def test_a_series_leaves_its_lease_for_an_own_or_cheaper_agent(better: str) -> None:
+    town, _ = town_of({"beta": (pool(cost_milli=9),), better: (pool(),)})
+    for _ in range(3):
+        submit(town, swarm="beta", wait_s=30)
+    assert submit(town, wait_s=30)["swarm"] == better
 
 
 def sleep(town: Town, seconds: int) -> None:

@@ -157,6 +157,12 @@ class Offers:
         two = self._context.rng.sample(found, min(2, len(found)))
         return min(two, key=lambda peer: self.terms(peer, want.type))
 
+    def has_better(self, want: Want, lender: PeerId) -> bool:
+        """Return True if this node or a cheaper lender has a free agent."""
+        me, candidates = self._context.me.peer, self.candidates(want)
+        ranks = {peer: (peer != me, offer.cost_milli) for peer, offer in candidates.items()}
+        return lender not in ranks or any(candidates[peer].free and ranks[peer] < ranks[lender] for peer in ranks)
+
     def terms(self, peer: PeerId, type_: str) -> tuple[int, int, int]:
         """Sort key: cheap before idle before near."""
         offer, link = self._offers[peer][type_], self._context.links.get(peer)
