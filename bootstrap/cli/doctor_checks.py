@@ -27,7 +27,9 @@ from bootstrap.home.socket_path import find_socket
 from bootstrap.identity.identity import Outsider, load_standing
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.processes import obstacle
+from mesh.agents.ray.cluster import ray_problem
 from mesh.api.client import CallFailed, Client
+from mesh.protocol.agent_io import Engine
 from mesh.runtime.interfaces import Scope, interface_addresses
 from wire.errors import ConfigError, NotRunning, ZenmeshError
 
@@ -181,7 +183,8 @@ def _agents(patient: _Patient) -> Iterator[Check]:
     sandbox = sandbox_of(patient.home, config)
     pools = pools_of(patient.home, config, sandbox)
     for pool in pools:
-        missing = obstacle(*pool.command) or (key_problem(pool) if pool.key_file else "")  # variables are the node's
+        missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
+        missing = missing or (key_problem(pool) if pool.key_file else "")  # variables are the node's
         yield Check(
             name="agents",
             state=State.FAILED if missing else State.OK,

@@ -18,7 +18,7 @@ from mesh.agents.gateway.control import key_problem
 from mesh.agents.knows import known_files
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox import Sandbox, wants_closed
-from mesh.protocol.agent_io import Pool
+from mesh.protocol.agent_io import Engine, Pool
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.files import DirectoryError
 
@@ -69,7 +69,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool,
                 raise UsageError(f"--read {path}: there is no such file or directory")
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # the node will start with it
-        warnings = [*_warnings(pool, sandbox), *try_pool(home, config, pool)]
+        warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
         running = _save(home, file)
     warnings += _strangers(home, pool) if running else []
     return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings}

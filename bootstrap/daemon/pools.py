@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -18,10 +18,11 @@ from mesh.agents.calls import CallServer
 from mesh.agents.place import Host, Place, Report, Shared
 from mesh.agents.pool import Agents
 from mesh.agents.processes import script_of
+from mesh.agents.ray.agent import RayAgent
 from mesh.agents.sandbox import Sandbox, find_sandbox, wants_closed
 from mesh.api import sockets
 from mesh.api.server import serve_calls
-from mesh.protocol.agent_io import Pool
+from mesh.protocol.agent_io import Engine, Pool
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
@@ -60,25 +61,35 @@ class Pools:
 
     def rows(self) -> list[PoolStatus]:
         """The isolation of each pool, for `status` and `agents`."""
-        return [status_of(pool, self.agents.sandbox) for pool in self.agents.pools]
+        return [status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type)) for pool in self.agents.pools]
 
     def warnings(self) -> list[str]:
         """What `status` must say."""
-        return [_warning(self.agents.sandbox)] if self.agents.sandbox.problem else []
+        return _warnings(self.agents.pools, self.agents.sandbox)
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
         sandbox = sandbox_of(self._home, config) if config.agents else Sandbox()
-        if sandbox.problem:
-            LOGGER.warning("%s", _warning(sandbox))
+        for warning in _warnings(config.agents, sandbox):
+            LOGGER.warning("%s", warning)
         return pools_of(self._home, config, sandbox), sandbox
 
 
-def _warning(sandbox: Sandbox) -> str:
-    return f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To mend it: {sandbox.remedy}"
+def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
+    if not sandbox.problem or all(pool.engine is Engine.RAY for pool in pools):
+        return []
+    return [f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To mend it: {sandbox.remedy}"]
 
 
-def status_of(pool: Pool, sandbox: Sandbox) -> PoolStatus:
-    """What the agents of `pool` get of `sandbox`."""
+def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> PoolStatus:
+    """What the agents of `pool` get of `sandbox`. On Ray, the worker with the least protection counts."""
+    if pool.engine is Engine.RAY:
+        lack = max((agent.sandbox_problem for agent in on_ray), default="")
+        return {
+            "type": pool.type,
+            "isolation": "none" if lack else "closed" if wants_closed(pool) else "open",
+            "problem": f"on a Ray worker, {lack}" if lack else None,
+            "remedy": "have bubblewrap work on all Ray workers, then run `zenmesh reload`" if lack else None,
+        }
     problem, remedy = (sandbox.problem, sandbox.remedy) if sandbox.problem else (None, None)
     return {"type": pool.type, "isolation": sandbox.isolation(pool).value, "problem": problem, "remedy": remedy}
 
@@ -129,7 +140,7 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
         command = tuple(_located(word, home, needed=place == script) for place, word in enumerate(pool.command))
         shown = [_readable(path, pool, home) for path in pool.readable]
         shown += [path for word in command if (path := _to_show(word, home))]
-        if pool.runs_code and pool.lend_to and sandbox.problem:
+        if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
             why = f"there is no sandbox: {sandbox.problem}"
             LOGGER.warning("agents of type %s execute what others send, and are lent to nobody: %s", pool.type, why)
             pool = replace(pool, lend_to=())

@@ -24,7 +24,7 @@ from consensus.governance.actions import ACTIONS
 from consensus.governance.proposals import Choice
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.presets import PRESETS
-from mesh.protocol.agent_io import TOKENS_PER_DAY, Mode, Pool
+from mesh.protocol.agent_io import TOKENS_PER_DAY, Engine, Mode, Pool
 from mesh.protocol.config import ProfileName, VotingPolicy
 from mesh.protocol.messages import Capabilities
 from mesh.protocol.schedule import parse_schedule
@@ -344,6 +344,29 @@ def _schedule(value: object) -> str:
     return value
 
 
+def _engine(value: object) -> Engine:
+    if value not in list(Engine):
+        raise ValueError("one of " + ", ".join(Engine))
+    return Engine(str(value))
+
+
+def _ray_address(value: object) -> str:
+    found = _HOST.fullmatch(value.removeprefix("ray://")) if isinstance(value, str) else None
+    if value not in ("", "auto") and not (found and 0 < int(found["port"] or 0) <= 0xFFFF):
+        raise ValueError('"auto", "HOST:PORT" or "ray://HOST:PORT"')
+    return str(value)
+
+
+def _processors(value: object) -> float:
+    if (
+        isinstance(value, int | float)
+        and not isinstance(value, bool)
+        and (0.001 <= value < 1 or value in range(1025))
+    ):
+        return value
+    raise ValueError("a whole number up to 1024, or a share of one, such as 0.25")
+
+
 POOL_FIELDS: dict[str, _Field] = {
     "type": _Field(_agent_type, None, "What others ask for."),
     "preset": _Field(_one_of(PRESETS), "", "A known coding agent. It sets command, mode and model_api."),
@@ -377,6 +400,10 @@ POOL_FIELDS: dict[str, _Field] = {
     "available": _Field(_schedule, "", 'When others may borrow it, such as "Mon-Fri 19:00-07:00".'),
     "max_processes": _Field(_number(0, 2**22), 0, "Processes of one agent; 0: no limit."),
     "disk_mib": _Field(_number(0, 2**30), 0, "Files of one agent; 0: no limit."),
+    "engine": _Field(_engine, "local", "local: on this machine. ray: on a Ray cluster."),
+    "address": _Field(_ray_address, "", "The address of the Ray cluster."),
+    "cpus": _Field(_processors, 1, "CPUs that Ray reserves for one agent."),
+    "gpus": _Field(_processors, 0, "GPUs that Ray reserves for one agent."),
 }
 
 
@@ -433,6 +460,13 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield "standby", 'only agents with mode = "lines" can wait loaded, and none that executes what others send'
+    if pool.engine is Engine.RAY and not pool.address:
+        yield "address", 'name the Ray cluster: "auto", "HOST:PORT" or "ray://HOST:PORT"'
+    if pool.engine is Engine.RAY and pool.standby:
+        yield "standby", "agents on Ray cannot have standbys"
+    for name in ("address", "cpus", "gpus"):
+        if pool.engine is not Engine.RAY and getattr(pool, name) != POOL_FIELDS[name].default:
+            yield name, 'it needs engine = "ray"'
     if pool.standby and confined:
         yield "standby", "agents with a model, allow_hosts or knows cannot have standbys"
     if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:

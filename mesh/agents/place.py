@@ -32,6 +32,7 @@ from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Pool
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
+from zenmesh import files
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
@@ -124,6 +125,12 @@ class Shared:
             LOGGER.error("agents of type %s cannot get a copy of %s: %s", setup.pool.type, setup.pool.knows, error)
             raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
 
+    async def pack_knows(self) -> bytes:
+        """Update the copy, and return its root, for an agent on another machine. Raises ZenmeshError."""
+        await self.update_knows()
+        async with self._copying:
+            return await in_thread(files.snapshot, self.setup.knows, self.host.chunks, LOGGER.debug)
+
 
 class Place:
     """Where one agent lives. Making one raises OSError."""
@@ -170,6 +177,13 @@ async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
     """Work with files, which may take long; a node that ends does not wait for it."""
     call = partial(work, *arguments)
     return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # mypy loses it
+
+
+def first_error(group: BaseException) -> BaseException:
+    """The first error in a group of groups."""
+    while isinstance(group, BaseExceptionGroup):
+        group = group.exceptions[0]
+    return group
 
 
 def is_json(text: bytes) -> bool:

@@ -28,7 +28,21 @@ import trio
 from mesh.agents.calls import CallServer
 from mesh.agents.lines import RUN_ENDED, LinesAgent
 from mesh.agents.once import OnceAgent
-from mesh.agents.place import LOGGER, SPARE_DISK, Backoff, Changes, Host, Place, Report, Shared, in_thread, is_json
+from mesh.agents.place import (
+    LOGGER,
+    SPARE_DISK,
+    Backoff,
+    Changes,
+    Host,
+    Place,
+    Report,
+    Shared,
+    first_error,
+    in_thread,
+    is_json,
+)
+from mesh.agents.ray.agent import RayAgent
+from mesh.agents.ray.cluster import Cluster
 from mesh.agents.sandbox import Sandbox, is_below
 from mesh.agents.standby import Standbys
 from mesh.protocol.agent_io import (
@@ -40,6 +54,7 @@ from mesh.protocol.agent_io import (
     CopyRun,
     DependenciesChecked,
     DropRun,
+    Engine,
     FreezeRun,
     LimitRun,
     LocalTime,
@@ -71,12 +86,14 @@ class _Generation:
     settings: object  # all that a running process depends on
     shared: Shared
     standbys: Standbys | None
+    cluster: Cluster | None
     users: set[str] = field(default_factory=set)
 
 
 class Agents:
     """The agents of `pools`. `directory` is theirs, `report` takes what the node should know, the directories that
-    travel with tasks are in `chunks`, `sandbox` decides what they see, and `call_server` serves tasks' sockets."""
+    travel with tasks are in `chunks`, `sandbox` decides what they see, and `call_server` serves tasks' sockets.
+    A Ray worker has its own `make_shared`."""
 
     def __init__(
         self,
@@ -86,18 +103,20 @@ class Agents:
         chunks: ChunkStore,
         sandbox: Sandbox | None = None,
         call_server: CallServer | None = None,
+        make_shared: Callable[[Host, Pool, Sandbox], Shared] = Shared,
     ) -> None:
         self.pools = tuple(pools)
         self.sandbox = sandbox or Sandbox()
         self._host = Host(directory, chunks, self._report, call_server)
         self._tell = report
+        self._make_shared = make_shared
         self._nursery: trio.Nursery | None = None
         self._changes = Changes()
         self._current: dict[str, _Generation] = {}  # by type
         self._wanted: dict[str, _Generation] = {}  # by agent
         self._kept: set[str] = set()  # agents that a task of `_keep` looks after
         self._standby_turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)  # generations share a directory
-        self._agents: dict[str, OnceAgent | LinesAgent] = {}
+        self._agents: dict[str, OnceAgent | LinesAgent | RayAgent] = {}
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
         self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
         self._full = False  # the disk: nobody takes work
@@ -134,6 +153,14 @@ class Agents:
         self.pools, self.sandbox = tuple(pools), sandbox
         self._apply()
         self._tell(PoolsChanged(pools=self.pools))
+        for agent in self._agents.values():
+            if isinstance(agent, RayAgent) and self._nursery is not None:
+                self._nursery.start_soon(agent.retire_if_outdated)
+
+    def on_ray(self, type_: str) -> list[RayAgent]:
+        """The agents of a pool that have a Ray worker now."""
+        agents = (agent for agent in self._agents.values() if isinstance(agent, RayAgent))
+        return [agent for agent in agents if agent.started and agent.place.pool.type == type_]
 
     # pools
 
@@ -164,23 +191,26 @@ class Agents:
         settings = (_without_terms(pool), sandbox, self._covered)
         generation = self._current.get(pool.type)
         if generation is None or generation.settings != settings:
-            shared = Shared(self._host, pool, sandbox)
-            generation = _Generation(settings, shared, Standbys(shared) if pool.standby else None)
+            shared = self._make_shared(self._host, pool, sandbox)
+            cluster = Cluster(pool.address) if pool.engine is Engine.RAY else None
+            generation = _Generation(settings, shared, Standbys(shared) if pool.standby else None, cluster)
             nursery.start_soon(self._serve, pool.type, generation)
         return generation
 
     async def _serve(self, type_: str, generation: _Generation) -> None:
-        """Keep the standbys while the generation is current, and the gateway until its last run has ended."""
-        async with trio.open_nursery() as gateway:
+        """Keep the standbys while the generation is current, and gateway and bridge until its last run has ended."""
+        async with trio.open_nursery() as helpers:
             if generation.shared.gateway is not None:
-                gateway.start_soon(generation.shared.gateway.serve)
+                helpers.start_soon(generation.shared.gateway.serve)
+            if generation.cluster is not None:
+                helpers.start_soon(generation.cluster.serve)
             async with self._standby_turns[type_], trio.open_nursery() as standbys:
                 if generation.standbys is not None:
                     standbys.start_soon(generation.standbys.live)
                 await self._changes.until(lambda: self._current.get(type_) is not generation)
                 standbys.cancel_scope.cancel()
             await self._changes.until(lambda: not generation.users)
-            gateway.cancel_scope.cancel()
+            helpers.cancel_scope.cancel()
         with suppress(OSError, ZenmeshError):
             await in_thread(self._host.trash.take, generation.shared.directory)
         self._changes.notify()
@@ -211,14 +241,19 @@ class Agents:
         try:
             place = Place(name, generation.shared)
             async with trio.open_nursery() as nursery:
-                once = place.pool.mode is Mode.ONCE
-                self._agents[name] = OnceAgent(place) if once else LinesAgent(place, generation.standbys, nursery)
+                if generation.cluster is not None:
+                    self._agents[name] = RayAgent(place, generation.cluster)
+                elif place.pool.mode is Mode.ONCE:
+                    self._agents[name] = OnceAgent(place)
+                else:
+                    self._agents[name] = LinesAgent(place, generation.standbys, nursery)
                 await self._agents[name].live()
         except* (OSError, ZenmeshError) as group:
-            reason = f"its directory cannot be used: {_first(group)}"
+            reason = f"its directory cannot be used: {first_error(group)}"
         except* Exception as group:  # agents are untrusted, and nothing that one does may end the node
             LOGGER.error("agent %s met an error that zenmesh did not foresee", name, exc_info=group)
-            reason = f"an error that zenmesh did not foresee ({type(_first(group)).__name__}): see the node's log"
+            kind = type(first_error(group)).__name__
+            reason = f"an error that zenmesh did not foresee ({kind}): see the node's log"
         return reason
 
     # the machine
@@ -286,8 +321,12 @@ class Agents:
             self._report(gone)
 
     def _check_dependencies(self, order: CheckDependencies) -> None:
-        generation = self._current.get(order.type)
-        missing = generation.shared.setup.missing(order.dependencies) if generation else order.dependencies
+        if remote := self.on_ray(order.type):
+            remote[0].check(order)
+            return
+        generation, missing = self._current.get(order.type), order.dependencies
+        if generation is not None and generation.cluster is None:
+            missing = generation.shared.setup.missing(missing)
         self._report(DependenciesChecked(check=order.check, missing=missing))
 
     def _run_task(self, order: RunTask) -> None:
@@ -323,6 +362,8 @@ class Agents:
                 run.limit(order.max_tokens)
             case AnswerCall() if run and run.socket:
                 run.socket.answer(order)
+            case AnswerEffect() | CopyRun() | FreezeRun() | ThawRun() | DropRun() if isinstance(agent, RayAgent):
+                agent.steer(order)
             case AnswerEffect() if mover:
                 mover.answer(order)
             case CopyRun() if mover:
@@ -342,9 +383,3 @@ def _without_terms(pool: Pool) -> Pool:
     count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0)
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, available="")
-
-
-def _first(group: BaseException) -> BaseException:
-    while isinstance(group, BaseExceptionGroup):
-        group = group.exceptions[0]
-    return group

@@ -111,6 +111,8 @@ class Sandbox:
         steps = [(mount.target, ("--bind" if mount.writable else "--ro-bind-try", mount.source)) for mount in mounts]
         masks = [(path, ("--tmpfs",) if is_dir else ("--ro-bind", os.devnull)) for path, is_dir in covers.items()]
         words = [self.program, "--die-with-parent", *(_closed() if closed else _open())]
+        if closed and pool.gpus:
+            words += _gpus()
         for target, how in sorted([*steps, *masks], key=lambda step: len(step[0].parts)):  # parents first
             words += map(str, (*how, target))
         if closed or pool.memory_mib:  # files in a tmpfs are memory that no process shows
@@ -154,16 +156,22 @@ def _closed() -> list[str]:
     return words
 
 
+def _gpus() -> list[str]:
+    """The devices of NVIDIA's and AMD's GPUs, and /sys, in which their libraries look for them."""
+    devices = (*map(str, Path("/dev").glob("nvidia*")), "/dev/kfd", "/dev/dri")
+    return ["--ro-bind-try", "/sys", "/sys", *(word for path in devices for word in ("--dev-bind-try", path, path))]
+
+
 def find_sandbox(*hidden: Path) -> Sandbox:
     """The sandbox of this machine, tried out. It will hide `hidden`."""
     program = shutil.which("bwrap")
     if program is None:
-        return Sandbox(problem="bubblewrap is not installed")
+        return Sandbox(hidden=hidden, problem="bubblewrap is not installed")
     problem = _probe(Sandbox(program=program), closed=False)
     if not problem and not _probe(Sandbox(program=program, limits_namespaces=True), closed=True):
         return Sandbox(program=program, hidden=hidden, limits_namespaces=True)
     if problem := problem or _probe(Sandbox(program=program), closed=True):
-        return Sandbox(problem=f"bubblewrap does not run here: {problem}")
+        return Sandbox(hidden=hidden, problem=f"bubblewrap does not run here: {problem}")
     return Sandbox(program=program, hidden=hidden)
 
 

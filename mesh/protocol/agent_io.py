@@ -26,6 +26,13 @@ class Mode(StrEnum):
     ACP = "acp"  # a coding agent behind the adapter, which speaks JSON lines for it
 
 
+class Engine(StrEnum):
+    """Where the agents of a pool run."""
+
+    LOCAL = "local"  # on the node's machine
+    RAY = "ray"  # on the workers of a Ray cluster
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pool:
     """Agents of one type that this swarm has, as `[[agents]]` in `config.toml` describes them."""
@@ -58,6 +65,10 @@ class Pool:
     available: str = ""  # when others may borrow it (`mesh.protocol.schedule`); empty: always
     max_processes: int = 0  # for each agent; 0: no limit
     disk_mib: int = 0  # for each agent; 0: no limit
+    engine: Engine = Engine.LOCAL
+    address: str = ""  # of the Ray cluster
+    cpus: float = 1  # that Ray reserves for each agent
+    gpus: float = 0
 
     def agents(self) -> tuple[str, ...]:
         """The names of its agents."""

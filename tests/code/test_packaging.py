@@ -106,7 +106,7 @@ def test_what_is_imported_is_declared(folders: tuple[str, ...], extras: tuple[st
     distributions = packages_distributions()
     ours = {*PACKAGES, "tests", "benchmarks"}
     foreign = imported(*folders) - ours - sys.stdlib_module_names
-    known = declared("mcp", *extras) | (on_demand() if extras else set())
+    known = declared("mcp", "ray", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}
     assert undeclared == set()
 

@@ -1,0 +1,46 @@
+"""The Ray actor of one agent: it holds the agent's CPUs and GPUs, starts the worker process, and passes bytes.
+
+Ray sends this module by value, and it imports nothing of zenmesh. So it can report a machine that lacks it.
+"""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+
+# In the background, because Ray kills the children of an actor: the worker must live on to remove its files.
+_WORKER = '"$0" -P -m mesh.agents.ray.worker 3<&1 >&2 &'
+
+
+class ZenmeshAgent:
+    """Ray's dashboard shows this name. `read` and `write` run in two threads."""
+
+    def __init__(self) -> None:
+        self._socket, other = socket.socketpair()
+        self._errors = tempfile.TemporaryFile("a+b")  # noqa: SIM115 (it lives as long as the process)
+        with other:
+            command = ["/bin/sh", "-c", _WORKER, sys.executable]
+            subprocess.run(command, stdout=other.fileno(), stderr=self._errors, start_new_session=True, check=True)
+
+    def read(self, most: int) -> bytes | str:
+        """Wait for the worker's next bytes. After its end, return the last line of its errors."""
+        with suppress(ConnectionError):
+            if data := self._socket.recv(most):
+                return data
+        self._errors.seek(0)
+        lines = (line.strip(" |+-") for line in reversed(self._errors.read().decode(errors="replace").splitlines()))
+        return next(filter(None, lines), "it was killed")
+
+    def write(self, data: bytes) -> None:
+        """Send bytes to the worker. If it has ended, `read` says so."""
+        with suppress(ConnectionError):
+            self._socket.sendall(data)
+
+    def whereabouts(self) -> tuple[str, str]:
+        """Return the id of this Ray node, and the name of its machine."""
+        import ray
+
+        return ray.get_runtime_context().get_node_id(), socket.gethostname()

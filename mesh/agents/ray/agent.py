@@ -1,0 +1,273 @@
+"""An agent on a Ray cluster, as the node holds it: it passes orders on, and reports once their files are here.
+
+When the worker is lost, its run ends as lost, so the borrower tries again, and Ray places a new actor.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.agents.gateway.messages import Close
+from mesh.agents.lines import PROVED_S, RUN_ENDED, Move
+from mesh.agents.log import escaped
+from mesh.agents.place import LOGGER, Backoff, Place, first_error, in_thread
+from mesh.agents.ray.channel import Channel
+from mesh.agents.ray.cluster import AVOID_S, Cluster
+from mesh.agents.ray.messages import (
+    SCHEMA,
+    Disconnect,
+    Hello,
+    Logged,
+    Lost,
+    Placed,
+    Queued,
+    RemoteError,
+    StartActor,
+    StartAgent,
+)
+from mesh.agents.ray.run import RemoteRun
+from mesh.protocol.agent_io import (
+    AgentGone,
+    AgentReady,
+    AnswerEffect,
+    CheckDependencies,
+    CopyRun,
+    DependenciesChecked,
+    DropRun,
+    FreezeRun,
+    LocalTime,
+    RunCopied,
+    RunEnded,
+    RunTask,
+    ThawRun,
+)
+from wire.errors import ZenmeshError
+from zenmesh import files
+
+LOST = "its Ray worker was lost"
+NOT_COPIED = "its files cannot be copied from the Ray worker"
+
+
+class RayAgent:
+    """One agent, on one actor after another."""
+
+    _channel: Channel  # these three belong to the present actor
+    _nursery: trio.Nursery
+    _reports: trio.MemorySendChannel[msgspec.Struct]
+
+    def __init__(self, place: Place, cluster: Cluster) -> None:
+        self.place = place
+        self.run: RemoteRun | None = None
+        self.ready: AgentReady | None = None  # what to report while it is free
+        self.started = False  # a worker has accepted it
+        self.sandbox_problem = ""  # of that worker
+        self._cluster = cluster
+        self._placed: Placed | None = None
+        self._failure = ""  # why the present actor ends
+        self._programs = b""  # the root that the worker got
+        self._move = Move.NONE
+        self._checks: dict[bytes, CheckDependencies] = {}  # without an answer
+
+    # orders
+
+    def begin(self, order: RunTask) -> None:
+        """Take a task; it is free."""
+        self.run, self.ready = RemoteRun(order, self.place, self._channel, self._nursery), None
+        self._channel.send(order)
+
+    def steer(self, order: AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun) -> None:
+        """Pass on an order about its run."""
+        match order, self._move:
+            case FreezeRun(), Move.NONE:
+                self._move = Move.FREEZING
+            case ThawRun(), Move.FREEZING | Move.FROZEN:
+                self._move = Move.NONE
+            case DropRun(), Move.FREEZING | Move.FROZEN:
+                self._move = Move.DROPPED
+                self._reports.send_nowait(order)  # the worker reports no end of a dropped run
+        self._channel.send(order)
+        self.place.changes.notify()
+
+    def check(self, order: CheckDependencies) -> None:
+        """Ask the worker what it lacks; it has started."""
+        self._checks[order.check] = order
+        self._channel.send(order)
+
+    async def retire_if_outdated(self) -> None:
+        """Start again after the present run, if its program has changed, or if it lacks a worker or a sandbox."""
+        with suppress(OSError, ZenmeshError):
+            if self.started and not self.sandbox_problem and await in_thread(self._pack_programs) == self._programs:
+                return
+        self._cluster.avoid_none()
+        self.place.retire()
+
+    # actors
+
+    async def live(self) -> None:
+        """Keep an actor until the place is retired."""
+        backoff, place = Backoff(), self.place
+        await in_thread(place.workspace.reset)
+        self._gone(f"it waits for the Ray cluster at {place.pool.address}")
+        while not place.retired:
+            began = trio.current_time()
+            self._placed, self._failure = None, ""
+            try:
+                await self._use_actor()
+            except* (OSError, RemoteError) as group:
+                self._failure = str(first_error(group))
+            proved = self.started and trio.current_time() - began > PROVED_S
+            await self._after_actor()
+            if self._failure:
+                await place.pause(backoff.pause(proved=proved))
+
+    async def _use_actor(self) -> None:
+        pool, avoided = self.place.pool, self._cluster.avoided()
+        async with await self._cluster.connect() as stream, trio.open_nursery() as self._nursery:
+            self._channel = Channel(stream, self.place.host.chunks)
+            self._reports, reports = trio.open_memory_channel[msgspec.Struct](math.inf)
+            self._channel.send(StartActor(pool.cpus, pool.gpus, tuple(avoided)))
+            self._nursery.start_soon(self._pass_reports, reports)
+            self._nursery.start_soon(self._end_when_retired)
+            if avoided:  # if no other has room, those get another try
+                self._nursery.cancel_scope.deadline = trio.current_time() + AVOID_S
+            await self._channel.run(self._take, self._serve)
+            self._fail("its connection to Ray has ended")
+
+    async def _end_when_retired(self) -> None:
+        await self.place.changes.until(lambda: self.place.retired and self.run is None)
+        self._nursery.cancel_scope.cancel()
+
+    def _fail(self, reason: str) -> None:
+        self._failure = self._failure or escaped(f"{self._placed.host}: {reason}" if self._placed else reason)
+        self._nursery.cancel_scope.cancel()
+
+    async def _after_actor(self) -> None:
+        """Answer all that the worker has left open."""
+        place = self.place
+        if self._failure:
+            LOGGER.warning("agent %s: %s", place.name, self._failure)
+            place.log.note(self._failure)
+            if self._placed and not self.started:
+                self._cluster.avoid(self._placed.node, self._failure)
+        self.ready, self.started, self.sandbox_problem = None, False, ""
+        while self._checks:
+            check, order = self._checks.popitem()
+            place.report(DependenciesChecked(check=check, missing=order.dependencies))
+        if (run := self.run) is not None:  # the node has all of a frozen run, so its move can still succeed
+            await place.changes.until(lambda: self._move is not Move.FROZEN or run.reason)
+            await run.close()
+            if self._move is not Move.DROPPED:
+                place.report(RunEnded(run=run.order.run, error=run.reason or LOST, lost=not run.reason))
+            if self._move is Move.FREEZING:
+                place.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
+            self.run, self._move = None, Move.NONE
+        if self._failure or place.retired:
+            self._gone(self._failure or "it starts again with new settings")
+
+    def _gone(self, reason: str) -> None:
+        self.place.report(AgentGone(agent=self.place.name, reason=reason))
+
+    async def _start_agent(self) -> None:
+        place = self.place
+        try:
+            self._programs = await in_thread(self._pack_programs)
+            names = map(os.fsencode, place.pool.environment)
+            order = StartAgent(
+                name=place.name,
+                pool=place.pool,
+                directory=str(place.host.directory),
+                programs=self._programs,
+                hidden=tuple(map(str, place.setup.sandbox.hidden)),
+                environment={name: os.environb[name] for name in names if name in os.environb},
+            )
+            self.sandbox_problem, self.started = await self._channel.ask(order), True
+        except (OSError, ZenmeshError) as error:
+            self._fail(str(error))
+
+    def _pack_programs(self) -> bytes:
+        """Return the root of what the command names in `agents/` of the home."""
+        host = self.place.host
+        paths = [path for path in map(Path, self.place.pool.readable) if path.parent == host.directory]
+        found = {path.name: path.resolve() for path in paths if path.exists()}
+        return files.snapshot(found, host.chunks, LOGGER.warning)
+
+    # what the bridge and the worker say
+
+    def _take(self, message: msgspec.Struct) -> None:
+        pool = self.place.pool
+        match message:
+            case Queued():
+                waits = f"it waits for a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}"
+                self._gone("; not ".join([waits, *self._cluster.avoided().values()][:2]))
+            case Placed():
+                self._placed, self._nursery.cancel_scope.deadline = message, math.inf
+                self.place.log.note(f"it starts on {message.host}, Ray node {message.node}")
+                self._gone(f"it starts on {escaped(message.host)}")
+            case Hello() if message.schema != SCHEMA:
+                self._fail("its Ray worker has another version of zenmesh")
+            case Hello():
+                self._nursery.start_soon(self._start_agent)
+            case Lost():
+                self._fail(message.reason)
+            case Logged():
+                self.place.log.write(message.text)
+            case Disconnect() if self.run:
+                self.run.connections.close(message.connection)
+            case Disconnect() | LocalTime():
+                pass
+            case _:
+                self._reports.send_nowait(message)
+
+    async def _serve(self, request: msgspec.Struct) -> object:
+        if self.run is None and isinstance(request, Close):  # it was dropped before it had stopped
+            return None
+        if self.run is None:
+            raise RemoteError(RUN_ENDED)
+        return await self.run.serve(request)
+
+    async def _pass_reports(self, reports: trio.MemoryReceiveChannel[msgspec.Struct]) -> None:
+        """Tell the node, in the worker's order."""
+        async for report in reports:
+            match report:
+                case AgentReady() if self.run or self.place.retired:
+                    continue
+                case AgentReady():
+                    self.ready = report
+                case AgentGone():
+                    LOGGER.warning("agent %s: %s", self.place.name, report.reason)
+                    self.ready = None
+                case DependenciesChecked():
+                    self._checks.pop(report.check, None)
+                case RunCopied():
+                    if not await self._fetch(report.root):
+                        report = RunCopied(run=report.run, error=NOT_COPIED, final=report.final)
+                    if report.final and self._move is Move.FREEZING:
+                        self._move = Move.NONE if report.error else Move.FROZEN
+                case RunEnded():
+                    if not await self._fetch(report.files, report.output_files, report.state):
+                        report = RunEnded(run=report.run, error=NOT_COPIED, lost=True, log=report.log)
+                    await self._forget(report.run)
+                case DropRun():
+                    await self._forget(report.run)
+                    continue
+            self.place.report(report)
+
+    async def _fetch(self, *roots: bytes | None) -> bool:
+        try:
+            await self._channel.fetch(*roots)
+        except ZenmeshError as error:
+            LOGGER.error("agent %s: %s: %s", self.place.name, NOT_COPIED, error)
+            return False
+        return True
+
+    async def _forget(self, run: str) -> None:
+        if self.run is not None and self.run.order.run == run:
+            await self.run.close()
+            self.run, self._move = None, Move.NONE
+            self.place.changes.notify()

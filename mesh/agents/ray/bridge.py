@@ -1,0 +1,120 @@
+"""The Ray driver of one pool: `python -m mesh.agents.ray.bridge ADDRESS`.
+
+The node sends one socket for each agent over standard input. The bridge starts an actor for it, and copies bytes in
+both directions until either side ends. It owns the actors, so Ray ends them even if this process is killed.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+import ray
+
+from mesh.agents.ray import actor
+from mesh.agents.ray.messages import READ_BYTES, Lost, Placed, Queued, StartActor, decode, encode, take_frames
+
+LEAVE_S = 2.0  # to end the actors, after the node has gone
+
+
+def main(address: str) -> None:
+    """Connect in the main thread, as Ray wants. That may take minutes, so another thread listens to the node."""
+    actors: Future[Any] = Future()
+    control = socket.socket(fileno=0)
+    listener = _start(_listen, control, actors)
+    try:
+        ray.init(address=address, log_to_driver=False, logging_level="ERROR")
+        ray.cloudpickle.register_pickle_by_value(actor)
+        actors.set_result(ray.remote(actor.ZenmeshAgent))
+    except Exception as error:
+        actors.set_exception(error)
+    listener.join()
+
+
+def _listen(control: socket.socket, actors: Future[Any]) -> None:
+    agents: list[threading.Thread] = []
+    with suppress(ConnectionError):
+        while handles := socket.recv_fds(control, 1, 1)[1]:
+            agents = [thread for thread in agents if thread.is_alive()]
+            agents.append(_start(_serve, socket.socket(fileno=handles[0]), control, actors))
+    deadline = time.monotonic() + LEAVE_S
+    for thread in agents:
+        thread.join(max(0, deadline - time.monotonic()))
+    os._exit(0)
+
+
+def _serve(node: socket.socket, control: socket.socket, actors: Future[Any]) -> None:
+    """Keep one actor for as long as the node keeps this socket."""
+    with node, suppress(OSError):
+        order = _first_message(node)
+        try:
+            handle = actors.result().options(**_options(order)).remote()
+        except Exception as error:
+            node.sendall(encode(Lost(f"the Ray cluster cannot be used: {_summary(error)}")))
+            control.shutdown(socket.SHUT_RD)  # this process ends, and the next one connects anew
+            return
+        _start(_copy_to_node, handle, node.dup())
+        with suppress(Exception):  # the other thread tells the node
+            while data := node.recv(READ_BYTES):
+                ray.get(handle.write.remote(data))
+        ray.kill(handle)
+
+
+def _first_message(node: socket.socket) -> StartActor:
+    received = bytearray()
+    while part := node.recv(READ_BYTES):
+        received += part
+        for order, _ in map(decode, take_frames(received)):
+            assert isinstance(order, StartActor), "the node begins with it"
+            return order
+    raise ConnectionResetError
+
+
+def _options(order: StartActor) -> dict[str, object]:
+    return {
+        "num_cpus": order.cpus,
+        "num_gpus": order.gpus,
+        "label_selector": {"ray.io/node-id": f"!in({','.join(order.avoid)})"} if order.avoid else None,
+        "max_concurrency": 2,
+        "enable_task_events": False,
+    }
+
+
+def _copy_to_node(handle: Any, node: socket.socket) -> None:
+    """Send whole frames only, so that `Lost` can follow wherever the worker breaks off."""
+    received = bytearray()
+    with node, suppress(OSError):
+        try:
+            node.sendall(encode(Queued()))
+            node.sendall(encode(Placed(*ray.get(handle.whereabouts.remote()))))
+            while isinstance(data := ray.get(handle.read.remote(READ_BYTES)), bytes):
+                received += data
+                node.sendall(b"".join(take_frames(received)))
+            reason = f"zenmesh ended on its Ray worker: {data}"
+        except Exception as error:
+            reason = f"its Ray actor was lost: {_summary(error)}"
+        node.sendall(encode(Lost(reason)))
+        node.shutdown(socket.SHUT_RDWR)
+
+
+def _summary(error: Exception) -> str:
+    """Ray's errors have many lines. Those that begin with a tab are ids."""
+    lines = [line.strip() for line in str(error).splitlines() if not line.startswith("\t")]
+    return " ".join(lines)[:400] or type(error).__name__
+
+
+def _start(work: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=work, args=arguments, daemon=True)
+    thread.start()
+    return thread
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,99 @@
+"""Messages, requests and chunks over one stream, the same on the node and on the worker.
+
+Messages arrive in order. Each request is served by a task of its own. All that is large travels in a request or an
+answer, so a sender waits for its receiver and no queue grows.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import trio
+
+from mesh.agents.place import in_thread
+from mesh.agents.ray.messages import READ_BYTES, Answer, GetChunks, RemoteError, decode, encode, take_frames
+from mesh.storage.chunks import ChunkStore, missing
+from wire.errors import ZenmeshError
+from wire.manifest import CHUNK
+
+BATCH = (4 << 20) // CHUNK  # chunks in one answer
+
+Serve = Callable[[msgspec.Struct], Awaitable[object]]
+
+
+class Channel:
+    """One end. `run` must run while the other methods are used; their callers are cancelled when it returns."""
+
+    def __init__(self, stream: trio.abc.Stream, chunks: ChunkStore) -> None:
+        self._stream = stream
+        self._chunks = chunks
+        self._frames, self._unsent = trio.open_memory_channel[bytes](math.inf)
+        self._numbers = itertools.count(1)
+        self._waiting: dict[int, trio.MemorySendChannel[Answer]] = {}
+
+    async def run(self, take: Callable[[msgspec.Struct], None], serve: Serve) -> None:
+        """Hand messages to `take` and requests to `serve`, until the stream ends."""
+        received = bytearray()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write)
+            with suppress(trio.BrokenResourceError):
+                while part := await self._stream.receive_some(READ_BYTES):
+                    received += part
+                    for message, number in map(decode, take_frames(received)):
+                        if not number:
+                            take(message)
+                        elif not isinstance(message, Answer):
+                            nursery.start_soon(self._answer, serve, message, number)
+                        elif waiting := self._waiting.pop(number, None):
+                            waiting.send_nowait(message)
+            nursery.cancel_scope.cancel()
+
+    def send(self, message: msgspec.Struct, number: int = 0) -> None:
+        """Send a message; it never waits."""
+        self._frames.send_nowait(encode(message, number))
+
+    async def ask(self, request: msgspec.Struct) -> Any:
+        """Send a request and return its answer. Raises RemoteError."""
+        number = next(self._numbers)
+        self._waiting[number], answers = trio.open_memory_channel[Answer](1)
+        self.send(request, number)
+        try:
+            answer = await answers.receive()
+        finally:
+            self._waiting.pop(number, None)
+        if answer.error:
+            raise RemoteError(answer.error)
+        return answer.value
+
+    async def fetch(self, *roots: bytes | None) -> None:
+        """Get the chunks of these directories that are not here, and make them durable. Raises ZenmeshError."""
+        for root in filter(None, roots):
+            while lacking := await in_thread(missing, root, self._chunks):
+                for start in range(0, len(lacking), BATCH):
+                    names = lacking[start : start + BATCH]
+                    await in_thread(self._keep, names, await self.ask(GetChunks(names)))
+            await in_thread(self._chunks.settle)
+
+    def _keep(self, names: list[bytes], chunks: list[bytes]) -> None:
+        for name, chunk in zip(names, chunks, strict=True):
+            self._chunks.put(chunk, name)
+
+    async def _answer(self, serve: Serve, request: msgspec.Struct, number: int) -> None:
+        try:
+            if isinstance(request, GetChunks):
+                answer = Answer(await in_thread(list, map(self._chunks.get, request.names)))
+            else:
+                answer = Answer(await serve(request))
+        except (OSError, ZenmeshError) as error:
+            answer = Answer(error=str(error) or type(error).__name__)
+        self.send(answer, number)
+
+    async def _write(self) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for frame in self._unsent:
+                await self._stream.send_all(frame)

@@ -1,0 +1,179 @@
+"""What node, bridge and worker say beside the orders and reports of `agent_io`, and the frames that carry it all."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from hashlib import sha256
+from typing import Any, Literal
+
+import msgspec
+
+from mesh.agents.gateway.messages import Close, Failed
+from mesh.protocol import agent_io
+from wire.errors import ZenmeshError
+
+MAX_FRAME = 64 << 20  # bytes
+READ_BYTES = 1 << 20
+_HEAD = 4  # bytes of a frame's length
+
+Service = Literal["gateway", "task"]
+
+
+class RemoteError(ZenmeshError):
+    """The other side refused a request, or said something that this side cannot read."""
+
+
+class Message(msgspec.Struct, frozen=True):
+    """The base of this module's messages."""
+
+
+# between the node and the bridge
+
+
+class StartActor(Message, frozen=True):
+    """The node's first message. The next one follows `Hello`."""
+
+    cpus: float
+    gpus: float
+    avoid: tuple[str, ...]  # ids of Ray nodes
+
+
+class Queued(Message, frozen=True):
+    """The cluster has the request for an actor."""
+
+
+class Placed(Message, frozen=True):
+    """The actor runs on this Ray node."""
+
+    node: str
+    host: str
+
+
+class Lost(Message, frozen=True):
+    """The bridge's last message."""
+
+    reason: str
+
+
+# between the node and the worker
+
+
+class Hello(Message, frozen=True):
+    """The worker's first message, with its `SCHEMA`."""
+
+    schema: str
+
+
+class StartAgent(Message, frozen=True):
+    """A request to run this agent. The answer says why it has no sandbox, and is empty if it has one."""
+
+    name: str
+    pool: agent_io.Pool
+    directory: str  # `agents/` of the node's home
+    programs: bytes  # root of what the command names in that directory
+    hidden: tuple[str, ...]  # the node's secrets: the worker may share its machine, or its file system
+    environment: dict[bytes, bytes]
+
+
+class Logged(Message, frozen=True):
+    """More of the agent's log."""
+
+    text: bytes
+
+
+class GetChunks(Message, frozen=True):
+    """A request of either side. The answer has the chunks, in this order."""
+
+    names: list[bytes]
+
+
+class GetKnows(Message, frozen=True):
+    """A request for the root of the lender's project as it is now."""
+
+
+class OpenGateway(Message, frozen=True):
+    """A request to open the gateway, until the request `Close`. The node sets the limit and counts the tokens."""
+
+    run: str
+
+
+class Connect(Message, frozen=True):
+    """A request for a new connection to a socket of the present run."""
+
+    connection: int
+    service: Service
+
+
+class Write(Message, frozen=True):
+    """A request to send bytes, or the end of the stream if there are none."""
+
+    connection: int
+    data: bytes
+
+
+class Read(Message, frozen=True):
+    """A request for the next bytes. The answer is empty at the end of the stream."""
+
+    connection: int
+
+
+class Disconnect(Message, frozen=True):
+    """The connection is over."""
+
+    connection: int
+
+
+class Answer(Message, frozen=True):
+    """The answer to the request with the same number."""
+
+    value: Any = None
+    error: str = ""
+
+
+_AGENT_IO = [kind for kind in vars(agent_io).values() if isinstance(kind, type) and issubclass(kind, msgspec.Struct)]
+_ALL: list[type[msgspec.Struct]] = [*Message.__subclasses__(), *_AGENT_IO, Close, Failed]
+_KINDS = {kind.__name__: kind for kind in _ALL}
+_FIELDS = [(name, kind.__struct_fields__) for name, kind in _KINDS.items()]
+# A worker with other fields would ignore settings that it does not know, such as a new limit.
+SCHEMA = sha256(repr((_FIELDS, [field.name for field in dataclasses.fields(agent_io.Pool)])).encode()).hexdigest()
+
+
+def encode(message: msgspec.Struct, number: int = 0) -> bytes:
+    """Return the frame of a message. Requests and their answers have a number."""
+    kind = type(message).__name__
+    try:
+        body = msgspec.msgpack.encode((kind, number, message))
+    except UnicodeEncodeError:  # an error may quote a file name that is not UTF-8
+        body = msgspec.msgpack.encode((kind, number, _valid(msgspec.to_builtins(message, builtin_types=[bytes]))))
+    return len(body).to_bytes(_HEAD) + body
+
+
+def _valid(value: object) -> object:
+    if isinstance(value, dict):
+        return {key: _valid(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_valid(item) for item in value]
+    return value.encode(errors="replace").decode() if isinstance(value, str) else value
+
+
+def decode(frame: bytes) -> tuple[msgspec.Struct, int]:
+    """Return the message and its number. Raises RemoteError."""
+    try:
+        kind, number, body = msgspec.msgpack.decode(memoryview(frame)[_HEAD:], type=tuple[str, int, msgspec.Raw])
+        return msgspec.msgpack.decode(body, type=_KINDS[kind]), number
+    except (msgspec.DecodeError, UnicodeDecodeError, KeyError) as error:
+        raise RemoteError(f"a message cannot be read: {error}") from None
+
+
+def take_frames(received: bytearray) -> Iterator[bytes]:
+    """Remove the complete frames from `received`, and yield them. Raises RemoteError."""
+    while len(received) >= _HEAD:
+        size = _HEAD + int.from_bytes(received[:_HEAD])
+        if size > MAX_FRAME:
+            raise RemoteError(f"a message has {size} bytes")
+        if len(received) < size:
+            return
+        frame = bytes(received[:size])
+        del received[:size]
+        yield frame

@@ -1,0 +1,80 @@
+"""What the runtime on a worker uses in place of the things that stay with the node: the gateway and the project."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.agents.gateway.control import Gateway
+from mesh.agents.gateway.messages import SOCKET, Close, Failed, Trouble
+from mesh.agents.place import Host, Shared, in_thread
+from mesh.agents.ray.channel import Channel
+from mesh.agents.ray.messages import GetKnows, OpenGateway, RemoteError
+from mesh.agents.ray.tunnel import Forwarder, listen
+from mesh.agents.sandbox import Sandbox
+from mesh.protocol.agent_io import Pool
+from zenmesh import files
+
+
+class GatewayProxy(Gateway):
+    """A socket that leads to the node's gateway. Key, limit and usage are the node's business."""
+
+    def __init__(self, pool: Pool, channel: Channel, forwarder: Forwarder, nursery: trio.Nursery) -> None:
+        super().__init__(pool)
+        self._channel = channel
+        self._forwarder = forwarder
+        self._nursery = nursery
+        self._open: dict[str, tuple[trio.CancelScope, Callable[[Trouble], object]]] = {}
+
+    async def serve(self) -> None:
+        """There is no process to keep."""
+
+    async def open(self, run: str, directory: Path, *, on_trouble: Callable[[Trouble], object], **_: object) -> None:
+        """Have the node open its gateway, and put a socket into `directory`. Raises OSError."""
+        scope = trio.CancelScope()
+        self._open[run] = scope, on_trouble
+        try:
+            await self._channel.ask(OpenGateway(run))
+        except RemoteError as error:
+            raise OSError(str(error)) from None
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(listen(directory / SOCKET)))
+        self._nursery.start_soon(self._forward, listener, scope)
+
+    async def close(self, run: str) -> Trouble | None:
+        """Close both ends. Return the reason why the run must not count as done."""
+        if run not in self._open:
+            return None
+        self._open.pop(run)[0].cancel()
+        trouble = await self._channel.ask(Close(run=run))
+        return msgspec.convert(trouble, Trouble) if trouble else None
+
+    def fail(self, failed: Failed) -> None:
+        """Tell a run that the gateway refuses it from now on."""
+        if failed.run in self._open:
+            self._open[failed.run][1](failed.trouble)
+
+    async def _forward(self, listener: trio.SocketListener, scope: trio.CancelScope) -> None:
+        with scope, listener.socket:
+            await self._forwarder.serve(listener, "gateway")
+
+
+class SharedProxy(Shared):
+    """What the agents of a pool have in common, as one of them sees it from a worker."""
+
+    def __init__(self, host: Host, pool: Pool, sandbox: Sandbox, *, channel: Channel, gateway: Gateway) -> None:
+        super().__init__(host, pool, sandbox)
+        self.gateway = gateway if self.gateway else None
+        self._channel = channel
+        self._known = b""  # the root of the copy
+
+    async def update_knows(self) -> None:
+        """Make the copy equal to the node's. It changes in place, because the sandbox has it mounted."""
+        if self.setup.pool.knows and (root := await self._channel.ask(GetKnows())) != self._known:
+            self._known = b""
+            await self._channel.fetch(root)
+            await in_thread(files.empty, self.setup.knows)
+            await in_thread(files.restore, root, self.host.chunks, self.setup.knows)
+            self._known = root

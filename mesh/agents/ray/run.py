@@ -1,0 +1,75 @@
+"""The part of a run on Ray that stays with the node: its gateway, its count of tokens, and its task socket."""
+
+from __future__ import annotations
+
+import msgspec
+import trio
+
+from mesh.agents.gateway.messages import SOCKET, Close, Failed, Trouble
+from mesh.agents.place import Place
+from mesh.agents.program import TASK_SOCKET
+from mesh.agents.ray.channel import Channel
+from mesh.agents.ray.messages import Connect, GetKnows, OpenGateway, Read, RemoteError, Write
+from mesh.agents.ray.tunnel import Connections
+from mesh.agents.run import Run
+from mesh.protocol.agent_io import RunTask, StopRun
+
+
+class RemoteRun(Run):
+    """The worker has a `Run` of its own for the files, the process and the limits."""
+
+    def __init__(self, order: RunTask, place: Place, channel: Channel, nursery: trio.Nursery) -> None:
+        super().__init__(order, place)
+        self.connections = Connections()
+        self._channel = channel
+        self._nursery = nursery
+        self._calls: trio.CancelScope | None = None  # the task socket is served from its first use
+        self._serving = trio.Lock()
+
+    def stop(self, reason: str = "it was stopped") -> None:
+        """Have the worker end it."""
+        super().stop(reason)
+        self._channel.send(StopRun(run=self.order.run))
+
+    async def serve(self, request: msgspec.Struct) -> object:
+        """Answer a request of the worker. Raises OSError and ZenmeshError."""
+        shared, sockets = self._place.shared, self._place.workspace.sockets
+        match request:
+            case Read() | Write():
+                return await self.connections.serve(request)
+            case Connect(service="gateway"):
+                self.connections.connect(request.connection, sockets / SOCKET)
+            case Connect() if self.socket:
+                if self._calls is None:
+                    self.socket.open(sockets / TASK_SOCKET)
+                    self._calls = trio.CancelScope()
+                    self._nursery.start_soon(self._serve_calls, self._calls)
+                self.connections.connect(request.connection, sockets / TASK_SOCKET)
+            case GetKnows():
+                return await shared.pack_knows()
+            case OpenGateway():
+                await self._open_gateway()
+                if self.outcome is not None:
+                    raise RemoteError(self.outcome.error.removeprefix("it cannot begin: "))
+            case Close() if shared.gateway:
+                return await shared.gateway.close(self.order.run)
+            case _:
+                raise RemoteError(f"this run does not serve {type(request).__name__}")
+        return None
+
+    async def close(self) -> None:
+        """Cut its connections, and count their tokens. It can be repeated."""
+        self.connections.close_all()
+        if self._calls is not None:
+            self._calls.cancel()
+        async with self._serving:  # the server must have stopped before its socket closes
+            await super().close()
+
+    async def _serve_calls(self, scope: trio.CancelScope) -> None:
+        assert self.socket is not None, "it was opened"
+        with scope:
+            async with self._serving:
+                await self.socket.serve()
+
+    def _on_trouble(self, trouble: Trouble) -> None:
+        self._channel.send(Failed(run=self.order.run, trouble=trouble))

@@ -1,0 +1,178 @@
+"""The process that runs one agent on a Ray worker, with the same runtime as a node. Descriptor 3 is its channel."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import socket
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.agents.calls import CallServer
+from mesh.agents.gateway.messages import Failed
+from mesh.agents.place import LOGGER, SPARE_DISK, in_thread
+from mesh.agents.pool import Agents
+from mesh.agents.processes import obstacle
+from mesh.agents.ray.channel import Channel
+from mesh.agents.ray.messages import SCHEMA, Hello, Logged, RemoteError, StartAgent
+from mesh.agents.ray.proxies import GatewayProxy, SharedProxy
+from mesh.agents.ray.scratch import scratch_directory
+from mesh.agents.ray.tunnel import Forwarder, listen
+from mesh.agents.sandbox import find_sandbox, is_below, wants_closed
+from mesh.protocol.agent_io import Engine, Pool, ReportAgents, RunEnded, RunTask, StopRun
+from mesh.storage.chunks import ChunkStore, chunks_of_all
+from wire.errors import ZenmeshError
+from zenmesh import files
+
+LOG_S = 1.0  # between two parts of the log
+CACHE_S = 3600.0  # a chunk stays so long after its last use
+RAY_VARIABLES = ("OMP_NUM_THREADS", "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Share(Pool):
+    """A pool of which one agent runs here."""
+
+    agent: str
+
+    def agents(self) -> tuple[str, ...]:
+        return (self.agent,)
+
+
+class Worker:
+    """Follows the node's orders, with all its files in `directory`."""
+
+    def __init__(self, stream: trio.abc.Stream, directory: Path, nursery: trio.Nursery) -> None:
+        self._directory = directory
+        self._agents_directory = directory / "agents"
+        self._nursery = nursery
+        self._chunks = ChunkStore(directory / "chunks", spare=SPARE_DISK)
+        self._channel = Channel(stream, self._chunks)
+        self._gateway: GatewayProxy | None = None
+        self._orders, self._due = trio.open_memory_channel[msgspec.Struct](math.inf)
+        self._fetching: dict[str, trio.CancelScope] = {}  # by run
+        self._roots: list[bytes] = []  # of the last run, which may need them for longer than CACHE_S
+
+    async def run(self) -> None:
+        """Return when the node has gone."""
+        self._channel.send(Hello(SCHEMA))
+        await self._channel.run(self._take, self._start)
+
+    async def _start(self, order: msgspec.Struct) -> str:
+        assert isinstance(order, StartAgent), "the node's only request, but for chunks"
+        token = os.path.expanduser(os.environ.get("RAY_AUTH_TOKEN_PATH") or "~/.ray")  # it opens the whole cluster
+        sandbox = await in_thread(find_sandbox, self._directory.parent, Path(token), *map(Path, order.hidden))
+        if sandbox.problem and wants_closed(order.pool):
+            raise RemoteError(f"it needs the closed sandbox, and {sandbox.problem}")
+        await self._channel.fetch(order.programs)
+        self._agents_directory.mkdir()
+        await in_thread(files.restore, order.programs, self._chunks, self._agents_directory)
+        os.environb.update(order.environment)
+        pool = _pool_here(order, self._agents_directory)
+        if problem := obstacle(*pool.command):
+            raise RemoteError(problem.replace(str(self._agents_directory), order.directory))
+        forwarder = Forwarder(self._channel)
+        self._gateway = GatewayProxy(pool, self._channel, forwarder, self._nursery)
+        calls = CallServer(listen, lambda listener, _: forwarder.serve(listener, "task"))
+        shared = partial(SharedProxy, channel=self._channel, gateway=self._gateway)
+        agents = Agents([pool], self._agents_directory, self._channel.send, self._chunks, sandbox, calls, shared)
+        self._nursery.start_soon(agents.run)
+        self._nursery.start_soon(self._follow_orders, agents)
+        self._nursery.start_soon(self._send_log, self._agents_directory / f"{order.name}.log")
+        self._nursery.start_soon(self._drop_chunks)
+        return sandbox.problem
+
+    def _take(self, message: msgspec.Struct) -> None:
+        match message:
+            case Failed() if self._gateway:
+                self._gateway.fail(message)
+                return
+            case RunTask():
+                self._fetching[message.run] = trio.CancelScope()
+            case StopRun() if message.run in self._fetching:
+                self._fetching[message.run].cancel()
+        self._orders.send_nowait(message)
+
+    async def _follow_orders(self, agents: Agents) -> None:
+        """A run begins when its files are here. Later orders wait behind it."""
+        async for order in self._due:
+            if isinstance(order, RunTask) and (ended := await self._fetch(order)):
+                self._channel.send(ended)
+                order = ReportAgents()
+            agents.workers[type(order)](order)
+
+    async def _fetch(self, order: RunTask) -> RunEnded | None:
+        sent = (order.checkpoint,) if order.checkpoint else (order.files, order.state)
+        self._roots = [root for root in (order.input_files, *sent) if root]
+        try:
+            with self._fetching[order.run] as scope:
+                await self._channel.fetch(*self._roots)
+        except ZenmeshError as error:
+            self._channel.send(Logged(f"[zenmesh] {error}\n".encode(errors="replace")))
+            return RunEnded(run=order.run, error="its files cannot be copied to the Ray worker", lost=True)
+        finally:
+            del self._fetching[order.run]
+        return RunEnded(run=order.run, error="it was stopped") if scope.cancel_called else None
+
+    async def _send_log(self, path: Path) -> None:
+        """The file's limit bounds what an agent can send in a second."""
+        while True:
+            await trio.sleep(LOG_S)
+            if text := _take_contents(path):
+                self._channel.send(Logged(text))
+
+    async def _drop_chunks(self) -> None:
+        while True:
+            await trio.sleep(CACHE_S / 10)
+            await in_thread(self._chunks.drop, await in_thread(chunks_of_all, self._roots, self._chunks), CACHE_S)
+
+
+def _take_contents(path: Path) -> bytes:
+    with suppress(OSError), path.open("r+b") as file:
+        text = file.read()
+        file.truncate(0)
+        return text
+    return b""
+
+
+def _pool_here(order: StartAgent, directory: Path) -> Pool:
+    """The pool with the paths of this machine."""
+
+    def moved(word: str) -> str:
+        return f"{directory}{word.removeprefix(order.directory)}" if word.startswith(f"{order.directory}/") else word
+
+    pool = order.pool
+    named = [word for word in pool.command if os.path.isabs(word) and os.path.isfile(word)]
+    shown = [word for word in named if not is_below(Path(word).resolve(), order.hidden)]
+    pool = replace(
+        pool,
+        engine=Engine.LOCAL,
+        command=tuple(map(moved, pool.command)),
+        readable=tuple(map(moved, (*pool.readable, *shown))),
+        environment=(*pool.environment, *RAY_VARIABLES),
+    )
+    return _Share(**asdict(pool), agent=order.name)
+
+
+async def serve(stream: trio.abc.Stream, directory: Path) -> None:
+    """Be a worker until the stream ends. Then no process of the agent is left."""
+    async with trio.open_nursery() as nursery:
+        await Worker(stream, directory, nursery).run()
+        nursery.cancel_scope.cancel()
+
+
+def main() -> None:
+    """Descriptor 3 stays open until the exit: the actor reads the last error after that."""
+    LOGGER.setLevel(logging.ERROR)  # the rest is in the reports
+    with scratch_directory() as directory:
+        trio.run(serve, trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=os.dup(3)))), directory)
+
+
+if __name__ == "__main__":
+    main()
