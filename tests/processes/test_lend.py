@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import sys
 import threading
 
@@ -33,7 +34,8 @@ print(dict(os.environ))
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory):
-    with Federation(tmp_path_factory.mktemp("lend")) as federation:
+    with Federation(tmp_path_factory.mktemp("lend")) as federation, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("LENDERS_KEY", KEY)
         yield federation.form("alice", "bob")
 
 
@@ -59,6 +61,14 @@ def test_a_program_has_a_model_but_no_key_and_outlives_a_change(swarms, model):
     assert task["usage"] == {"input_tokens": INPUT_TOKENS, "output_tokens": OUTPUT_TOKENS}
 
 
+def test_a_key_in_the_nodes_environment_reaches_only_the_gateway(swarms, model):
+    alice, bob = swarms
+    typed(alice, "lend", "env", "--key-env", "LENDERS_KEY", "--model-url", model.url, "--", sys.executable, "-c", ASK)
+    model.queue.append(Say("the answer"))
+    result = submit(bob, "/proc/self/environ", "--type", "env", "--wait")["result"]
+    assert ("the answer" in result, KEY in result) == (True, False)
+
+
 def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, model):
     alice, bob = swarms
     lend(alice, model, "locked", "--", sys.executable, "-c", ASK)
@@ -66,6 +76,20 @@ def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, mo
     submit(bob, "x", "--type", "locked")
     bob.wait_until(lambda _: "refuses the lender's API key" in str(last_task(bob)["reason"]), "the reason")
     assert last_task(bob)["state"] == "QUEUED"
+
+
+def test_an_ordinary_client_reaches_an_allowed_host(swarms):
+    alice, bob = swarms
+    with socket.create_server(("127.0.0.2", 0)) as server:  # 127.0.0.1 is the sandbox's own
+        server.settimeout(60)
+        host = f"127.0.0.2:{server.getsockname()[1]}"
+        fetch = "import urllib.request; print(urllib.request.urlopen(input()).read().decode())"
+        typed(alice, "lend", "fetch", "--allow-host", host, "--", sys.executable, "-c", fetch)
+        task = submit(bob, f"http://{host}/package", "--type", "fetch")
+        with server.accept()[0] as client:
+            assert client.recv(1000).startswith(b"GET /package ")
+            client.sendall(b"HTTP/1.0 200 OK\r\n\r\nthe package")
+    assert bob.cli("task", "wait", task["id"]).json["result"] == "the package"
 
 
 def test_any_acp_agent_is_lent_by_its_command(swarms):
