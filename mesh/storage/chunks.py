@@ -25,11 +25,12 @@ from threading import Lock
 
 from mesh.storage.files import POSIX, FileSystem, disk_errors, remove_temporaries
 from wire.errors import DecodeError, DiskFull, ZenmeshError
-from wire.manifest import CHUNK, HASH_SIZE, MAX_SIZE, chunks_of_page, read_root
+from wire.manifest import CHUNK, HASH_SIZE, MAX_SIZE, chunks_of_page, hashes_of, read_root
 from wire.types import MIB
 from zenmesh.files.errors import DirectoryError
 
 UNSETTLED = 32  # chunks that are fsynced together at most
+KNOWN_PAGES, KNOWN_NAMES = 256, 128  # pages whose contents are remembered, if they name no more chunks: 1 MiB
 
 
 class MissingChunk(DirectoryError):
@@ -57,6 +58,7 @@ class ChunkStore:
         self._spare = spare
         self._lock = Lock()  # of everything that changes the directory
         self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
+        self._pages: dict[bytes, tuple[int, bytes]] = {}
         with disk_errors(directory):
             fs.make_directory(directory)
             remove_temporaries(directory, fs)
@@ -121,6 +123,22 @@ class ChunkStore:
         with self._lock:
             self._touch(name)
         return chunk
+
+    def named_by(self, page: bytes) -> tuple[int, list[bytes]]:
+        """Return how often a page names a chunk, and each of those once. Raises as `get`, and DecodeError.
+
+        Each turn on a repository asks several times about nearly the same pages, so the answers are remembered.
+        """
+        chunk = self.get(page)  # each time: this finds damage
+        if (known := self._pages.get(page)) is None:
+            names = chunks_of_page(chunk)
+            known = len(names), b"".join(dict.fromkeys(names))
+            with self._lock:
+                if len(known[1]) <= KNOWN_NAMES * HASH_SIZE:
+                    self._pages[page] = known
+                if len(self._pages) > KNOWN_PAGES:
+                    del self._pages[next(iter(self._pages))]
+        return known[0], hashes_of(known[1])
 
     def drop(self, keep: Container[bytes], idle_s: float) -> int:
         """Remove chunks that are not in `keep` and that nobody asked for within `idle_s`; how many there were.
@@ -209,8 +227,8 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
         found: dict[bytes, None] = {}
         left = sum(2 * part.entries + part.size // CHUNK for part in top.listings)  # a file has two partial chunks
         for page in pages:
-            names = chunks_of_page(store.get(page))
-            left -= len(names)
+            count, names = store.named_by(page)
+            left -= count
             if left < 0:
                 raise DecodeError("it names more contents than it has")
             found |= dict.fromkeys(name for name in names if name not in store)
@@ -234,7 +252,7 @@ def chunks_of_all(roots: Iterable[bytes], store: ChunkStore) -> set[bytes]:
             pages.update(read_root(store.get(root)).page_hashes())
     for page in pages:
         with suppress(MissingChunk, DecodeError):
-            found.update(chunks_of_page(store.get(page)))
+            found.update(store.named_by(page)[1])
     return found | pages
 
 
