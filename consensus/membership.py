@@ -278,7 +278,7 @@ class Membership:
     def leave(self, swarm: SwarmId) -> Membership:
         """A member goes, of its own will; raises Stale from a quarantine, which a ticket would end otherwise."""
         if self._require(swarm).state is MemberState.QUARANTINED:
-            raise Stale("who is in quarantine cannot leave: the members reinstate or expel it")
+            raise Stale("a swarm in quarantine cannot leave: the members reinstate or expel it")
         return self.put(swarm, MemberState.LEFT)
 
     def readmit(self, swarm: SwarmId) -> Membership:

@@ -27,9 +27,9 @@ def request(
     count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="How many.")] = 1,
     duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="For how long.")] = "2h",
     budget: Annotated[
-        float | None, typer.Option("--budget", metavar="N", help="What one may cost an hour, at most.")
+        float | None, typer.Option("--budget", metavar="N", help="The highest price of one agent for an hour.")
     ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Of this swarm only.")] = None,
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Only agents of this swarm.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

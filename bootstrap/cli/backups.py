@@ -31,7 +31,7 @@ def add(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Name a backup of this swarm's queen. Returns once the federation has ordered it."""
+    """Name a backup of this swarm's queen. Returns when the members have confirmed it."""
     from bootstrap.identity.backup_request import read_request
     from bootstrap.identity.backups import named
     from mesh.runtime import clock
@@ -47,7 +47,7 @@ def remove(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take a backup back. Returns once the federation has ordered it."""
+    """Remove a backup. Returns when the members have confirmed it."""
     from bootstrap.identity.backups import without
 
     _change(home, root_key, as_json, lambda row, fed: without(row, peer))

@@ -18,19 +18,21 @@ if TYPE_CHECKING:
 
 RootOption = Annotated[
     Path | None,
-    typer.Option("--root-key", metavar="FILE", resolve_path=True, help="The root key, where it is not in the home."),
+    typer.Option(
+        "--root-key", metavar="FILE", resolve_path=True, help="The file of the root key, if it is not in the home."
+    ),
 ]
 
 
 def renew(
     root_key: RootOption = None,
     expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long it is to hold, 365d at most.")
+        str, typer.Option("--expires", metavar="DURATION", help="How long it is valid, 365d at most.")
     ] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Replace this swarm's certificate by one that ends later. Before or after its end; its backups stay."""
+    """Replace this swarm's certificate by one that ends later. This works after it has ended, too. Backups stay."""
     from bootstrap.identity.backups import backups_of
     from mesh.runtime import clock
 

@@ -32,11 +32,9 @@ if TYPE_CHECKING:
 BROKEN = int(FailureKind.FAILED)
 
 SwarmsOption = Annotated[int | None, typer.Option("--swarms", min=1, metavar="N", help="How many swarms.")]
-ForOption = Annotated[
-    str, typer.Option("--for", metavar="DURATION", help="How long faults last, in the time of the world.")
-]
+ForOption = Annotated[str, typer.Option("--for", metavar="DURATION", help="How long faults last, in simulated time.")]
 TraceOption = Annotated[
-    Path | None, typer.Option("--trace", metavar="FILE", help="Write what happened there, as one HTML page.")
+    Path | None, typer.Option("--trace", metavar="FILE", help="Write the timeline to this HTML file.")
 ]
 CanaryOption = Annotated[
     str | None,
@@ -62,7 +60,7 @@ def _show_list(result: Result) -> None:
 def run(
     name: Annotated[str, typer.Argument(metavar="NAME", help="A scenario of `zenmesh chaos list`.")],
     swarms: SwarmsOption = None,
-    seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="Any number: when what happens.")] = 1,
+    seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed for all random choices.")] = 1,
     faults_for: ForOption = "60s",
     canary: CanaryOption = None,
     trace: TraceOption = None,
@@ -86,7 +84,7 @@ def run(
 def replay(
     file: FileArgument, canary: CanaryOption = None, trace: TraceOption = None, as_json: JsonOption = False
 ) -> int:
-    """Run the scenario of a file. One that fuzz or minimize wrote, or you."""
+    """Run the scenario in a file."""
     from msgspec.structs import replace
 
     scenario = read(file)
@@ -193,11 +191,11 @@ def minimize(
         Path | None, typer.Option("--out", metavar="FILE", help="Where the result goes; else beside FILE.")
     ] = None,
     limit: Annotated[
-        str | None, typer.Option("--time", metavar="DURATION", help="Keep what was found after this long.")
+        str | None, typer.Option("--time", metavar="DURATION", help="Stop after this time, and keep the best result.")
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Take away what a failure does not need. What is left is written as a scenario of its own."""
+    """Shrink a failing scenario. The result goes into a new file."""
     from chaos.minimize import Minimizer, size
 
     wanted = out or file.with_suffix(".min.json")

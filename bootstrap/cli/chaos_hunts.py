@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 SEEDS = 200
 
-JobsOption = Annotated[int, typer.Option("--jobs", min=1, max=256, metavar="N", help="Processes side by side.")]
+JobsOption = Annotated[
+    int, typer.Option("--jobs", min=1, max=256, metavar="N", help="The number of parallel processes.")
+]
 
 
 def fuzz(
@@ -39,7 +41,7 @@ def fuzz(
     canary: CanaryOption = None,
     govern: Annotated[
         bool | None,
-        typer.Option("--govern/--no-govern", help="The queens govern, or never do; else in two of five seeds."),
+        typer.Option("--govern/--no-govern", help="The members decide, or the creator. Default: mostly the members."),
     ] = None,
     out: Annotated[Path, typer.Option("--out", metavar="DIR", help="Where failing scenarios are written.")] = Path(),
     as_json: JsonOption = False,

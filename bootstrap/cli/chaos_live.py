@@ -36,19 +36,19 @@ def live(
         ),
     ],
     swarms: SwarmsOption = None,
-    seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="Any number: whom what befalls.")] = 1,
+    seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed that chooses the faults.")] = 1,
     lasting: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long it goes on.")] = "30s",
     root: Annotated[
         bool | None,
         typer.Option(
-            "--root/--no-root", help="On network namespaces, or on loopback; by default whatever can be had here."
+            "--root/--no-root", help="Use network namespaces, or loopback. Default: namespaces if possible."
         ),
     ] = None,
     trace: TraceOption = None,
     keep: Annotated[bool, typer.Option("--keep", help="Leave homes, logs and traces there.")] = False,
     as_json: JsonOption = False,
 ) -> int:
-    """Torture real nodes, on a network that is cut under them. They are processes of their own."""
+    """Test real node processes on a faulty network."""
     from bootstrap.live.play import play
     from bootstrap.live.stories import make_plan
 

@@ -27,9 +27,11 @@ class Ways(StrEnum):
 def twins(
     views: Annotated[int, typer.Option("--views", min=1, max=4, metavar="N", help="How many views.")] = 1,
     grain: Annotated[
-        Ways, typer.Option("--grain", help="How long it stays the same who hears whom.", case_sensitive=False)
+        Ways, typer.Option("--grain", help="How often the network may change.", case_sensitive=False)
     ] = Ways.PHASE,
-    late: Annotated[bool, typer.Option("--late", help="What is not heard is heard later, not lost.")] = False,
+    late: Annotated[
+        bool, typer.Option("--late", help="Deliver cut messages later instead of dropping them.")
+    ] = False,
     canary: CanaryOption = None,
     as_json: JsonOption = False,
 ) -> int:

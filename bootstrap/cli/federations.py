@@ -26,12 +26,16 @@ def create(
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name of the federation.")],
     admission: Annotated[
         Literal["ticket", "vote", "open"],
-        typer.Option("--admission", help="Who gets in: with a ticket, also by your yes, or everyone."),
+        typer.Option("--admission", help="Admit swarms by ticket, also by vote, or all of them."),
     ] = "ticket",
     invites: Annotated[
         int,
         typer.Option(
-            "--invites", metavar="N", min=0, max=1000, help="How many one member brings in that vote at once."
+            "--invites",
+            metavar="N",
+            min=0,
+            max=1000,
+            help="How many swarms invited by one member get a vote at once.",
         ),
     ] = 3,
     rules: Annotated[
@@ -73,7 +77,7 @@ def admit(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Say yes to a swarm that asks to be admitted. `status` lists whose admission waits for this queen's vote."""
+    """Vote for a swarm that asks to join. `status` lists the swarms that wait for your vote."""
     hand_over(ask(home, "admit", {"swarm": swarm}), as_json, lambda result: print(_ADMITTED[result["state"]] % swarm))
 
 
@@ -88,7 +92,7 @@ def genesis(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Hand out the genesis: what the federation is. For anyone to check; nothing in it is secret."""
+    """Export the genesis, the founding record. `verify` needs it, and nothing in it is secret."""
     from bootstrap.identity.founding import genesis_of
 
     found = home_of(home)
@@ -117,7 +121,9 @@ def _write_new(path: Path, text: str) -> None:
 
 
 def invite(
-    expires: Annotated[str, typer.Option("--expires", metavar="DURATION", help="How long it is good for.")] = "24h",
+    expires: Annotated[
+        str, typer.Option("--expires", metavar="DURATION", help="How long the ticket is valid.")
+    ] = "24h",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -139,7 +145,7 @@ def join(
         ),
     ] = None,
     peer: Annotated[str | None, typer.Option("--peer", metavar="MULTIADDR", help="Ask this member.")] = None,
-    lan: Annotated[bool, typer.Option("--lan", help="Ask whoever is found on this LAN.")] = False,
+    lan: Annotated[bool, typer.Option("--lan", help="Ask the nodes on this LAN.")] = False,
     federation: Annotated[
         str | None, typer.Option("--federation", metavar="ID", help="Only this federation (64 hexadecimal digits).")
     ] = None,

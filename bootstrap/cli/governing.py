@@ -27,11 +27,11 @@ def propose(
             metavar="SUBJECT", case_sensitive=False, help="RESOURCE_ALLOCATION, PRIORITY_CHANGE or FEDERATION_POLICY."
         ),
     ],
-    action: Annotated[str, typer.Option("--action", metavar="NAME", help=f"What is to be done: {ACTIONS}.")],
+    action: Annotated[str, typer.Option("--action", metavar="NAME", help=f"The action: {ACTIONS}.")],
     details: Annotated[
         str,
         typer.Option(
-            "--details", metavar="JSON", help="With what: an object ('{}': it tells the fields); - reads stdin."
+            "--details", metavar="JSON", help="A JSON object. '{}' lists the fields; - reads standard input."
         ),
     ],
     deadline: DeadlineOption = "60s",
@@ -83,7 +83,9 @@ def vote(
         Literal["approve", "reject", "abstain"],
         typer.Argument(metavar="CHOICE", case_sensitive=False, help="approve, reject or abstain."),
     ],
-    reason: Annotated[str, typer.Option("--reason", metavar="TEXT", help="Why; it goes onto the chain.")] = "",
+    reason: Annotated[
+        str, typer.Option("--reason", metavar="TEXT", help="Your reason. All members can read it.")
+    ] = "",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -95,7 +97,8 @@ def vote(
 def decisions(
     since: Annotated[int, typer.Option("--since", metavar="HEIGHT", help="From this height on.", min=0)] = 0,
     proposal: Annotated[
-        str | None, typer.Option("--id", metavar="ID", help="This one alone, with its proof (how its id begins).")
+        str | None,
+        typer.Option("--id", metavar="ID", help="Show only the decision whose id begins so, with its proof."),
     ] = None,
     output: Annotated[
         Path | None, typer.Option("--output", metavar="FILE", help="Write it there, for `zenmesh verify`.")
@@ -103,7 +106,7 @@ def decisions(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show what was decided. With --id one decision, and with --output what proves it to anyone."""
+    """Show what was decided. --id shows one decision, and --output saves its proof."""
     if output is not None and proposal is None:
         raise UsageError("--output writes one decision: name it with --id")
     client = client_to(home)
@@ -220,7 +223,5 @@ def _id(text: str) -> str:
     """The beginning of an id, as the node takes it. Raises UsageError."""
     found = text.lower().rstrip("…")
     if not 1 <= len(found) <= 32 or not set(found) <= set("0123456789abcdef"):
-        raise UsageError(
-            f"{text!r} is no id of a proposal: up to 32 hexadecimal digits, as `zenmesh proposals` shows"
-        )
+        raise UsageError(f"{text!r} is not a proposal id: up to 32 hexadecimal digits, as `zenmesh proposals` shows")
     return found

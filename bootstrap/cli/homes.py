@@ -32,7 +32,7 @@ def init(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a home, with the keys and the state of one swarm. With --backup-of, of a backup of its queen."""
+    """Make a home, with the keys and the state of one swarm. --backup-of makes the home of a backup node."""
     from bootstrap.home.home import Home
     from bootstrap.home.keyfiles import NODE, ROOT, read_key
     from bootstrap.identity.backups import found_backup
@@ -90,7 +90,7 @@ def _show_init(result: Result) -> None:
 
 def recover(
     new_term: Annotated[
-        bool, typer.Option("--new-term", help="Begin a new term: a fresh queen key, and an end for the old one.")
+        bool, typer.Option("--new-term", help="Begin a new term: make a new queen key and revoke the old one.")
     ] = False,
     alone: Annotated[
         bool, typer.Option("--alone", help="No other member votes: the root key itself confirms the term.")
@@ -136,7 +136,7 @@ def export(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write the whole home into one file. It holds keys: keep it like one."""
+    """Write the whole home into one file. The file contains keys, so keep it secret."""
     from bootstrap.home.archive import export_home
 
     found = home_of(home)
@@ -148,7 +148,9 @@ def export(
 def _show_export(result: Result) -> None:
     from bootstrap.cli.console import say
 
-    say(f"{result['files']} files of {result['home']} are in {result['file']}. It holds keys: keep it like one.")
+    say(
+        f"{result['files']} files of {result['home']} are in {result['file']}. The file contains keys, so keep it secret."
+    )
     if not result["with_root_key"]:
         say("The root key is not in it.")
 
@@ -158,7 +160,7 @@ def restore(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a home from an archive. It starts in a new term, for an archive is the past."""
+    """Make a home from an archive. Begin a new term before you start its node."""
     from bootstrap.home.archive import restore_home
     from bootstrap.home.home import Home
 

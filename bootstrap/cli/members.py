@@ -23,7 +23,7 @@ Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Why; the 
 
 
 def members(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show present and former members, with their health. What each weighs, too, and what can be decided."""
+    """Show present and former members, with their health. It also shows their weights and the quorum."""
     hand_over(ask(home, "members"), as_json, _show_members)
 
 
@@ -66,14 +66,14 @@ def expel(
     swarm: Swarm,
     reason: Reason,
     with_invited: Annotated[
-        bool, typer.Option("--with-invited", help="And all whom it brought in, directly or not.")
+        bool, typer.Option("--with-invited", help="Also expel all swarms that it invited, directly or not.")
     ] = False,
     deadline: DeadlineOption = "60s",
     wait: WaitOption = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Ask the queens to send a member away. It neither votes on that nor counts."""
+    """Ask the queens to expel a member. That member has no vote on it."""
     states = (*BELONGS, *GONE) if with_invited else BELONGS
     more: dict[str, object] = {"with_invited": True} if with_invited else {}
     return _ask(home, "expel", swarm, reason, states, deadline, wait, as_json, more)
@@ -87,7 +87,7 @@ def reinstate(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Ask the queens to take a member back. One that was suspended, quarantined or expelled."""
+    """Ask the queens to take a member back. It may be suspended, quarantined or expelled."""
     return _ask(home, "reinstate", swarm, reason, RETURNS, deadline, wait, as_json)
 
 
@@ -109,7 +109,7 @@ def _ask(
 
 
 def leave(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Take this swarm out of the federation, for good. Returns once the chain says so, here and elsewhere."""
+    """Take this swarm out of the federation, for good. Returns when the members have confirmed it."""
     hand_over(ask(home, "leave"), as_json, _show_leave)
 
 
@@ -122,4 +122,4 @@ def _show_leave(result: Result) -> None:
     else:
         say("No other member has shown yet that it knows, and they may need this node for that: let it run until one")
         say("is back (see `zenmesh peers`).")
-    say("What this home holds stays there to be read.")
+    say("You can still read the data in this home.")

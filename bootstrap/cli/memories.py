@@ -183,7 +183,7 @@ def parsed(text: str, what: str = "the value", hint: str = _QUOTE) -> object:
 
 
 def _refuse(constant: str) -> NoReturn:
-    raise ValueError(f"{constant} is no number of JSON")
+    raise ValueError(f"{constant} is not a JSON number")
 
 
 def _show_written(result: Result) -> None:

@@ -18,7 +18,7 @@ Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="W
 
 
 def request(output: Output = None, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Write what root keys have to sign. With enough of them the members govern without their creator."""
+    """Write a takeover request for the root keys to sign."""
     from bootstrap.identity.takeovers import request_of, write_request
 
     drafted = ask(home, "takeover/request")
@@ -46,7 +46,7 @@ def sign(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Sign a takeover with this swarm's root key, offline. That the members govern without their creator."""
+    """Sign a takeover with this swarm's root key, offline."""
     from bootstrap.home.keyfiles import ROOT, read_key_file
     from bootstrap.identity import takeovers
     from bootstrap.identity.backups import root_key as find
@@ -82,7 +82,9 @@ def _show_signed(result: Result) -> None:
         f"- the chain of your own node ends at height {result['height'] - 1}, and a request made there has this hash;"
     )
     say(f"- you sign no other request for height {result['height']}.")
-    say(f"If one of these is not so, remove {result['file']}. Else bring it to whoever submits: it is no secret.")
+    say(
+        f"If one of these is not so, remove {result['file']}. Else send it to the member that submits. It is not secret."
+    )
 
 
 def _what(result: Result) -> dict[str, object]:
@@ -101,7 +103,7 @@ def submit(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Have the members govern without their creator. Once more than two thirds of them have signed."""
+    """Have the members govern without their creator. More than two thirds of them must have signed."""
     from bootstrap.identity.takeovers import read_signatures
 
     found = read_signatures(signed)

@@ -71,7 +71,7 @@ def _check_host(family: str, host: str) -> None:
             raise ValueError(f"{host!r} is no {family} address") from None
     elif family in (*_NAMES, "dnsaddr"):
         if not _HOST_NAME.fullmatch(host):
-            raise ValueError(f"{host!r} is no host name")
+            raise ValueError(f"{host!r} is not a host name")
     else:
         raise ValueError(f"it starts with ip4, ip6, dns, dns4, dns6 or dnsaddr, not {family!r}")
 
@@ -79,5 +79,5 @@ def _check_host(family: str, host: str) -> None:
 def _peer(text: str) -> PeerId:
     peer = read_peer_id(text)
     if node_key_of(peer) is None:
-        raise ValueError("what follows /p2p/ is no peer id (12D3Koo…)")
+        raise ValueError("what follows /p2p/ is not a peer id (12D3Koo…)")
     return peer

@@ -51,7 +51,9 @@ def load_standing(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider:
     """
     if home.restored:
         raise ConfigError(
-            str(home.path), "restored", "it came out of an archive: run `zenmesh recover --new-term` before it speaks"
+            str(home.path),
+            "restored",
+            "it came out of an archive: run `zenmesh recover --new-term` before you start it",
         )
     raw = home.genesis()
     if raw is not None:

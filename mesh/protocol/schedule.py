@@ -52,7 +52,7 @@ def parse_schedule(text: str) -> Schedule:
 def _time_s(text: str) -> int:
     hours, minutes = map(int, text.split(":"))
     if minutes > 59 or (hours, minutes) > (24, 0):
-        raise ValueError(f"{text} is no time of day: {_EXAMPLE}")
+        raise ValueError(f"{text} is not a time of day: {_EXAMPLE}")
     return hours * 3600 + minutes * 60
 
 
@@ -69,4 +69,4 @@ def _day(name: str) -> int:
     for number, day in enumerate(_DAYS):
         if len(name) >= 3 and day.startswith(name):
             return number
-    raise ValueError(f"{name!r} is no day of the week: {_EXAMPLE}")
+    raise ValueError(f"{name!r} is not a day of the week: {_EXAMPLE}")

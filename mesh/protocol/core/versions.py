@@ -39,6 +39,6 @@ def old_rules(context: Context) -> str:
     ]
     looked = f"; look first at those that claim more than 1: {', '.join(heavy)}" if heavy else ""
     return (
-        "by this federation's rules, of version 1, whoever joins says itself what it weighs, so that one ticket in"
+        "by this federation's rules, of version 1, a new member chooses its own weight, so that one ticket in"
         f" wrong hands may take over: once the nodes are updated, `zenmesh propose {decide}`{looked}"
     )

@@ -87,7 +87,7 @@ def warnings(context: Context, now: Instant) -> list[str]:
             said.append(f"the certificate of {who} {when}: {command if own else f'its operator runs {command}'}")
         for backup in member.backups if own else ():
             if (when := _when(backup.not_after_ms, wall_ms)) is not None:
-                mine.append(f"the backup {backup.peer} {when}: `zenmesh backup add` names it anew")
+                mine.append(f"the backup {backup.peer} {when}: `zenmesh backup add` names it again")
     return mine + others
 
 

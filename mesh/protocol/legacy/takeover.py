@@ -38,7 +38,7 @@ from wire.ids import SwarmId
 from wire.time import Instant
 
 _SIGNED = 16 + 64  # bytes: whose signature, and the signature
-_ANEW = "make a request anew (`zenmesh takeover request`), and have nobody sign the old one"
+_ANEW = "make a new request (`zenmesh takeover request`), and have nobody sign the old one"
 
 
 class Takeover(Service):
@@ -101,7 +101,7 @@ class Takeover(Service):
             block = bytes.fromhex(operation.block)
             rows = [bytes.fromhex(row) for row in operation.signatures]
         except ValueError:
-            return Failure(kind=FailureKind.USAGE, message=f"{what}: it is no hexadecimal text")
+            return Failure(kind=FailureKind.USAGE, message=f"{what}: it is not hexadecimal")
         try:
             chain.check_block(block)
         except RemoteError as error:
@@ -136,7 +136,7 @@ class Takeover(Service):
                 reason = "is no member of this federation, so it does not sign: leave it out"
                 return _no(f"{what}: {swarm.hex()} {reason}")
             if len(row) != _SIGNED or not is_signed(core, voter.key, signature, self._context.verify):
-                reason = "is not by its root key, or for another request: have it signed anew"
+                reason = "is not by its root key, or for another request: have it signed again"
                 return _no(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
             signed[swarm] = signature
         return signed

@@ -121,7 +121,7 @@ class Admission(Service):
             return f"the members vote on whether the next one is admitted: {self._context.me.name} brought in {many}"
         most = chain.params.max_unvouched_per_inviter
         reason = invitations.against_vote(membership, me, creator, most)
-        return f"who joins takes part at once, without a vote: {reason}. {GIVE_VOTE}" if reason else ""
+        return f"the new swarm takes part at once, without a vote: {reason}. {GIVE_VOTE}" if reason else ""
 
     # requests
 

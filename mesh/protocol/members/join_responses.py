@@ -26,7 +26,7 @@ def too_heavy(context: Context, certificate: MemberCert) -> str:
     others have. Empty for all others."""
     if context.chain.standing.bounds_invitations or certificate.body.weight == 1:
         return ""
-    return f"whoever joins weighs 1, and this certificate claims {certificate.body.weight}: make another one"
+    return f"a new member weighs 1, and this certificate claims {certificate.body.weight}: make another one"
 
 
 def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResponse:

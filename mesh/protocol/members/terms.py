@@ -89,7 +89,7 @@ class Terms(Service):
         try:
             certificate = bytes.fromhex(command.certificate)
         except ValueError:
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{what}: it is no hexadecimal text"))
+            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{what}: it is not hexadecimal"))
             return
         if refusal := self._refusal(what, encode_tx(RenewTx(certificate)), now):
             out.reply(request_id, refusal)

@@ -191,8 +191,8 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("vote", "zz", "approve"), "'zz' is no id of a proposal"),
-        (("vote", "f" * 33, "approve"), "is no id of a proposal"),
+        (("vote", "zz", "approve"), "'zz' is not a proposal id"),
+        (("vote", "f" * 33, "approve"), "is not a proposal id"),
         (("vote", "ffff", "approve"), "no proposal that is open begins with 'ffff'"),
         (("vote", "ffff", "perhaps"), "vote: CHOICE: 'perhaps' is not one of"),
         (("vote", "ffff", "approve", "--reason", "x" * 513), "reason has 513 bytes, at most 512 are taken"),
@@ -202,7 +202,7 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
         (("propose", "WEATHER", "--action", "a", "--details", "{}"), "propose: SUBJECT: 'WEATHER' is not one of"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "x"), "--details is not JSON"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "[]"), "--details is a JSON object"),
-        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": NaN}'), "NaN is no number of JSON"),
+        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": NaN}'), "NaN is not a JSON number"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": 1e999}'), "--details is not JSON"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", r'{"a": "\ud83d"}'), "--details holds half a"),
         (("propose", "PRIORITY_CHANGE", "--action", "dance", "--details", "{}"), "no action is called 'dance'"),

@@ -95,7 +95,7 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
         (("memory", "get", "shared", "--swarm", "gamma"), 2, "no member is called 'gamma'; the members are: "),
         (("memory", "rm", "beta/only"), 1, "only a swarm's own keys can be removed"),
         (("memory", "put", "key", "hello"), 2, "the value is not JSON"),
-        (("memory", "put", "key", "NaN"), 2, "NaN is no number of JSON"),
+        (("memory", "put", "key", "NaN"), 2, "NaN is not a JSON number"),
         (("memory", "put", "key", "[1e999]"), 2, "the value is not JSON (Out of range float"),
         (("memory", "put", "key", "[" * 100_000), 2, "the value is not JSON"),
         (("memory", "put", "key", r'["\ud83d"]'), 2, r"the value holds half a character (\ud83d)"),

@@ -92,7 +92,7 @@ def test_by_the_first_rules_nobody_is_handed_in_who_claims_more_weight_and_queen
     ask_in(town, "eve", ticket=town.ticket("alpha"))
     assert pending(town, "eve") == {
         "state": "rejected",
-        "reason": "whoever joins weighs 1, and this certificate claims 1000000: make another one",
+        "reason": "a new member weighs 1, and this certificate claims 1000000: make another one",
     }
     (warning,) = result(town.world.ask(town["alpha"], GetStatus()))["warnings"]
     assert "one ticket in wrong hands may take over" in warning
@@ -124,7 +124,9 @@ def test_a_ticket_says_whether_it_gives_a_vote_at_once() -> None:
     ask_in(town, "beta", ticket=str(first["ticket"]))
     second = result(town.world.ask(town["alpha"], Invite()))
     assert second["votes"] is False
-    assert "who joins takes part at once, without a vote: alpha has brought in 1 members that vote" in second["note"]
+    assert (
+        "the new swarm takes part at once, without a vote: alpha has brought in 1 members that vote" in second["note"]
+    )
 
 
 def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:

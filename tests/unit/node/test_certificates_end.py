@@ -71,7 +71,7 @@ def test_a_backup_whose_time_is_nearly_up_is_named_to_its_own_operator_alone() -
     own, backup, other = expiry.warnings(town.node("beta").context, later)
     assert "alpha" in other
     assert "this swarm ends in" in own
-    assert backup == f"the backup {member.backups[0].peer} ends in 3 day(s): `zenmesh backup add` names it anew"
+    assert backup == f"the backup {member.backups[0].peer} ends in 3 day(s): `zenmesh backup add` names it again"
 
 
 def test_after_its_end_the_others_say_so_once_and_the_root_key_brings_the_vote_back() -> None:

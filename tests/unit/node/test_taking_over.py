@@ -289,7 +289,7 @@ def test_a_queens_key_is_no_root_key(town: Town) -> None:
 
 def test_a_block_that_does_not_follow_is_drafted_anew(town: Town) -> None:
     drafted = {**draft(town, "beta"), "block": "00"}
-    assert "make a request anew" in said(submit(town, "beta", drafted, OTHERS))
+    assert "make a new request" in said(submit(town, "beta", drafted, OTHERS))
 
 
 def test_root_keys_order_nothing_else(town: Town) -> None:
