@@ -162,18 +162,8 @@ class Membership:
 
     @cached_property
     def state_hash(self) -> Digest:
-        """A hash of everything here; equal on every node at one height.
-
-        A value that most chains never have (more members once than now, backups) is hashed only where there is one,
-        so a chain without it keeps its hashes.
-        """
-        everyone = [member for _, member in sorted(self.everyone.items())]
-        grown: list[object] = [self.peak] if self.peak > self.electorate else []
-        spares = [[m.swarm, [[*astuple(backup)] for backup in m.backups]] for m in everyone if m.backups]
-        if spares:
-            grown.append(spares)
-        parts = [self.setting.value, [_row(m) for m in everyone], sorted(self.consumed), *grown]
-        return tagged_hash("zenmesh/membership", cbor.encode(parts))
+        """A hash of everything here; equal on every node at one height."""
+        return hash_of(self)
 
     # changing
 
@@ -353,6 +343,21 @@ def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]
     """`member` in a later term, the present one closed."""
     ended = replace(member.terms[member.term], close=close)
     return replace(member, term=number, terms={**member.terms, member.term: ended, number: term})
+
+
+def hash_of(membership: Membership) -> Digest:
+    """The hash of everything in `membership`.
+
+    A value that most chains never have (more members once than now, backups) is hashed only where there is one,
+    so a chain without it keeps its hashes.
+    """
+    everyone = [member for _, member in sorted(membership.everyone.items())]
+    grown: list[object] = [membership.peak] if membership.peak > membership.electorate else []
+    spares = [[m.swarm, [[*astuple(backup)] for backup in m.backups]] for m in everyone if m.backups]
+    if spares:
+        grown.append(spares)
+    parts = [membership.setting.value, [_row(m) for m in everyone], sorted(membership.consumed), *grown]
+    return tagged_hash("zenmesh/membership", cbor.encode(parts))
 
 
 def _row(member: Member) -> list[object]:

@@ -49,6 +49,7 @@ MODULES = {
     "consensus.bft.ordering": "consensus.bft.normal_case",
     "consensus.image": "consensus.snapshot",
     "mesh.agents.directories": "zenmesh.files",
+    "consensus.state_hash": "consensus.membership",
     "mesh.protocol.admission": "mesh.protocol.members.admission",
     "mesh.protocol.agent_files": "mesh.protocol.work.files",
     "mesh.protocol.agent_messages": "mesh.protocol.work.messages",
