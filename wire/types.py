@@ -73,6 +73,7 @@ class MessageType(IntEnum):
     ACCUSE = 80
     PROBE_REQUEST = 81
     PROBE_REPORT = 82
+    PROBE_ALARM = 83
     AGENT_OFFERS = 84
     LEASE_REQUEST = 85
     LEASE_GRANT = 86
@@ -186,6 +187,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.ACCUSE: Spec((Channel.GOSSIP, Channel.MESH, Channel.PRIORITY), 1 * KIB, "queen key of the accuser"),
     MessageType.PROBE_REQUEST: Spec((Channel.PRIORITY,), 128, _LINK),
     MessageType.PROBE_REPORT: Spec((Channel.PRIORITY,), 128, _LINK),
+    MessageType.PROBE_ALARM: Spec((Channel.PRIORITY,), 128, _LINK),
     MessageType.AGENT_OFFERS: Spec((Channel.MESH,), 64 * KIB, _LINK),
     MessageType.LEASE_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK),
     MessageType.LEASE_GRANT: Spec((Channel.MESH,), 64 * KIB, _LINK),

@@ -141,6 +141,7 @@ class NodeConfig:
     max_links: int = 256
     full_mesh: int = 128  # up to so many others, each is a neighbour
     neighbours: int = 64  # beyond that: so many, on average
+    probed_links: int = 8  # with more, most links rest (`mesh.protocol.failover.watchlist`)
     few_links: int = 4  # with fewer, a node that misses neighbours calls on any member
     max_book: int = 1024  # peers with addresses
     max_addresses: int = 16  # per peer

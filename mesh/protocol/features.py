@@ -23,6 +23,7 @@ class Feature(StrEnum):
     CALLS = "calls"  # of the task socket
     DEPENDENCIES = "dependencies"  # checks what a moving agent needs
     REPORTS = "reports"  # answers REPORT_REQUEST
+    RESTING_LINKS = "resting-links"  # needs no regular pings, and sends and heeds PROBE_ALARM
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

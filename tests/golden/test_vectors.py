@@ -64,6 +64,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.ACCUSE: Accusation,
     MessageType.PROBE_REQUEST: messages.ProbeRequest,
     MessageType.PROBE_REPORT: messages.ProbeReport,
+    MessageType.PROBE_ALARM: messages.ProbeRequest,
     MessageType.JOIN_REQUEST: JoinRequest,
     MessageType.JOIN_RESPONSE: JoinResponse,
     MessageType.AGENT_OFFERS: work_messages.AgentOffers,

@@ -64,6 +64,7 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # by the page that has them
         MessageType.ACCUSE: "envelope of Accusation",
         MessageType.PROBE_REQUEST: "ProbeRequest",
         MessageType.PROBE_REPORT: "ProbeReport",
+        MessageType.PROBE_ALARM: "ProbeRequest",
     },
     "[Synchronization](sync.md)": {
         MessageType.SYNC_HELLO: "SyncHello",

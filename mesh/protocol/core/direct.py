@@ -19,10 +19,13 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
-from wire.time import Instant
+from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
 Handle = Callable[[PeerId, Any, Instant, Outbox], None]
+
+_TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)  # any other message means that two nodes work together
+_WATCHED = seconds(15)  # then their link is probed for so long: longer than from one renewal of a lease to the next
 
 
 class Heard(NamedTuple):
@@ -61,6 +64,8 @@ class Direct:
             )
         else:
             out.send(peer, Channel.MESH, kind, payload)
+            if kind not in _TO_ALL:
+                self._context.links.watch(peer, now + _WATCHED, now)
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:

@@ -33,6 +33,12 @@ class Probed(Struct, frozen=True):
     pong: bool
 
 
+class PingMissed(Struct, frozen=True):
+    """A member has not answered a PING within a period."""
+
+    link: Link
+
+
 class HeartbeatReceived(Struct, frozen=True):
     """A swarm's heartbeat is authentic, and newer than its last one."""
 

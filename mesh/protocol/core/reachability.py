@@ -7,6 +7,8 @@ rule belongs to the epoch, never to who is reachable: nobody shrinks a federatio
 
 That a quorum answers this node is not enough to decide: its members have to hear each other. So each says in its
 probes whether a quorum answers it.
+
+A resting link is presumed to be in reach, because others watch its member (`mesh.protocol.failover.watchlist`).
 """
 
 from __future__ import annotations
@@ -195,6 +197,14 @@ def _state(voters: ValidatorSet, heard: list[SwarmId]) -> QuorumState:
 
 
 def in_reach(context: Context, swarm: SwarmId, now: Instant) -> bool:
+    """Return True if it answered lately, or if its link rests and nothing speaks against it."""
+    link = context.links.of_swarm(swarm)
+    if link is not None and (link.resting or now < link.presumed_until):
+        return True
+    return answered_lately(context, swarm, now)
+
+
+def answered_lately(context: Context, swarm: SwarmId, now: Instant) -> bool:
     """It answered lately, or is this very node."""
     if swarm == context.me.swarm:
         return True

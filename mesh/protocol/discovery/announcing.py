@@ -142,7 +142,7 @@ class Announcing(Service):
 
     def _announce(self, now: Instant, out: Outbox) -> None:
         context = self._context
-        self._next_announce = self._after(context.config.profile.announce, now)
+        self._next_announce = self._after(self._repeat_period(), now)
         self._set_timers()
         self._own = self._sign(ContentType.DISCOVERY, cbor.encode_struct(self._discovery(now)))
         self._publish(MessageType.DISCOVERY, self._own, out)
@@ -159,11 +159,16 @@ class Announcing(Service):
         if news == self._news and self._told(body) and now < self._repeat_at:
             return
         refuted = bool(self._news) and body.incarnation != self._news[1]
-        self._news, self._head, self._repeat_at = news, body.chain_head, now + context.config.profile.announce
+        self._news, self._head, self._repeat_at = news, body.chain_head, now + self._repeat_period()
         beat = self._sign(ContentType.HEARTBEAT, cbor.encode_struct(body))
         self._publish(MessageType.HEARTBEAT, beat, out)
         for link in context.links.members() if refuted else ():
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, beat)
+
+    def _repeat_period(self) -> int:
+        """When to say the same again. In a large federation all members together repeat once per `announce`."""
+        config, members = self._context.config, self._context.population()
+        return config.profile.announce * (members if members - 1 > config.probed_links else 1)
 
     def _told(self, body: Heartbeat) -> bool:
         """The latest block was told, by us or by another: a block is news of all, and one of them is enough."""

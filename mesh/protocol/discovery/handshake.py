@@ -26,6 +26,7 @@ from mesh.protocol.core.notices import (
     HeartbeatReceived,
     LinkClosed,
     Linked,
+    PingMissed,
     PingsDue,
     Probed,
 )
@@ -353,6 +354,8 @@ class Handshake(Service):
         due, lost = context.links.due_pings(now)
         for link in due:
             out.send(link.peer, Channel.PRIORITY, MessageType.PING, self._probe(link.ping_nonce, now))
+            if link.missed:
+                out.notify(PingMissed(link))
         for link in lost:
             out.disconnect(link.peer, f"no answer to {link.missed} probes")
         for link in context.links.overdue(now):

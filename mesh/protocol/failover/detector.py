@@ -184,14 +184,17 @@ class Detector(Service):
             for raw in early.values():
                 with suppress(RemoteError):
                     self.on_accusation(raw, now, out)
-        heard = [self._context.me.swarm, *(swarm for swarm in others if not self._probes.watched(swarm, now))]
+        silent = self._probes.silent(now)
+        if not silent and not self._cases:
+            return
+        heard = [self._context.me.swarm, *(swarm for swarm in others if swarm not in silent)]
         for swarm in others:
-            if self._probes.watched(swarm, now):
+            if swarm in silent:
                 if not confirmed(swarm, heard, voters):
                     self._cut_off[swarm] = now
                 elif self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
                     self._accuse(swarm, voters, now, out)
-            elif self._probes.silence(swarm, now) == 0 and swarm in self._cases:
+            elif swarm in self._cases and self._probes.silence(swarm, now) == 0:
                 self._answered(swarm, out)
         for swarm, case in self._cases.items():
             self._confirm(swarm, case, voters, now, out)
@@ -316,9 +319,11 @@ class Detector(Service):
 
         What was said of one who has come back counts for minutes. A probe on its way must not make that true again.
         """
+        if not self._probes.watched(swarm, now):
+            return
         wall_ms = self._context.chain_ms(now)
         against = case.against(voters, wall_ms)
-        if not self._probes.watched(swarm, now) or not confirmed(swarm, against, voters):
+        if not confirmed(swarm, against, voters):
             return
         if case.failed_at is None:
             case.failed_at = now

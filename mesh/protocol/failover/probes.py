@@ -65,13 +65,14 @@ class Probes(Service):
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if link.queen and link.swarm in self._last_heard:
-            self._last_heard[link.swarm] = link.last_heard if link.missed else now
+            self._last_heard[link.swarm] = link.silent_since if link.missed else now
 
     def unheard_since(self, swarm: SwarmId, now: Instant) -> Instant | None:
         """Since when any member is silent, if that is suspiciously long. The link alone tells: this costs nothing."""
         link = self._context.links.of_swarm(swarm)
         if link is not None:
-            return link.last_heard if link.missed >= self._context.config.profile.missed_probes else None
+            missed = link.missed + link.missed_elsewhere
+            return link.silent_since if missed >= self._context.config.profile.missed_probes else None
         since = self._last_heard.get(swarm)
         return since if since is not None and now - since >= self.patience else None
 
@@ -89,6 +90,10 @@ class Probes(Service):
         since = self._silent_since.get(swarm)
         return 0 if since is None else max(0, now - since)
 
+    def silent(self, now: Instant) -> list[SwarmId]:
+        """All that have missed a probe."""
+        return [swarm for swarm in self._silent_since if self.watched(swarm, now)]
+
     def watched(self, swarm: SwarmId, now: Instant) -> bool:
         """It has missed a probe."""
         return self.silence(swarm, now) >= self._context.config.profile.probe
@@ -101,7 +106,10 @@ class Probes(Service):
 
     def suspected(self, swarm: SwarmId, now: Instant) -> bool:
         """It is silent for longer than an honest node in good health ever is."""
-        return self.silence(swarm, now) >= self.patience
+        link, silence = self._context.links.of_swarm(swarm), self.silence(swarm, now)
+        if link is not None and link.missed_elsewhere and link.last_heard < now - silence:
+            silence += self._context.config.profile.probe
+        return silence >= self.patience
 
     def look(self, swarms: Iterable[SwarmId], now: Instant, out: Outbox) -> None:
         """Take note of who answers among `swarms`; the others are not watched any more."""
@@ -181,3 +189,5 @@ class Probes(Service):
         since, asked = self._silent_since.get(swarm), self._asked_at.get(swarm)
         if since is not None and asked is not None:
             self._silent_since[swarm] = max(since, asked)
+            if link := self._context.links.of_swarm(swarm):
+                link.missed_elsewhere = False

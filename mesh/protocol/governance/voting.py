@@ -44,6 +44,7 @@ from mesh.protocol.core.notices import (
     VotingChanged,
 )
 from mesh.protocol.core.reachability import quorum_loss, reach
+from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
 from mesh.protocol.core.versions import beyond_us, old_rules
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind, Reply
@@ -88,7 +89,10 @@ class Voting(Service):
         self._seen: tuple[int, bool] = (-1, False)  # the chain's height, and whether we could vote there
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {Propose: self.propose, Vote: at_once(self.vote)}
+        return {
+            Propose: after_roll_call(self._context, self.propose),
+            Vote: after_roll_call(self._context, at_once(self.vote)),
+        }
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {VotingChanged: lambda changed, now, out: self.chain_grew(now, out)}

@@ -28,6 +28,7 @@ from mesh.protocol.commands import (
     not_now,
 )
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.members.authority import Authority
 from mesh.protocol.outbox import Outbox
@@ -56,7 +57,7 @@ class Terms(Service):
         self._requests: dict[int, bytes | None] = {}  # the certificate that each wants on the chain; None: to leave
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {Leave: self._leave, Renew: self._renew}
+        return {Leave: after_roll_call(self._context, self._leave), Renew: self._renew}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Our standing may have changed, so the next step is due at once."""

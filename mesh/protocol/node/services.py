@@ -18,6 +18,7 @@ from mesh.protocol.failover.backup import BackupQueen
 from mesh.protocol.failover.detector import Detector
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.failover.probes import Probes
+from mesh.protocol.failover.watchlist import Watchlist
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.expiry import Expiry
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -90,6 +91,7 @@ def make_services(
         Expiry(context, driver),
         Terms(context, own_log, signing, sync, authority),
         Clock(context),
+        Watchlist(context),
         probes,
         detector,
         BackupQueen(context, detector, driver),

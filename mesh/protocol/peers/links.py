@@ -17,6 +17,9 @@ take the rest of it from those whose answers are late, and so on until nobody an
 pings late counts no miss: the answer may have been here for long, unread. And a peer
 that said anything in this period lives, on however busy a line.
 
+In a large federation most links rest: they get a ping only when a service asks for one
+(`mesh.protocol.failover.watchlist`).
+
 A link's standing changes through `Links` alone, so that nobody has to look through all links to find the few that
 are in question: those established, those that are not, and a heap of pings by the time at which they are due.
 """
@@ -76,12 +79,18 @@ class Link:
     writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # beyond what it sends
     next_ping: Instant = 0
     last_ping: Instant = 0
-    planned: int = 0  # its one valid entry in the heap of pings; 0: none, since it is not established
+    planned: int = 0  # its one valid entry in the heap of pings; 0: none, since it rests or is not established
     ping_nonce: int = 0
     ping_sent: Instant | None = None
     answered: Instant = 0  # when the last of our messages was sent that it has answered: HELLO, then pings
     acked: Instant = 0  # when the last of our pings was sent that it has answered
     missed: int = 0
+    resting: bool = False  # no ping is planned
+    woken: Instant = 0  # when it last stopped resting
+    presumed_until: Instant = 0  # it rested, and counts as in reach while its answer may be on the way
+    watched_until: Instant = 0  # it does not rest before
+    alarmed: bool = False  # we told all others that it does not answer
+    missed_elsewhere: bool = False  # another's alarm woke it: it has missed one ping more than we saw
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
 
@@ -89,6 +98,11 @@ class Link:
     def established(self) -> bool:
         """Both sides have said HELLO, as members."""
         return self.hello is not None and self.swarm is not None
+
+    @property
+    def silent_since(self) -> Instant:
+        """A resting link has nothing to say, so that time does not count."""
+        return max(self.last_heard, self.woken)
 
     def shows(self, height: int, ours: int) -> None:
         """The other side says how long its chain is; `ours` is the length of our own."""
@@ -112,8 +126,9 @@ class Links:
         self._links: dict[PeerId, Link] = {}
         self._established: dict[PeerId, Link] = {}
         self._waiting: dict[PeerId, Link] = {}  # not established, by the time since when: `since` never goes back
+        self._resting: dict[PeerId, Link] = {}
         self._queens: dict[SwarmId, Link] = {}  # the established ones of them
-        self._pings: list[tuple[Instant, int, Link]] = []  # a heap; each established link stands in it once
+        self._pings: list[tuple[Instant, int, Link]] = []  # a heap; each link that is probed stands in it once
         self._numbers = 0
 
     def __len__(self) -> int:
@@ -135,7 +150,7 @@ class Links:
         self._waiting.pop(peer, None)
         if link is not None:
             self._established.pop(peer, None)
-            link.planned = 0
+            self._unplan(link)
             self._unname(link)
             self._set_timer()
         return link
@@ -175,7 +190,7 @@ class Links:
             self._established[peer] = self._waiting.pop(peer)
             self._plan(link)
         else:  # no member any more: it is on its way out
-            link.planned = 0
+            self._unplan(link)
             waiting = {**self._waiting, peer: self._established.pop(peer)}
             self._waiting = dict(sorted(waiting.items(), key=lambda item: item[1].since))
         self._set_timer()
@@ -261,11 +276,11 @@ class Links:
 
     def ping_period(self) -> int:
         """Microseconds between two pings over one link: the profile's, or more when there are many links."""
-        return self._config.profile.period_of(self.established)
+        return self._config.profile.period_of(len(self._established) - len(self._resting))
 
     def pinged(self, link: Link, now: Instant) -> None:
         """The other side asked: the next turn is ours, unless an answer to us is still out."""
-        if link.ping_sent is None:
+        if link.ping_sent is None and not link.resting:
             period = self.ping_period()
             turn = min(now + period, link.last_ping + _LONGEST_TURN * period)
             link.next_ping = max(link.next_ping, turn)
@@ -274,10 +289,34 @@ class Links:
     def ask(self, peer: PeerId, now: Instant) -> None:
         """Ping `peer` next, unless its answer to us is still out."""
         link = self._established.get(peer)
-        if link is not None and link.ping_sent is None and link.next_ping > now:
-            link.next_ping = now
-            self._plan(link)
+        if link is None or link.ping_sent is not None:
+            return
+        if link.resting:
+            profile = self._config.profile
+            link.woken, link.presumed_until = now, now + (profile.missed_probes - 1) * profile.probe
+            self._unplan(link)
+        elif link.next_ping <= now:
+            return
+        link.next_ping = now
+        self._plan(link)
+        self._set_timer()
+
+    def rest(self, link: Link, now: Instant) -> None:
+        """Send no more pings until `ask`. A link whose ping is due or unanswered stays as it is."""
+        if link.planned and link.ping_sent is None and link.next_ping > now:
+            link.planned, link.resting = 0, True
+            self._resting[link.peer] = link
             self._set_timer()
+
+    def resting(self) -> list[Link]:
+        return list(self._resting.values())
+
+    def watch(self, peer: PeerId, until: Instant, now: Instant) -> None:
+        """Probe an established link every period until then."""
+        link = self._established[peer]
+        link.watched_until = until
+        if link.resting:
+            self.ask(peer, now)
 
     def forget_clocks(self) -> None:
         """Our own clock was set: how far others are off has to be found out anew."""
@@ -294,6 +333,7 @@ class Links:
         link.clock_offsets_ms.append(pong.wall_ms - (wall_ms - round_trip // 2_000))
         del link.clock_offsets_ms[:-CLOCK_SAMPLES]
         link.ping_sent, link.missed = None, 0
+        link.alarmed = link.missed_elsewhere = False
         period = self.ping_period()
         link.next_ping = max(link.next_ping, link.last_ping + period + period // _GRACE)
         self._set_timer()
@@ -309,6 +349,10 @@ class Links:
 
     def _set_timer(self) -> None:
         self._wake(self.next_deadline())
+
+    def _unplan(self, link: Link) -> None:
+        link.planned, link.resting = 0, False
+        self._resting.pop(link.peer, None)
 
     def _plan(self, link: Link) -> None:
         self._numbers += 1

@@ -42,6 +42,7 @@ FRAME_S = 0.05
 WINDOW_S = 60.0
 WINDOW_POLL_S = 0.01
 GO_AWAY_S = 1.0
+RTT_S = 600  # between two pings of Yamux. They only tune its window, and every idle link pays for them
 
 _init = Yamux.__init__
 _close = Yamux.close
@@ -161,5 +162,6 @@ def harden_yamux() -> None:
     Yamux._write_frame = _write_frame_without_waiting
     Yamux.handle_incoming = _remember_reader
     Yamux._read_data_body = _read_data_body_if_room
+    yamux.RTT_MEASURE_INTERVAL = RTT_S
     yamux.MAX_WINDOW_SIZE = MAX_WINDOW
     yamux.MAX_MESSAGE_SIZE = MAX_PLAINTEXT_LENGTH

@@ -260,6 +260,7 @@ def _consensus_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.ACCUSE: [accusation],
         MessageType.PROBE_REQUEST: [ProbeRequest(_OTHER)],
         MessageType.PROBE_REPORT: [ProbeReport(_OTHER)],
+        MessageType.PROBE_ALARM: [ProbeRequest(_OTHER)],
     }
 
 

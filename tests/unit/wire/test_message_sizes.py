@@ -28,6 +28,7 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.SEEK: Seek,
     MessageType.PROBE_REQUEST: ProbeRequest,
     MessageType.PROBE_REPORT: ProbeReport,
+    MessageType.PROBE_ALARM: ProbeRequest,
 }
 WAYS = [(kind, channel) for kind, spec in REGISTRY.items() for channel in spec.channels if channel != Channel.GOSSIP]
 HEAD = 5  # bytes, of a CBOR item of up to 4 GiB

@@ -1,0 +1,36 @@
+"""A roll call before a command that promises something to the federation.
+
+A resting link counts as in reach, though its last answer may be old. That is enough for `status`, but a node that was
+just cut off must not accept a vote. So the command waits until a quorum has answered, or is out of reach.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from mesh.protocol.commands import Operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import answered_lately, in_reach
+from mesh.protocol.core.service import OnCommand
+from mesh.protocol.outbox import Outbox
+from wire.time import Instant, seconds
+
+_RECHECK = seconds(0.02)
+
+
+def after_roll_call(context: Context, handle: OnCommand) -> OnCommand:
+    """Return `handle`, delayed while a quorum is only presumed to be in reach."""
+
+    def attempt(request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+        voters = context.chain.validators()
+        presumed = [voter.swarm for voter in voters.validators if in_reach(context, voter.swarm, now)]
+        certain = [swarm for swarm in presumed if answered_lately(context, swarm, now)]
+        if voters.is_quorum(certain) or not voters.is_quorum(presumed):
+            handle(request_id, operation, now, out)
+            return
+        for link in context.links.resting():
+            if link.queen and link.swarm in presumed and link.swarm not in certain:
+                context.links.ask(link.peer, now)
+        context.timers.set(("roll call", request_id), now + _RECHECK, partial(attempt, request_id, operation))
+
+    return attempt

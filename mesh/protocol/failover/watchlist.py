@@ -1,0 +1,150 @@
+"""Which links a node probes in a large federation, so that its idle cost does not grow with the members.
+
+All other links *rest*: they stay open, and carry no pings of this node. Every period a node probes
+
+- its `RING` neighbours on each side, in the order of peer ids. So a few others watch each member all the time;
+- the links on which something depends now (`_needed`).
+
+It also probes one resting link every other period, in shuffled rounds as SWIM does (Das et al. 2002). That finds a
+path which is broken between two members only.
+
+A watcher whose neighbour misses a ping sends PROBE_ALARM to all, and each probes that member itself. So nobody
+suspects a member on another's word. Several silent links may mean a partition: then the node probes all links.
+
+Alarms are rationed, because on overloaded machines they would cause the delays that they report. Without an alarm,
+the others learn of a silent voter from indirect probes and accusations, a few periods later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from consensus.clock import WINDOW_MS
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import PingMissed, Probed
+from mesh.protocol.core.reachability import quorate
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.features import Feature
+from mesh.protocol.messages import ProbeRequest
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.peers.rate_limit import RateLimit
+from wire.ids import PeerId, SwarmId
+from wire.time import SECOND, Instant
+from wire.types import Channel, MessageType
+
+TIMER = "watchlist"
+RING = 2  # neighbours on each side
+PARTITION = RING + 1  # silent links. However the ring is cut, each side watches so many of the other, or all of it
+SWEEP_PERIODS = 2
+CLOCK_JUMP_MS = 1_000
+ALARMS = 2 * RING  # in a burst
+ALARM_PERIODS = 30  # between two further alarms
+
+
+class Watchlist(Service):
+    """Lets links rest, and wakes them."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._ring: list[PeerId] = []  # empty in a small federation
+        self._round: list[PeerId] = []  # still to be swept
+        self._fenced = False
+        self._alarm_cost = ALARM_PERIODS * context.config.profile.probe
+        self._alarms = RateLimit(burst=(ALARMS - 1) * self._alarm_cost, rate=SECOND)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.PROBE_ALARM: Inbound(ProbeRequest, self._on_alarm)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {Probed: self._probed, PingMissed: self._missed}
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._arrange(now)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._arrange(now)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        context = self._context
+        mine = context.chain.member(context.me.swarm)
+        self._fenced = mine is not None and bool(mine.backups) and context.backup() is None
+        self._arrange(now)
+
+    def _arrange(self, now: Instant) -> None:
+        context = self._context
+        peers = sorted((link.peer < context.me.peer, link.peer) for link in self._capable() if link.queen)
+        large = len(peers) > context.config.probed_links
+        self._ring = [peer for _, peer in peers[:RING] + peers[-RING:]] if large else []
+        self._wake_needed(now)
+        if context.timers.when(TIMER) is None:
+            self._set_timer(now)
+
+    def _capable(self) -> list[Link]:
+        return [link for link in self._context.links.members() if Feature.RESTING_LINKS in link.features]
+
+    def _needed(self, link: Link, now: Instant) -> bool:
+        """Return True if the link must be probed every period."""
+        context = self._context
+        if not self._ring or link.peer in self._ring or Feature.RESTING_LINKS not in link.features:
+            return True
+        if now < link.watched_until or link.swarm == context.me.swarm or _clock_in_doubt(link):
+            return True
+        if link.swarm is None or not (self._fenced or link.quorate is False):
+            return False
+        # A queen with backups needs fresh answers of the voters. And a voter without a quorum may have one by now.
+        votes = link.queen and context.chain.validators().position(link.swarm) is not None
+        return votes and (self._fenced or quorate(context, now))
+
+    def _probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
+        if probed.pong and not self._needed(probed.link, now):
+            self._context.links.rest(probed.link, now)
+
+    def _wake_needed(self, now: Instant) -> None:
+        links = self._context.links
+        partition = sum(link.missed > 0 for link in links.members()) >= PARTITION
+        stale = now - self._context.config.profile.contact_window // 2
+        for link in links.resting():
+            if self._needed(link, now) or (partition and link.last_heard < stale):
+                links.ask(link.peer, now)
+
+    def _set_timer(self, now: Instant) -> None:
+        if self._ring:
+            self._context.timers.set(TIMER, now + SWEEP_PERIODS * self._context.config.profile.probe, self._sweep)
+
+    def _sweep(self, now: Instant, out: Outbox) -> None:
+        context = self._context
+        self._set_timer(now)
+        self._wake_needed(now)
+        if not self._round:
+            self._round = context.rng.shuffled([link.peer for link in context.links.resting()])
+        if self._round:
+            context.links.ask(self._round.pop(), now)
+
+    # alarms
+
+    def _missed(self, missed: PingMissed, now: Instant, out: Outbox) -> None:
+        context, silent = self._context, missed.link
+        self._wake_needed(now)
+        if silent.swarm is None or silent.peer not in self._ring or silent.alarmed or self._alarms.wait(now):
+            return
+        silent.alarmed = True
+        self._alarms.spend(self._alarm_cost, now)
+        for link in self._capable() if context.backup() is None else ():
+            if link is not silent:
+                out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_ALARM, ProbeRequest(swarm=silent.swarm))
+
+    def _on_alarm(self, link: Link, alarm: ProbeRequest, now: Instant, out: Outbox) -> None:
+        links = self._context.links
+        silent = links.of_swarm(SwarmId(alarm.swarm))
+        if silent is None or silent is link or not link.queen:
+            return
+        if silent.resting and now - silent.last_heard >= self._context.config.profile.probe:
+            silent.missed_elsewhere = True
+            links.ask(silent.peer, now)
+
+
+def _clock_in_doubt(link: Link) -> bool:
+    """Return True if the peer's clock is unknown, has just been set, or is too wrong for it to vote."""
+    usual = link.clock_offset_ms
+    return usual is None or abs(link.clock_offsets_ms[-1] - usual) > CLOCK_JUMP_MS or abs(usual) > WINDOW_MS

@@ -1,0 +1,147 @@
+"""In a large federation most links rest, and nodes still notice every failure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pytest
+
+from chaos.actions import Cut, Left, Task
+from chaos.faults import perform
+from chaos.host import Host
+from chaos.scenario import Scenario
+from chaos.world import SECOND, World
+from mesh.protocol.commands import FailureKind, Propose, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import QuorumState, common_reach
+from mesh.protocol.discovery import handshake
+from mesh.protocol.events import MessageReceived
+from mesh.protocol.failover.detector import Detector, Health
+from mesh.protocol.messages import ProbeRequest
+from mesh.protocol.outbox import pack
+from mesh.protocol.replication.quorum_contact import QuorumContact
+from wire.types import Channel, MessageType
+
+PROPOSAL = Propose(
+    subject="FEDERATION_POLICY", action="set_parameter", details={"name": "entries_per_owner", "value": 20_000}
+)
+
+
+def at_rest(swarms: int = 14, **settings: Any) -> tuple[World, list[Host]]:
+    """A world, and its hosts in the order of the ring."""
+    world = World(Scenario(seed=1, swarms=swarms, govern=True, **settings))
+    for host in world.hosts.values():
+        world.start(host)
+    world.run(10 * SECOND)
+    return world, sorted(world.hosts.values(), key=lambda host: host.peer)
+
+
+def context(host: Host) -> Context:
+    return host.process.node.context
+
+
+def now(world: World, host: Host) -> int:
+    return host.clocks.monotonic(world.now)
+
+
+def within(world: World, seconds: float, holds: Callable[[], bool]) -> bool:
+    return world.run_until(holds, world.now + int(seconds * SECOND))
+
+
+def cut(world: World, one: Sequence[Host], other: Sequence[Host]) -> None:
+    sources, targets = (tuple(host.name for host in side) for side in (one, other))
+    perform(world, Cut(at_ms=0, sources=sources, targets=targets, for_ms=100_000))
+
+
+def health(world: World, host: Host, of: Host) -> Health:
+    return host.process.node.services.find(Detector).health(of.home.swarm, now(world, host))
+
+
+def received(hosts: Sequence[Host], kind: str = "") -> int:
+    counters = (context(host).counters for host in hosts)
+    return sum(count for one in counters for name, count in one.items() if name.startswith(f"received_{kind}"))
+
+
+def test_an_idle_node_among_20_hears_no_more_than_one_among_5() -> None:
+    rates = []
+    for swarms in (5, 20):
+        world, hosts = at_rest(swarms)
+        before = received(hosts)
+        world.run(75 * SECOND)
+        rates.append((received(hosts) - before) / swarms)
+        assert {common_reach(context(host), now(world, host)).weight for host in hosts} == {swarms}
+    assert rates[1] < 1.1 * rates[0]
+
+
+def test_links_without_the_feature_never_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, (old, *others) = at_rest()
+    monkeypatch.setattr(handshake, "FEATURES", ())
+    world.stop(old)
+    world.run(world.now + SECOND)
+    world.start(old)
+    assert within(world, 5, lambda: all(context(host).links.stands(old.peer) for host in others))
+    assert not within(world, 5, lambda: any(context(host).links.get(old.peer).resting for host in others))
+
+
+def test_a_member_that_loses_power_has_failed_everywhere_as_soon_as_in_a_small_federation() -> None:
+    world, (victim, *others) = at_rest()
+    world.crashed(victim, "power cut", Left.POWER_CUT)
+    assert within(world, 4.75, lambda: all(health(world, host, victim) is Health.FAILED for host in others))
+
+
+def test_both_halves_of_the_ring_notice_a_partition() -> None:
+    world, hosts = at_rest()
+    cut(world, hosts[:7], hosts[7:])
+    world.run(world.now + 7 * SECOND)
+    assert {common_reach(context(host), now(world, host)).weight for host in hosts} == {7}
+
+
+def test_a_path_that_breaks_between_two_members_is_found_and_nobody_is_accused() -> None:
+    world, hosts = at_rest()
+    one, other = hosts[0], hosts[7]
+    link = context(one).links.get(other.peer)
+    cut(world, [one], [other])
+    assert within(world, 45, lambda: context(one).links.get(other.peer) is not link)
+    assert received(hosts, "accuse") == 0
+
+
+def test_false_alarms_cost_one_ping_a_period_and_make_no_suspect() -> None:
+    world, hosts = at_rest()
+    host, liar, victim = hosts[0], hosts[1], hosts[7]
+    link = context(host).links.get(victim.peer)
+    pings, alarm = link.ping_nonce, pack(MessageType.PROBE_ALARM, ProbeRequest(swarm=victim.home.swarm))
+    for _ in range(50):
+        host.process.feed(MessageReceived(peer=liar.peer, channel=Channel.PRIORITY, message=alarm))
+        assert not within(world, 0.1, lambda: health(world, host, victim) is not Health.ACTIVE)
+    assert 3 <= link.ping_nonce - pings <= 6
+
+
+def test_only_a_node_that_a_quorum_answers_now_takes_a_proposal() -> None:
+    world, (lone, *others) = at_rest(20)
+    cut(world, [lone], others)
+    assert common_reach(context(lone), now(world, lone)).state is QuorumState.QUORATE
+    refused, taken = world.ask(lone, PROPOSAL), world.ask(others[9], PROPOSAL)
+    assert within(world, 10, lambda: refused in lone.replies and taken in others[9].replies)
+    assert lone.replies[refused].kind is FailureKind.NO_QUORUM
+    assert isinstance(others[9].replies[taken], Success)
+
+
+def test_a_queen_with_a_backup_keeps_her_quorum_until_the_backup_follows_her() -> None:
+    world, hosts = at_rest(backups=("s3",))
+    queen, backup = world.hosts["s3"], next(host for host in hosts if host.home.term == 0)
+    contact = queen.process.node.services.find(QuorumContact)
+    assert not within(world, 10, lambda: contact.closed(now(world, queen)))
+    world.crashed(queen, "power cut", Left.POWER_CUT)
+    assert within(world, 15, lambda: context(backup).signing)
+
+
+def test_borrower_and_lender_watch_each_other_while_they_work() -> None:
+    world, hosts = at_rest(agents=("s1",))
+    lender = world.hosts["s1"]
+    borrower = hosts[hosts.index(lender) - 7]
+    ends = context(lender).links.get(borrower.peer), context(borrower).links.get(lender.peer)
+    perform(world, Task(at_ms=0, host=borrower.name))
+    world.run(world.now + SECOND)
+    assert not within(world, 10, lambda: any(link.resting for link in ends))
+    assert within(world, 90, lambda: all(link.resting for link in ends))
