@@ -70,9 +70,16 @@ class _Defaults(Struct, rename="camel"):
     consensus_algorithm: str = "majority"
 
 
+class _Rule(Struct, rename="camel"):
+    algorithm: str
+    required_consensus: float = 0
+    minimum_participants: int = 0
+
+
 class _Config(Struct):
     version: str = "2"
-    defaults: _Defaults = field(default_factory=_Defaults)
+    defaults: _Defaults = field(default_factory=_Defaults)  # from `hive-mind init`
+    consensus: _Rule | None = None  # from `init`
 
 
 class ClaudeFlow(Hive):
@@ -130,15 +137,19 @@ class ClaudeFlow(Hive):
 
     def _counted(self, proposal: str, ballots: Mapping[str, str]) -> Choice | None:
         """Count by the hive's rule. claude-flow 2 has no command for votes, and its `daa_consensus` draws lots."""
-        rule = self._config().defaults.consensus_algorithm
-        votes = []
+        config = self._config()
+        rule = config.consensus or _Rule(config.defaults.consensus_algorithm)
+        votes, voters = [], 0
         for id_, queen, _ in self._agents():
             choice = _CHOICES.get(ballots.get(f"{proposal}:{id_}", "").strip().lower())
-            votes += [choice] * (3 if queen and rule.startswith("weighted") else 1)
-        if rule not in ("majority", "weighted", "weighted-majority", "byzantine"):
-            raise UnknownSchema(self._path.with_name("config.json"), f"consensusAlgorithm {rule}")
-        too_few = 2 * len(votes) // 3 if rule == "byzantine" else len(votes) // 2
-        return next((choice for choice in votes if choice and votes.count(choice) > too_few), None)
+            voters += choice is not None
+            votes += [choice] * (3 if queen and rule.algorithm.startswith("weighted") else 1)
+        if rule.algorithm not in ("majority", "weighted", "weighted-majority", "byzantine"):
+            raise UnknownSchema(self._path.with_name("config.json"), f"the consensus algorithm {rule.algorithm}")
+        too_few = 2 * len(votes) // 3 if rule.algorithm == "byzantine" else len(votes) // 2
+        needed = max(too_few + 1, rule.required_consensus * len(votes))
+        winner = next((choice for choice in votes if choice and votes.count(choice) >= needed), None)
+        return winner if voters >= rule.minimum_participants else None
 
 
 class _Decided(Struct):

@@ -108,6 +108,14 @@ def test_votes_are_counted_by_the_rule_of_the_hive(tmp_path, rule, voters, enoug
     assert hive.consensus("other", ballots) is None
 
 
+@pytest.mark.parametrize("limit", [{"requiredConsensus": 0.67}, {"minimumParticipants": 3}])
+def test_the_stricter_rule_of_a_full_init_holds(tmp_path, limit):
+    hive = open_hive(claude_flow(tmp_path))
+    write(tmp_path / ".hive-mind/config.json", {"consensus": {"algorithm": "weighted-majority", **limit}})
+    results = [hive.consensus("p", {f"p:{one}": "approve" for one in voters}) for voters in ("qa", "qab")]
+    assert results == [None, "approve"]
+
+
 def test_recorded_decisions_and_running_tasks_are_read(tmp_path):
     hive = open_hive(claude_flow(tmp_path))
     sql(tmp_path / HIVE, "CREATE TABLE consensus_decisions AS SELECT 'zenmesh:p' AS topic, 'approve' AS decision")
