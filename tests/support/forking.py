@@ -207,7 +207,7 @@ def _import_all() -> None:
     import_libp2p_lean()
     for package in ("mesh", "bootstrap", "chaos"):
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
-            if not module.name.endswith("__main__"):
+            if not module.name.endswith(("__main__", ".ray.bridge")):  # Ray is an extra
                 import_module(module.name)
     with contextlib.redirect_stdout(io.StringIO()):
         import_module("bootstrap.cli.main").main(["version"])  # typer imports much only when it parses
