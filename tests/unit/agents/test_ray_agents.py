@@ -1,0 +1,217 @@
+"""The node's side and the worker of agents on Ray, joined by a socket. tests/interop puts Ray between them."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from bootstrap.home.config import load_config
+from mesh.agents.ray import cluster, worker
+from mesh.agents.ray.messages import READ_BYTES, Placed, decode, encode
+from mesh.agents.ray.scratch import scratch_directory
+from mesh.agents.sandbox import Sandbox
+from mesh.protocol.agent_io import (
+    AgentGone,
+    AgentReady,
+    AnswerCall,
+    CheckDependencies,
+    DependenciesChecked,
+    DropRun,
+    Engine,
+    Pool,
+    RunCall,
+    RunEnded,
+    RunProgress,
+    RunUsage,
+    ThawRun,
+)
+from tests.support.agents import bubblewrap, eventually, shell, speaker, working
+from tests.support.coding import KEY, repository
+from tests.support.scripted_model import INPUT_TOKENS, Raw, ScriptedModel
+from wire.errors import ConfigError
+from zenmesh import files
+
+WAITER = """
+for line in heard():
+    if line["op"] == "task": say("progress", task=line["id"], value=0.5)
+    if line["op"] == "drain": break
+"""
+ASK = f"""{sys.executable} -S -c '
+import json, os, urllib.request
+body = json.dumps(dict(model="any", messages=[dict(role="user", content="long " * 200_000)])).encode()
+urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions", body).read()'
+"""
+
+
+@pytest.fixture
+def on_workers(tmp_path, monkeypatch):
+    """Like `working`. `desk.actors` has the request and the scope of each worker so far."""
+    monkeypatch.setenv("ZENMESH_RAY_DIR", str(tmp_path / "ray"))
+    actors = []
+
+    async def actor(stream):
+        async with stream:
+            with trio.CancelScope() as scope, scratch_directory() as directory:
+                if request := await stream.receive_some(READ_BYTES):
+                    actors.append((decode(request)[0], scope))
+                    await stream.send_all(encode(Placed(f"node{len(actors)}", "far")))
+                    await worker.serve(stream, directory)
+
+    @asynccontextmanager
+    async def start(pool):
+        async def connect(_):
+            mine, its = map(trio.SocketStream, trio.socket.socketpair())
+            nursery.start_soon(actor, its)
+            return mine
+
+        monkeypatch.setattr(cluster.Cluster, "connect", connect)
+        async with trio.open_nursery() as nursery, working(tmp_path, replace(pool, engine=Engine.RAY)) as desk:
+            desk.actors = actors
+            yield desk
+        assert not list(tmp_path.glob("ray/workers/*"))
+
+    return start
+
+
+async def test_state_large_output_and_the_log_reach_the_node(on_workers, tmp_path):
+    async with on_workers(shell(count=2)) as desk:
+        script = "echo $ZENMESH_AGENT | tee $STATE/name >&2; head -c 3000000 /dev/zero"
+        first = await desk.script(script, "test-2", conversation="c", exact_output=True)
+        assert b"".join(files.read_file(first.output_files, desk.chunks)) == bytes(3_000_000)
+        assert await desk.printed("cat $STATE/name", "test-1", state=first.state) == "test-2"
+        await eventually(lambda: "\ntest-2\n" in (tmp_path / "agents" / "test-2.log").read_text())
+        desk.order(CheckDependencies(check=b"c", type="test", dependencies=("program:sh", "program:none-such")))
+        assert (await desk.heard(DependenciesChecked)).missing == ("program:none-such",)
+
+
+async def test_the_agent_is_free_again_after_files_that_never_arrive(on_workers):
+    async with on_workers(shell()) as desk:
+        assert (await desk.script("true", files=bytes(32))).lost
+        await desk.heard(AgentReady)
+        desk.stop(run := desk.begin("test-1", files=bytes(32)))
+        assert (await desk.ended(run)).error == "it was stopped"
+        await desk.heard(AgentReady)
+
+
+async def test_calls_of_a_task_reach_the_node(on_workers):
+    script = f"""{sys.executable} -c 'import zenmesh; print(zenmesh.connect().call("memory/get")["step"])'"""
+    async with on_workers(shell()) as desk:
+        for step in (b"1", b"2"):
+            run = await desk.start("test-1", input=script.encode(), raw=True, calls=True)
+            call = await desk.heard(RunCall, run=run, operation="memory/get")
+            desk.order(AnswerCall(run=run, call=call.call, result=b'{"step": %s}' % step))
+            assert json.loads((await desk.ended(run)).value) == int(step)
+
+
+async def test_the_node_limits_and_counts_tokens_also_of_a_lost_worker(on_workers, tmp_path):
+    bubblewrap()
+    (key := tmp_path / "key").write_text(KEY)
+    with ScriptedModel(KEY) as model:
+        async with on_workers(shell(closed=True, model_api="openai", model_url=model.url, key_file=str(key))) as desk:
+            assert (await desk.script(ASK * 2 + "sleep 600", max_tokens=10)).out_of_tokens
+            model.queue.append(Raw(401))
+            assert (await desk.script(ASK)).trouble
+
+            run = await desk.start("test-1", input=f"{ASK}sleep 600".encode(), raw=True)
+            await desk.heard(RunUsage, run=run, input_tokens=INPUT_TOKENS)
+            desk.actors[0][1].cancel()
+            assert (await desk.ended(run)).lost
+
+            key.unlink()
+            assert (await desk.script(ASK)).error == "it cannot begin: the lender's node cannot read its API key"
+
+
+async def test_the_known_project_follows_the_lender(on_workers, tmp_path):
+    bubblewrap()
+    project = repository(tmp_path / "project", {"old": "", "secret": "", ".gitignore": "secret"})
+    async with on_workers(shell(closed=True, knows=str(project))) as desk:
+        assert await desk.printed("ls /knows") == "old"
+        (project / "old").rename(project / "new")
+        assert await desk.printed("ls /knows") == "new"
+
+
+async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_path):
+    (program := tmp_path / "agents" / "say.sh").parent.mkdir()
+    program.write_text("echo one")
+    async with on_workers(Pool(type="test", command=("sh", str(program)), readable=(str(program),))) as desk:
+        assert await desk.printed("") == "one"
+        desk.agents.change(desk.agents.pools, desk.agents.sandbox)
+        assert await desk.printed("") == "one"
+        program.write_text("echo two")
+        desk.agents.change(desk.agents.pools, desk.agents.sandbox)
+        await desk.heard(AgentGone)
+        assert await desk.printed("") == "two"
+        assert len(desk.actors) == 2
+
+
+@pytest.mark.parametrize(("order", "ends"), [(DropRun, []), (ThawRun, [True])])
+async def test_a_frozen_run_can_move_on_after_its_worker_is_lost(on_workers, order, ends):
+    async with on_workers(speaker(WAITER)) as desk:
+        run = await desk.start("test-1")
+        await desk.heard(RunProgress)
+        checkpoint = await desk.freeze(run)
+        desk.actors[0][1].cancel()
+        await eventually(lambda: not desk.agents.on_ray("test"))
+        desk.order(order(run=run))
+        await desk.heard(RunProgress, run=await desk.start("test-1", checkpoint=checkpoint))
+        assert [report.lost for report in desk.history if isinstance(report, RunEnded)] == ends
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("SCHEMA", "older", "its Ray worker has another version of zenmesh"),
+        ("find_sandbox", lambda *_: Sandbox(problem="it has none"), "it needs the closed sandbox, and it has none"),
+    ],
+)
+async def test_an_unfit_worker_is_avoided(on_workers, monkeypatch, name, value, reason):
+    monkeypatch.setattr(worker, name, value)
+    async with on_workers(shell(runs_code=True)) as desk:
+        await desk.heard(AgentGone, reason=f"far: {reason}")
+        await desk.heard(AgentGone, reason=f"far: {reason}")
+        assert desk.actors[1][0].avoid == ("node1",)
+        assert not any(isinstance(report, AgentReady) for report in desk.history)
+
+
+async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "ray", None)
+    async with working(tmp_path, shell(engine=Engine.RAY)) as desk:
+        await desk.heard(AgentGone, reason="Ray is not installed: install zenmesh with the extra `ray`")
+
+
+def test_a_worker_removes_the_files_of_dead_workers_only(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZENMESH_RAY_DIR", str(tmp_path))
+    with scratch_directory() as first:
+        first.with_name(f"{first.name}-dead").mkdir()
+        with scratch_directory() as second:
+            assert set(first.parent.iterdir()) == {first, second}
+
+
+def test_a_report_may_quote_a_name_that_is_not_utf8():
+    assert decode(encode(RunEnded(run="r", error="a\udcff", value=b"1")))[0] == RunEnded(
+        run="r", error="a?", value=b"1"
+    )
+
+
+@pytest.mark.parametrize(
+    ("lines", "field"),
+    [
+        ('engine = "dask"', "engine"),
+        ('engine = "ray"', "address"),
+        ('engine = "ray"\naddress = "local"', "address"),
+        ('engine = "ray"\naddress = "auto"\ngpus = 1.5', "gpus"),
+        ('engine = "ray"\naddress = "auto"\nmode = "lines"\nstandby = 1', "standby"),
+        ("gpus = 1", "gpus"),
+    ],
+)
+def test_wrong_settings_name_their_field(tmp_path, lines, field):
+    (file := tmp_path / "config.toml").write_text(
+        f'swarm = "aa"\nproject = "pp"\n[[agents]]\ntype = "tt"\ncommand = ["cat"]\n{lines}'
+    )
+    with pytest.raises(ConfigError, match=rf"agents\[tt\]\.{field}"):
+        load_config(file)
