@@ -1,0 +1,28 @@
+"""Agents on a real Ray cluster. Ray looks for its own address through a public one, so the cluster, the nodes and
+the tests of `ray_scenarios.py` all run in one namespace with loopback only."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support import pypi
+from tests.support.loopback import loopback_only
+
+pytestmark = pytest.mark.processes
+
+
+def test_a_swarm_lends_agents_from_a_ray_cluster(tmp_path):
+    scenarios = Path(__file__).with_name("ray_scenarios.py")
+    command = [sys.executable, "-m", "pytest", "-xv", "--durations=0", "--basetemp", tmp_path / "t", scenarios]
+    if os.geteuid() == 0:  # bubblewrap covers parts of root's /proc, and a sandbox inside needs a whole one somewhere
+        (tmp_path / "proc").mkdir()
+        command = ["unshare", f"--mount-proc={tmp_path}/proc", *command]
+    environment = {"PYTHONPATH": str(pypi.libraries(pypi.ray())), "RAY_USAGE_STATS_ENABLED": "0"}
+    environment |= {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": os.urandom(32).hex()}
+    path = os.pathsep.join((os.path.dirname(sys.executable), os.defpath))
+    subprocess.run(loopback_only(command, home=tmp_path, path=path, environment=environment), timeout=900, check=True)
