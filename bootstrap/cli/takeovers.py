@@ -82,9 +82,7 @@ def _show_signed(result: Result) -> None:
         f"- the chain of your own node ends at height {result['height'] - 1}, and a request made there has this hash;"
     )
     say(f"- you sign no other request for height {result['height']}.")
-    say(
-        f"If one of these is not so, remove {result['file']}. Else send it to the member that submits. It is not secret."
-    )
+    say(f"If one of these is not so, remove {result['file']}. Else send it to the member that submits. It is public.")
 
 
 def _what(result: Result) -> dict[str, object]:
