@@ -106,7 +106,11 @@ def encode(value: object) -> bytes:
     try:
         return json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
     except UnicodeEncodeError as error:
-        raise UsageError(f"{error.object[error.start : error.end]!r} is not a text in UTF-8") from None
+        wrong = error.object[error.start : error.end]
+        for name, text in value.items() if isinstance(value, dict) else ():
+            if isinstance(text, str) and wrong in text:
+                raise UsageError(f"{name} = {text[:200]!r}: not a text in UTF-8") from None
+        raise UsageError(f"{wrong!r} is not a text in UTF-8") from None
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"this cannot be sent as JSON: {error}") from None
 

@@ -700,6 +700,8 @@ class Work(TypedDict):
     agents: int
     agents_busy: int
     draining: bool
+    tokens_lent: NotRequired[int]
+    tokens_borrowed: NotRequired[int]
 
 
 class _Aged(TypedDict):

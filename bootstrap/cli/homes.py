@@ -148,9 +148,7 @@ def export(
 def _show_export(result: Result) -> None:
     from bootstrap.cli.console import say
 
-    say(
-        f"{result['files']} files of {result['home']} are in {result['file']}. It contains keys: keep it secret."
-    )
+    say(f"{result['files']} files of {result['home']} are in {result['file']}. It contains keys: keep it secret.")
     if not result["with_root_key"]:
         say("The root key is not in it.")
 

@@ -52,7 +52,7 @@ class Hello(Struct, frozen=True, array_like=True):
     yours: HeldRow | None
     name: Name
     software: Annotated[str, Meta(max_length=64)]
-    features: Annotated[str, Meta(max_length=1024)] = ""  # names with spaces between: old nodes allow few more items
+    features: Annotated[str, Meta(max_length=768)] = ""  # names with spaces between: old nodes allow few more items
 
 
 class Refusal(Struct, frozen=True, array_like=True):

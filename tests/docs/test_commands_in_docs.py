@@ -99,14 +99,3 @@ def spoken(words: list[str]) -> bool:
     known = {name for parameter in node.params for name in (*parameter.opts, *parameter.secondary_opts)}
     given = set(re.findall(r"(?<!\S)--[a-z][a-z-]*", " ".join(words)))
     return given <= known | {"--help"}
-
-
-@pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
-def test_every_link_leads_somewhere(document: Document) -> None:
-    page = Path(__file__).parents[2] / document.name
-    for file, anchor in re.findall(r"\]\(([\w./-]*)#?([\w-]*)\)", page.read_text()):
-        target = page.parent / file if file else page
-        assert target.exists(), file
-        if anchor:
-            headings = re.findall(r"^#+ (.*)", target.read_text(), re.MULTILINE)
-            assert anchor in [re.sub(r"[^\w -]", "", text.lower()).replace(" ", "-") for text in headings], file

@@ -26,7 +26,6 @@ from tests.support.protocol_doc import (
     blocks_of,
     documents,
     example,
-    rewritten,
 )
 from tests.support.protocol_examples import EXAMPLES
 from wire import cbor, cose, keys
@@ -94,19 +93,6 @@ def test_the_worked_example_is_what_the_code_makes() -> None:
 @pytest.mark.parametrize("document", [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))], ids=str)
 def test_links_lead_somewhere(document: Path) -> None:
     assert list(broken_links(document)) == []
-
-
-def test_a_block_that_is_not_true_is_put_right() -> None:
-    text = (CHAPTERS / "messages.md").read_text()
-    stale = text.replace("\n1     HELLO ", "\n99    HELLO ")
-    assert stale != text
-    assert rewritten(stale) == text
-    assert any(block.text != block.expected for block in blocks_of(stale))
-
-
-def test_meanings_survive_a_rewrite_of_their_layout() -> None:
-    stale = "```layout\nBye  the end\n  other  uint\n  nonce  text  which\n         session\n```\n"
-    assert rewritten(stale) == "```layout\nBye  the end\n  nonce  uint  which session\n  …\n```\n"
 
 
 # What the words say, followed to the letter with nothing but CBOR, SHA-256 and Ed25519.

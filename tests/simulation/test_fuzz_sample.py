@@ -6,7 +6,7 @@ import pytest
 
 from chaos.campaign import Plan, campaign, judge
 
-SAMPLE = {3: range(1, 13), 5: range(101, 105), 7: range(201, 203)}
+SAMPLE = {3: range(5, 13), 5: range(101, 105), 7: range(201, 203)}  # beside those of GOVERNED_SAMPLE
 FULL = dict.fromkeys((3, 4, 5, 7, 10), range(1, 1_001))
 GOVERNED_SAMPLE = {3: range(1, 5), 4: range(1, 5), 5: range(1, 3), 7: range(1, 2), 10: range(1, 2)}
 GOVERNED = {3: range(1, 1_001), 4: range(1, 1_001), 5: range(1, 1_001), 7: range(1, 501), 10: range(1, 301)}
@@ -27,6 +27,12 @@ def test_a_seed_holds(swarms: int, seed: int) -> None:
 def test_a_seed_in_which_the_queens_govern_holds(swarms: int, seed: int) -> None:
     verdict = judge(Plan(swarms=swarms, govern=True), seed)
     assert verdict.violation is None, f"zenmesh chaos fuzz --govern --swarms {swarms} --from {seed} --seeds 1"
+
+
+@pytest.mark.parametrize(("swarms", "seed"), [(3, 1), (3, 2), (3, 3), (3, 4), (5, 101), (5, 102)], ids=str)
+def test_a_seed_in_which_the_creator_governs_holds(swarms: int, seed: int) -> None:
+    verdict = judge(Plan(swarms=swarms, govern=False), seed)
+    assert verdict.violation is None, f"zenmesh chaos fuzz --no-govern --swarms {swarms} --from {seed} --seeds 1"
 
 
 @pytest.mark.soak

@@ -11,7 +11,7 @@ from chaos.named import NAMED, again, named
 from chaos.runner import run
 from chaos.scenario import Scenario
 from chaos.trace import Kind
-from mesh.protocol.replication.writer import Writer
+from mesh.protocol.node.node import Node
 from wire.errors import UsageError
 
 # With how many swarms, beside the number that a scenario has by itself, for how long.
@@ -37,11 +37,12 @@ def test_it_holds(name: str, swarms: int, seconds: int) -> None:
 
 
 def test_code_that_raises_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    def careless(writer: Writer, now: int, out: object) -> None:
+    def careless(node: Node, now: int, tick=Node.tick):
         if now > 5_000_000:
             raise KeyError("no such thing")
+        return tick(node, now)
 
-    monkeypatch.setattr(Writer, "tick", careless)
+    monkeypatch.setattr(Node, "tick", careless)
     violation = run(named("happy-path", faults_s=10)).violation
     assert violation is not None
     assert (violation.checker, violation.at >= 4_000_000) == ("KeyError", True)

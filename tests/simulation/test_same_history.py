@@ -47,7 +47,7 @@ def test_a_file_brings_back_the_run_that_wrote_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "scenario",
     [
-        pytest.param(named("random", seed=9, swarms=3, faults_s=20), id="a creator governs"),
+        pytest.param(named("random", seed=9, swarms=3, faults_s=20, govern=False), id="a creator governs"),
         pytest.param(named("random", seed=155, swarms=4, faults_s=15, govern=True), id="who is late is let in"),
     ],
 )

@@ -256,7 +256,8 @@ def test_who_governs_may_be_said(
     monkeypatch.setattr("chaos.campaign.campaign", lambda plan, *_, **__: plans.append(plan) or iter(()))
     result = result_of("fuzz", *QUICK, *([option] if option else []))
     assert result["govern"] is governs
-    assert {plans[0].scenario(seed).govern for seed in range(8)} == ({True, False} if governs is None else {governs})
+    drawn = {plans[0].scenario(seed).govern for seed in range(40)}
+    assert drawn == ({True, False} if governs is None else {governs})
 
 
 def test_a_time_limit_ends_it() -> None:
