@@ -209,6 +209,7 @@ def _bounds() -> str:
         f"{readers.STRANGER_MESSAGES_S}",
         "a member's messages, not on SYNC or BULK: burst, then per second": f"{readers.MEMBER_BURST}, "
         f"{readers.MEMBER_MESSAGES_S}",
+        "a member's messages about agents, per second": f"{readers.WORK_MESSAGES_S}",
         "a member's messages on SYNC: burst, then per second": f"{readers.SYNC_BURST}, {readers.SYNC_MESSAGES_S}",
         "links that a node carries: in all, from one member, to one": f"{relaying.MAX_PIPES}, "
         f"{relaying.PIPES_OF_ONE}, {relaying.PIPES_OF_ONE}",

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.pacing import Pacing
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound
 from mesh.protocol.features import NEEDS, Feature
@@ -42,6 +43,7 @@ class Direct:
         self._context = context
         self._local: dict[MessageType, Handle] = {}
         self._numbers = count()
+        self._pacing = Pacing(context)
 
     def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
         """The table of a service, which from now on hears this node itself as well."""
@@ -62,10 +64,13 @@ class Direct:
             self._context.timers.set(
                 ("direct", next(self._numbers)), now + 1, lambda then, outbox: handle(peer, body, then, outbox)
             )
+            return True
+        if (link := self._context.links.get(peer)) is not None and not link.features:
+            self._pacing.send(link, kind, payload, now, out)
         else:
             out.send(peer, Channel.MESH, kind, payload)
-            if kind not in _TO_ALL:
-                self._context.links.watch(peer, now + _WATCHED, now)
+        if kind not in _TO_ALL:
+            self._context.links.watch(peer, now + _WATCHED, now)
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:

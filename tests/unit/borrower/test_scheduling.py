@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import pytest
 
+from mesh.protocol.core import pacing
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command, PeerDown
 from mesh.protocol.trace import TraceKind
@@ -252,6 +253,16 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
         output = ask(town, "alpha", TaskGetOutput(task=submit(town, swarm=swarm, wait_s=30)["id"]))
         assert ("too old to send exact output" in str(output["warnings"])) == old
         assert ("to report deleted files" in str(submit(town, swarm=swarm, files="ab" * 32)["warnings"])) == old
+
+
+def test_a_batch_keeps_to_the_pace_of_an_old_lender(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pacing, "BURST", 0)
+    town, agents = town_of({"beta": (pool(count=16),)})
+    town.node("alpha").context.links.get(town["beta"].peer).features = frozenset()
+    agents.takes = 1
+    done = [wait(town, row) for row in ask(town, "alpha", batch(200))["tasks"]]
+    assert {(row["state"], row["attempt"]) for row in done} == {("DONE", 1)}
+    assert done[-1]["ended_ms"] - done[0]["submitted_ms"] > 2 * 200 * 1000 / 500  # a TASK and an ACK for each
 
 
 def test_the_key_that_a_client_draws_is_the_id_and_can_be_repeated() -> None:

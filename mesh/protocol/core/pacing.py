@@ -1,0 +1,44 @@
+"""The pace of direct messages to nodes of the first version, which name no features.
+
+Such a node bans a member that keeps sending over 500 messages a second. A batch of short tasks would do that.
+"""
+
+from __future__ import annotations
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire.ids import PeerId
+from wire.time import SECOND, Instant
+from wire.types import KIB, Channel, MessageType
+
+GAP = SECOND // 400  # between two messages; the rest of the 500 is for other services
+UNIT = 64 * KIB  # a message counts once more for each of these that it fills
+BURST = 2 * SECOND  # of gaps that a quiet sender may save up
+MAX_DELAY = 2 * SECOND  # later messages are dropped, as a full lane drops them
+
+
+class Pacing:
+    """Delays messages, and keeps their order."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._last: dict[PeerId, Instant] = {}  # the turn of the last message
+
+    def send(self, link: Link, kind: MessageType, payload: bytes, now: Instant, out: Outbox) -> None:
+        """Send a message when its turn comes, unless the link has broken by then."""
+        peer, timers = link.peer, self._context.timers
+        last = self._last.get(peer, now - BURST)
+        turn = max(last, now - BURST) + GAP * (1 + len(payload) // UNIT)
+        if turn > now + MAX_DELAY:
+            return
+
+        def send(then: Instant, late: Outbox) -> None:
+            if self._context.links.get(peer) is link:
+                late.send(peer, Channel.MESH, kind, payload)
+
+        self._last[peer] = turn
+        if turn > now or timers.when(("paced", peer, last)) is not None:
+            timers.set(("paced", peer, turn), max(turn, now + 1), send)
+        else:
+            send(now, out)
