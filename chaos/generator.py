@@ -128,7 +128,8 @@ def generate(
         others = [host for host in everyone if host != meeting]
         closed = tuple(sorted(network.sample(others, 1 + network.randbelow(len(others)))))
         actions += moved(network.split("addresses"), others, faults_s)
-    default_s = GOVERNED_SETTLE_S if governed else SETTLE_S
+    # A move waits 120 s for a destination that is silent, and that one need not be healed.
+    default_s = GOVERNED_SETTLE_S if governed or len(lenders) > 1 else SETTLE_S
     return Scenario(
         name=NAME,
         seed=seed,
