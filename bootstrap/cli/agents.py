@@ -10,6 +10,7 @@ import typer
 from bootstrap.cli.asking import Result, ask, hand_over
 from bootstrap.cli.health_text import duration_text
 from bootstrap.cli.options import HomeOption, JsonOption, between
+from mesh.protocol.agent_io import WAITS
 
 
 def agents(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -58,7 +59,7 @@ def _show_agents(result: Result) -> None:
         rows = [
             [
                 row["agent"],
-                "failed" if row["state"] == "starting" and row.get("problem") else row["state"],
+                _shown_state(row["state"], row.get("problem")),
                 row["for"],
                 None if row["task"] is None else row["task"][:8],
                 isolation.get(row["type"]),
@@ -124,3 +125,7 @@ def _show_released(row: Result) -> None:
     from bootstrap.cli.console import say
 
     say(f"{row['agent']} is back with {row['swarm']}")
+
+
+def _shown_state(state: str, problem: str | None) -> str:
+    return "failed" if state == "starting" and problem and not problem.startswith(WAITS) else state

@@ -15,6 +15,7 @@ from enum import StrEnum
 
 import msgspec
 
+WAITS = "it waits for"  # begins the reason of an `AgentGone` that is no failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
 
 

@@ -33,6 +33,7 @@ from mesh.agents.ray.messages import (
 )
 from mesh.agents.ray.run import RemoteRun
 from mesh.protocol.agent_io import (
+    WAITS,
     AgentGone,
     AgentReady,
     AnswerEffect,
@@ -113,7 +114,7 @@ class RayAgent:
         """Keep an actor until the place is retired."""
         backoff, place = Backoff(), self.place
         await in_thread(place.workspace.reset)
-        self._gone(f"it waits for the Ray cluster at {place.pool.address}")
+        self._gone(f"{WAITS} the Ray cluster at {place.pool.address}")
         while not place.retired:
             began = trio.current_time()
             self._placed, self._failure = None, ""
@@ -203,12 +204,12 @@ class RayAgent:
         pool = self.place.pool
         match message:
             case Queued():
-                waits = f"it waits for a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}"
+                waits = f"{WAITS} a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}"
                 self._gone("; not ".join([waits, *self._cluster.avoided().values()][:2]))
             case Placed():
                 self._placed, self._nursery.cancel_scope.deadline = message, math.inf
                 self.place.log.note(f"it starts on {message.host}, Ray node {message.node}")
-                self._gone(f"it starts on {escaped(message.host)}")
+                self._gone(f"{WAITS} its start on {escaped(message.host)}")
             case Hello() if message.schema != SCHEMA:
                 self._fail("its Ray worker has another version of zenmesh")
             case Hello():
