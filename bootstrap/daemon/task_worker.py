@@ -13,6 +13,7 @@ from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
 from mesh.runtime.loop import Worker
+from mesh.runtime.reporting import LOGGER
 from mesh.storage.task_archive import SqliteArchive
 
 
@@ -49,9 +50,12 @@ class TaskWorker:
     async def _call(self, call: ExecuteCall) -> None:
         try:
             outcome = await self._execute(ForTask(run=call.run, operation=parse(call.operation, call.body)))
+            if not isinstance(outcome, Failure):
+                self._report(CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result))))
+                return
         except BadRequest as error:
             outcome = Failure(kind=FailureKind.USAGE, message=str(error))
-        if isinstance(outcome, Failure):
-            self._report(CallExecuted(call=call, failure=outcome))
-        else:
-            self._report(CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result))))
+        except Exception:  # another swarm wrote the call, so it must not end the node
+            LOGGER.exception("a task's call of %r failed", call.operation)
+            outcome = Failure(kind=FailureKind.FAILED, message="the call failed: the borrower's log says why")
+        self._report(CallExecuted(call=call, failure=outcome))

@@ -140,7 +140,7 @@ def _value(field: _Field, raw: bytes) -> object:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         if "matching regex" in str(error):  # all patterns are of ids
             raise BadRequest(
-                f"{raw.decode()} is no id, nor the beginning of one: ids have the digits 0-9 a-f"
+                f"{raw.decode(errors='replace')} is no id, nor the beginning of one: ids have the digits 0-9 a-f"
             ) from error
         raise BadRequest(f"{field.name}: {error}") from error
     check = _CHECKS.get(field.name)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
+from bootstrap.daemon.task_worker import TaskWorker
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from mesh.protocol.commands import GetStatus, Invite, MemoryPut
+from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut, SharedRemove
 from mesh.protocol.work.commands import Drain, TaskList, TaskRemove, TaskShow, TaskStop, TaskSubmit, TaskWaitMany
-from mesh.protocol.work.messages import TaskCall, TaskProgress, Usage
+from mesh.protocol.work.messages import MAX_VALUE, TaskCall, TaskProgress, Usage
 from tests.support.borrower import (
     ask,
     batch,
@@ -141,3 +143,28 @@ def test_a_call_is_executed_once_and_only_for_the_lender_of_the_run() -> None:
     town.world.deliver(town["alpha"], Notice(body=CallExecuted(call=orders[0], result=b"{}")))
     says(town, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/increment", b"{}"))
     assert ([(order.peer, order.run) for order in orders], len(answers)) == ([(town["beta"].peer, run)], 2)
+
+
+def test_a_list_of_subtasks_is_read_in_pages_that_can_be_sent() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    _, run = running(town, agents, subtask_depth=1)
+    call(town, run, batch(600))
+    first = call(town, run, TaskList())
+    assert len(first["tasks"]) * 1024 <= MAX_VALUE // 2
+    assert len(first["tasks"] + call(town, run, TaskList(before=first["next"]))["tasks"]) == 600
+
+
+@pytest.mark.parametrize(
+    ("body", "kind"), [(b'{"tasks": ["z", "\xff"]}', FailureKind.USAGE), (b'{"tasks": []}', FailureKind.FAILED)]
+)
+async def test_no_call_ends_the_borrowers_node(body: bytes, kind: FailureKind) -> None:
+    async def execute(operation: object) -> Success:
+        return Success(result={"half a character": "\ud800"})
+
+    report, reports = trio.open_memory_channel(1)
+    worker = TaskWorker(None, execute, report.send_nowait)
+    worker.workers[ExecuteCall](ExecuteCall(peer="p", run="r", number=1, operation="task/wait-many", body=body))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(worker.run)
+        assert (await reports.receive()).failure.kind is kind
+        nursery.cancel_scope.cancel()

@@ -142,7 +142,7 @@ class Calls(Service):
                 self._check_subtasks(task, operation.task)
                 self._on_tasks[type(operation)](request_id, operation, now, out)
             case TaskList():
-                self._on_tasks[TaskList](request_id, replace(operation, parent=task.id), now, out)
+                self._operations.list_page(request_id, replace(operation, parent=task.id), now, out, MAX_VALUE // 2)
             case _ if type(operation) in self._memory:
                 _check_key(task, str(getattr(operation, "key", getattr(operation, "prefix", ""))))
                 self._memory[type(operation)](request_id, operation, now, out)

@@ -52,7 +52,7 @@ class TaskOperations(Service):
             TaskShow: self._show,
             TaskWait: self._wait,
             TaskWaitMany: self.wait_many,
-            TaskList: self._list,
+            TaskList: self.list_page,
             TaskLogs: self._logs,
             TaskEvents: self._events,
             TaskGetOutput: self._output,
@@ -89,7 +89,9 @@ class TaskOperations(Service):
         answer = self._answers.later(request_id, ended)
         self._tasks.waiters.add(request_id, tasks, now + operation.wait_s * SECOND, answer, now, out)
 
-    def _list(self, request_id: int, operation: TaskList, now: Instant, out: Outbox) -> None:
+    def list_page(
+        self, request_id: int, operation: TaskList, now: Instant, out: Outbox, room: int = PAGE_BYTES
+    ) -> None:
         search = Search(
             state=operation.state,
             type=operation.type,
@@ -100,7 +102,7 @@ class TaskOperations(Service):
         found = self._store.search(search, operation.limit + 1)
         page: Iterable[Task] = found[: operation.limit]
         if operation.results:
-            page = _within(PAGE_BYTES, (self._store.whole(task) or task for task in page))
+            page = _within(room, (self._store.whole(task) or task for task in page))
         rows = [self._answers.row(task, now, results=operation.results) for task in page]
         cursor = found[len(rows) - 1].number if len(rows) < len(found) else None
         self._answers.reply(request_id, {"tasks": rows[::-1], "next": cursor}, now, out)
