@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
 
-from zenmesh._manifest import Checkout
-from zenmesh.files import git, origins
+from zenmesh._manifest import Checkout, Kind
+from zenmesh.files import exposure, git, origins
 from zenmesh.files.disk import opened, parent_of
 from zenmesh.files.errors import Conflict, DirectoryError, Report, Tell, explained
 from zenmesh.files.merging import Merge
 from zenmesh.files.patch import Change, Patch
-from zenmesh.files.paths import file_name, in_git, parents
+from zenmesh.files.paths import in_git, parents
 from zenmesh.files.store import Chunks
 from zenmesh.files.working_tree import WorkingTree
 
@@ -38,16 +37,20 @@ def apply(sent: bytes, result: bytes, store: Chunks, tell: Tell, directory: Path
             if merge.conflicts:
                 raise Conflict(merge.conflicts)
             done = patch.describe({path: (tree.get(path), blob) for path, blob in merge.writes.items()})
-            new_rules = patch.checkout and any(file_name(path) == ".gitignore" for path in merge.writes)
+            new_rules = patch.checkout and exposure.changes_rules(merge.writes)
             known = {*git.repository_paths(place, lambda _: None), *merge.writes} if new_rules else None
             if done:
                 tree.change(merge.writes)
-        exposed = [] if known is None else _exposed(place, known)
+        if patch.checkout is not None:
+            added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
+            for path in git.ignored_among(place, added):
+                report(path, "is new, and git ignores it. Warning: it was written, and `git status` does not show it")
+        exposed = [] if known is None else exposure.exposed(place, known)
         for path in exposed:
             report(path, "is no longer ignored by git. Warning: a new task would send it")
     if origin is not None and origin.directory == str(place) and result.hex() not in origin.applied:
         origin.applied.append(result.hex())
-        origin.exclude += ["/" + re.sub(r"[][*?\\ ]", r"\\\g<0>", os.fsdecode(path)) for path in exposed]
+        origin.exclude += map(exposure.pattern_of, exposed)
         origins.remember(sent, origin)
     return done
 
@@ -69,16 +72,6 @@ def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.
     return place
 
 
-def _exposed(place: Path, known: set[bytes]) -> list[bytes]:
-    """Return the files, or whole directories, that git ignored until the agent changed its rules.
-
-    The conversation excludes them. Otherwise an agent could get `.env` in its next turn by editing `.gitignore`.
-    """
-    used = {parent for path in known for parent in parents(path)}
-    paths = set(git.repository_paths(place, lambda _: None)) - known
-    return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
-
-
 def _guard(patch: Patch, place: Path, tree: WorkingTree, report: Report) -> None:
     """Keep a dishonest lender from adding files that `git status` would not show, such as one in `.venv`."""
     git_directory = git.directory_of(place)  # `git init --separate-git-dir` may give it any name
@@ -86,9 +79,11 @@ def _guard(patch: Patch, place: Path, tree: WorkingTree, report: Report) -> None
     for path in [path for path in patch.edits if inside in parents(path.lower())]:
         report(path, "belongs to a .git: left out")
         del patch.edits[path]
-    added = [
-        path for path, edit in patch.edits.items() if edit.base is None and not any(map(tree.get, parents(path)))
-    ]
+
+    def is_behind_link(path: bytes) -> bool:  # git refuses to judge such a path
+        return any(blob and blob.kind is Kind.LINK for blob in map(tree.get, parents(path)))
+
+    added = [path for path, edit in patch.edits.items() if edit.base is None and not is_behind_link(path)]
     new_rules = {path.rpartition(b"/")[0] for path in patch.edits if os.path.basename(path) == b".gitignore"}
     ignored = git.ignored_among(place, added)
     new_rules -= {path.rpartition(b"/")[0] for path in ignored if os.path.basename(path) == b".gitignore"}
@@ -97,4 +92,4 @@ def _guard(patch: Patch, place: Path, tree: WorkingTree, report: Report) -> None
             report(path, "is new, and git ignores it: left out")
             del patch.edits[path]
         else:
-            report(path, "is new, and git ignored it before this change: `git status` may not show it")
+            report(path, "is new, and git ignored it before this change")

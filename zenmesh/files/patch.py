@@ -88,6 +88,7 @@ class Patch:
         before = {entry.path: entry for entry in entries_of(sent, store)}
         local = {entry.path: entry for entry in listed(root.local, store)}
         after = {} if result is None else _changed(before, result, store)
+        self._base, self._contents = before | local, contents
         self.edits: dict[bytes, Edit] = {}
         for path in sorted(after.keys() | local.keys()):
             old = before.get(path)
@@ -105,6 +106,14 @@ class Patch:
                     continue
                 new = Blob.of(Kind.LINK, target)
             self.edits[path] = Edit(base, was, new)
+
+    def base(self, path: bytes) -> Blob | None:
+        """Return the file or link that the sender had at `path`."""
+        return Blob.stored(self._base.get(path), self._contents)
+
+    def base_paths(self) -> Iterable[bytes]:
+        """Return the paths of all files and links that the sender had."""
+        return filter(self.base, self._base)
 
     def diff(self) -> bytes:
         """Return the patch as `git apply` takes it, with paths from the top of the repository."""

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from zenmesh._manifest import Entry, Kind, order, read_root
-from zenmesh.files import origins
+from zenmesh.files import exposure, origins
 from zenmesh.files.applying import place_of
 from zenmesh.files.borrowing import send_directory, send_repository
 from zenmesh.files.errors import Report, Tell, explained
@@ -39,10 +39,15 @@ def send_next_turn(
     with Report(tell) as report, explained():
         checkout = read_root(store.get(sent)).checkout
         place = place_of(checkout, directory, origin)
-        current = (send_repository if checkout else send_directory)(place, store, tell, exclude)
+        send = send_repository if checkout else send_directory
         if origin and result and origin.directory == str(place) and result.hex() in origin.applied:
-            return current
+            return send(place, store, tell, exclude)
         patch = Patch(sent, result, store, report)
+        for path in exposure.exposed_by(patch, place):
+            if (pattern := exposure.pattern_of(path)) not in exclude:
+                report(path, "was ignored until the agent changed a .gitignore: left out")
+                exclude.append(pattern)
+        current = send(place, store, tell, exclude)
         if not patch.edits:
             return current
         tree = _StoredTree(current, store)

@@ -156,6 +156,30 @@ def test_what_could_do_harm_is_left_out_and_named(loan, script, why):
     assert {why in line for line in loan.told} == {True}
 
 
+@pytest.mark.parametrize(
+    ("script", "path", "written"),
+    [
+        ("mkdir new; echo '*' > new/.gitignore; touch new/conftest.py", "new/conftest.py", True),
+        ("mkdir old.py; touch old.py/start.pyc", "old.py/start.pyc", False),
+        ("mkdir link; touch link/start.pyc", "link/start.pyc", True),
+    ],
+)
+def test_no_new_file_hides_from_git_status_without_a_warning(loan, script, path, written):
+    sh(loan.directory, "ln -s lib link")
+    forge(loan, script)
+    loan.apply()
+    assert any(line.startswith(f"{path} is new, and git ignores it") for line in loan.told)
+    assert (loan.directory / path).exists() == written
+
+
+def test_a_result_sets_no_mode_but_the_executable_bit(loan):
+    sh(loan.directory, "chmod 600 app.py; touch usual")
+    loan.turn("chmod 777 app.py; touch new; chmod 606 new")
+    loan.apply()
+    app, new, usual = ((loan.directory / name).stat().st_mode & 0o7777 for name in ("app.py", "new", "usual"))
+    assert (app, new) == (0o700, usual)
+
+
 def test_a_git_directory_of_another_name_is_not_written(loan):
     sh(loan.directory, "git init -q --separate-git-dir=meta")
     forge(loan, "mkdir -p meta/hooks; touch meta/hooks/pre-commit")

@@ -118,6 +118,25 @@ def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):
     assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
 
 
+@pytest.mark.parametrize("how", ["by git", "after the next turn", "in another clone"])
+def test_ignored_files_stay_however_new_rules_were_applied(loan, how, tmp_path):
+    loan.turn("echo > .gitignore; echo theirs > wanted.pyc")
+    first, place = (loan.sent, loan.result), loan.directory
+    write(place, {".venv/later": "made-up", "mine.py": "mine"})
+    if how == "by git":
+        sh(place, "git apply", loan.diff())
+    elif how == "after the next turn":
+        loan.turn("touch .env")
+        files.apply(*first, loan.store, loan.told.append)
+    else:
+        sh(place, "cp -a . ../clone")
+        loan.apply(place := tmp_path / "clone")
+    loan.sent, loan.result = files.send_next_turn(loan.sent, loan.result, loan.store, loan.told.append, place), None
+    assert loan.turn("cat wanted.pyc mine.py") == "theirs\nmine"
+    assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
+    assert "wanted.pyc" not in loan.changes()
+
+
 def test_without_a_note_the_directory_is_asked_for(loan, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
     loan.turn("touch new.py")
