@@ -7,6 +7,7 @@ soon ends the run, and the task can go to another lender.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import aclosing
 
@@ -26,6 +27,7 @@ MAX_ANSWER = 128 * 1024 * 1024
 MAX_FAILURES = 5  # one after the other, before the run ends
 PATIENCE_S = 30  # the run also ends if the server asks for a longer pause
 
+_ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
 _HEADERS = (b"content-type", b"retry-after", b"retry-after-ms", b"x-should-retry")  # others name the account
 
 
@@ -91,14 +93,17 @@ class Inference:
     async def _pass_answer(
         self, answer: httpx.Response, meter: Meter, connection: Connection, note: Callable[[Trouble | None], None]
     ) -> None:
+        async def write(data: bytes) -> None:  # only errors: the key of a local server may be a common word
+            await connection.write(self._without_key(data) if _ERROR.search(data) else data)
+
         meter.streamed = "text/event-stream" in answer.headers.get("content-type", "")
         await connection.begin(answer.status_code, _passed(answer))
         try:
             async for part in answer.aiter_bytes():
                 if answer.num_bytes_downloaded > MAX_ANSWER:
                     raise httpx.ReadError("the answer does not end")
-                await connection.write(meter.feed(part))
-            await connection.write(meter.finish())
+                await write(meter.feed(part))
+            await write(meter.finish())
         except trio.Cancelled:  # the agent had the last event, and did not wait for the end of the stream
             note(trouble_of(200, meter.error, {}))
             raise
@@ -112,9 +117,11 @@ class Inference:
             note(trouble)
         if trouble is BAD_KEY:  # such an answer quotes a part of the key
             raise Refused(trouble.reason, answer.status_code)
-        key = self._access.key.encode()
         await connection.begin(answer.status_code, _passed(answer))
-        await connection.write(body.replace(key, b"***") if key else body)
+        await connection.write(self._without_key(body))
+
+    def _without_key(self, data: bytes) -> bytes:
+        return data.replace(self._access.key.encode(), b"***") if self._access.key else data
 
     def _note(self, trouble: Trouble | None, began: float, size: int) -> None:
         """Agents ask for titles and the like beside their work, and such a success mends nothing. Sizes tell them

@@ -32,6 +32,8 @@ _VERSION = re.compile(r"/v\d\w*(/|$)")
 
 # Fields of a request that use what the lender's account stores, choose other models, or escape the count.
 _ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "container", "thread", "resumption")
+_STORED = ("fileid", "fileids", "vectorstoreids", "filesearchstorenames", "containerid", "skillid")  # at any depth
+_UPLOADED = re.compile(r"(^|/v1\w*/)files/")  # the address of a file that Gemini stores
 _UNCOUNTED = ("background", "models", "fallbacks")
 _VENDOR_TOOLS = ("mcpservers", "websearchoptions", "searchparameters", "plugins")
 _CHOICES = ("n", "ncmpl", "bestof", "candidatecount")
@@ -69,8 +71,7 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     if request.method != b"POST" or route is None:
         raise Refused(f"only requests for inference of the {access.api} API are lent", 404)
     body = _decode(content)
-    if access.models and route.groupdict().get("model", body.get("model")) not in access.models:
-        raise Refused("this model is not lent; use " + " or ".join(access.models))
+    _check_model(route.groupdict().get("model", body.get("model")), access)
     answer = _check_options(body, access)
     media = _check_content(body, access)
     hide_usage = False
@@ -145,11 +146,14 @@ def _check_content(body: Json, access: Access) -> bool:
     """Refuse what makes the server fetch something, and remove its tools. Return True if the prompt has media."""
     media = False
     for fields in _objects(body):
-        only_id = [name for name in fields if fields[name] is not None] == ["id"]
-        if fields.get("fileid") or fields.get("type") == "item_reference" or only_id:
+        if _names_stored(fields):
             raise Refused("files and items that the lender's account stores are not lent")
         media = media or not fields.keys().isdisjoint(_MEDIA)
         if access.vendor_tools:
+            listed = fields["tools"] if isinstance(fields.get("tools"), list) else []
+            for tool in map(_fields, (*listed, fields.get("definition"))):
+                if "model" in tool:
+                    _check_model(tool["model"], access)
             continue
         if any(isinstance(link := fields.get(name), str) and not link.startswith("data:") for name in _LINKS):
             raise Refused("the model server may not fetch addresses; send the content itself")
@@ -160,6 +164,22 @@ def _check_content(body: Json, access: Access) -> bool:
                 raise Refused(_NO_VENDOR_TOOLS)
             tools[:] = filter(_runs_at_the_agent, tools)
     return media or access.vendor_tools  # what those tools find joins the prompt
+
+
+def _check_model(model: object, access: Access) -> None:
+    if access.models and model not in access.models:
+        raise Refused("this model is not lent; use " + " or ".join(access.models))
+
+
+def _names_stored(fields: Json) -> bool:
+    """Return True if an object refers to something in the lender's account."""
+    return (
+        any(map(fields.get, _STORED))
+        or fields.get("type") == "item_reference"
+        or [name for name in fields if fields[name] is not None] == ["id"]
+        or isinstance(fields.get("container"), str)
+        or (isinstance(link := fields.get("fileuri"), str) and _UPLOADED.search(link) is not None)
+    )
 
 
 def _objects(body: Json) -> Iterator[Json]:

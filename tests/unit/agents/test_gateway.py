@@ -104,6 +104,13 @@ def test_no_error_shows_the_key(open_run, model, status):
     assert KEY[:10] not in f"{answer.text} {answer.headers.raw} {run.close()}"
 
 
+@pytest.mark.parametrize(("kind", "form"), [("text/event-stream", "data: %s\n\n"), ("application/json", "%s")])
+def test_no_error_with_status_200_shows_the_key(open_run, model, kind, form):
+    error = form % json.dumps({"error": {"message": f"wrong: {KEY}"}})
+    model.queue.append(Raw(200, [error.encode()], {"content-type": kind}))
+    assert open_run().http.post(CHAT, json=STREAM).text == error.replace(KEY, "***")
+
+
 def test_the_key_does_not_follow_a_redirect(open_run, model):
     with ScriptedModel() as other:
         model.queue.append(Raw(307, headers={"location": other.url + CHAT}))

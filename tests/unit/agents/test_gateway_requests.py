@@ -75,6 +75,13 @@ def test_the_vendor_fetches_and_runs_nothing_unless_the_lender_allows_it(body):
     assert json.loads(checked(body, vendor_tools=True).body) == {**body, "store": False}
 
 
+def test_a_tool_of_the_vendor_chooses_no_other_model():
+    body = {"model": "small", "tools": [{"type": "image_generation", "model": "big"}]}
+    assert checked(body, models=("small", "big"), vendor_tools=True)
+    with pytest.raises(Refused, match="use small"):
+        checked(body, models=("small",), vendor_tools=True)
+
+
 def test_the_agents_own_tools_stay():
     call = {"type": "tool_use", "input": {"url": LINK}}
     sent = json.loads(checked({"tools": [FUNCTION, {"type": "web_search"}], "messages": [call], "store": True}).body)
@@ -89,6 +96,11 @@ def test_the_agents_own_tools_stay():
         {"input": [{"type": "item_reference", "id": "msg_1"}]},
         {"input": [{"type": None, "id": "msg_1"}]},
         {"messages": [{"content": [{"source": {"file_id": "file_1"}}]}]},
+        {"tools": [{"type": "file_search", "vector_store_ids": ["vs_1"]}]},
+        {"tools": [{"type": "code_interpreter", "container": "cntr_1"}]},
+        {"tools": [{"type": "code_interpreter", "container": {"type": "auto", "file_ids": ["file_1"]}}]},
+        {"tools": [{"fileSearch": {"fileSearchStoreNames": ["fileSearchStores/1"]}}]},
+        {"contents": [{"parts": [{"fileData": {"fileUri": "https://model.test/v1beta/files/1"}}]}]},
     ],
 )
 def test_what_the_lenders_account_stores_is_not_lent(body):
