@@ -55,9 +55,9 @@ def lend(
     read: Annotated[Texts, _option("--read PATH", "One more path that it may read. Repeatable.")] = None,
     env: Annotated[Texts, _option("--env NAME", "A variable of the node that it gets. Repeatable.")] = None,
     max_duration: Annotated[Text, _option("--max-duration DURATION", "The limit for a task. Default: 2h.")] = None,
-    memory_mib: Annotated[Number, _option("--memory-mib N", "The most memory for each agent.")] = None,
-    disk_mib: Annotated[Number, _option("--disk-mib N", "The most disk space for each agent.")] = None,
-    max_processes: Annotated[Number, _option("--max-processes N", "The most processes for each agent.")] = None,
+    memory_mib: Annotated[Number, _option("--memory-mib N", "Of each agent. Default if closed: 4096.")] = None,
+    disk_mib: Annotated[Number, _option("--disk-mib N", "Of each agent. Default if closed: 10240.")] = None,
+    max_processes: Annotated[Number, _option("--max-processes N", "Of each agent. Default if closed: 512.")] = None,
     standby: Annotated[Number, _option("--standby N", "Spare processes that wait loaded (mode lines).")] = None,
     cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
     tag: Annotated[Texts, _option("--tag WORD", "A word that borrowers see. Repeatable.")] = None,
@@ -130,6 +130,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
     borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
     quota = f"{pool.tokens_per_day:,} a day for each borrower" if pool.tokens_per_day else "no limit"
     network = "only " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
+    limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
     console.facts(
         {
             "type": f"{pool.type}, {pool.count} agent{'s' * (pool.count > 1)}",
@@ -140,6 +141,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "key": (pool.key_file or pool.key_env or "none") if pool.model_api else None,
             "tokens": quota if pool.model_api else None,
             "sandbox": f"closed, {network}" if wants_closed(pool) else "open",
+            "limits": ", ".join(f"{most:,} {what}" for what, most in limits.items() if most) or "none",
             "can read": pool.readable or None,
             "node": "updated" if result["running"] else "not running; start it with `zenmesh up`",
         }

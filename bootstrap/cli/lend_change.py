@@ -22,6 +22,7 @@ from mesh.protocol.agent_io import Engine, Pool
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.files import DirectoryError
 
+LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # of a new closed pool: room for a build
 _PROGRAM = ("preset", "command", "mode", "readable")
 _KEY = ("key_file", "key_env")
 _MODEL = ("model_api", "model_url", "models")
@@ -51,7 +52,8 @@ class Lent(TypedDict):
 def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool, Lent]:
     """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
     with editing(home.config_file) as file:
-        table = _merged(file.pool(type_) or {"type": type_, "closed": True}, given)
+        new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
+        table = _merged(file.pool(type_) or new, given)
         _, pool = _checked(file, table)
         if "command" in given or "preset" in given:
             if "command" in given:

@@ -180,3 +180,13 @@ def test_the_known_copy_follows_the_project_and_has_no_secrets(tmp_path):
     (project / "d").symlink_to((project / "d").rename(tmp_path / "private"))
     assert updated() == updated() == {".gitignore", "a", "b"}
     assert (copy / "a").read_text() == "newer"
+
+
+@sandboxed
+def test_a_new_closed_pool_has_limits_and_says_them(home):
+    assert "4,096 MiB of memory, 10,240 MiB of disk, 512 processes" in command("lend", "a", "--", "cat").out
+    lend("a", "--memory-mib", "0")
+    lend("a", "--count", "2")
+    lend("b", "--open", "--", "cat")
+    limits = [(pool.memory_mib, pool.disk_mib, pool.max_processes) for pool in home.config().agents]
+    assert limits == [(0, 10240, 512), (0, 0, 0)]
