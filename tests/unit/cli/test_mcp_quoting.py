@@ -1,0 +1,7 @@
+"""A model reads nothing of other swarms that a person cannot see."""
+
+from bootstrap.mcp.quoting import quoted
+
+
+def test_invisible_characters_are_shown():
+    assert quoted("ä\x1b\u200b\U000e0041\U000e0141\ufe01\t好").splitlines()[2] == "ä?????\t好"
