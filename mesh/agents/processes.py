@@ -45,6 +45,7 @@ class Program:
     processes: int = 0  # at one time; 0: no limit
     disk: int = 0  # bytes of deleted files that it holds open; 0: no limit
     limits: Mapping[str, int] = field(default_factory=dict)  # by name in `resource`: RLIMIT_…
+    seccomp: bytes = b""  # a filter of system calls, if the command is bubblewrap
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,6 +297,7 @@ def _pack(program: Program) -> bytes:
             "environment": dict(program.environment),
             "quota": {"memory": program.memory, "processes": program.processes, "disk": program.disk},
             "limits": dict(program.limits),
+            "seccomp": program.seccomp,
         }
     )
     return len(order).to_bytes(4, "big") + order

@@ -26,6 +26,7 @@ import zenmesh
 from mesh.agents.launch import GATEWAY_DIR, KNOWS_DIR, launch_of
 from mesh.agents.processes import Program, obstacle
 from mesh.agents.sandbox import SYSTEM, Isolation, Mount, Sandbox, is_below, read_only
+from mesh.agents.seccomp import closed_filter
 from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Mode, Pool
 
@@ -126,6 +127,7 @@ class Setup:
             processes=pool.max_processes,
             disk=pool.disk_mib << 20,
             limits={"RLIMIT_CORE": 0},
+            seccomp=closed_filter() if self._closed else b"",
         )
 
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:

@@ -190,6 +190,12 @@ def _become(order: dict[str, object]) -> None:
         file.write("500")  # short of memory, the system ends agents before the node
     os.nice(_NICE)
     os.chdir(str(order["directory"]))
+    if seccomp := order["seccomp"]:
+        assert isinstance(seccomp, bytes), "as the node packs it"
+        reading, writing = os.pipe()
+        os.write(writing, seccomp)
+        os.set_inheritable(reading, True)
+        command[1:1] = "--seccomp", str(reading)
     os.execvpe(command[0], command, environment)
 
 
@@ -301,6 +307,7 @@ def _excess(memory: int, processes: int, disk: int) -> str:
     tree = _descendants(os.getpid())
     if processes and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:  # bubblewrap takes two
         return f"it ran more than {processes} processes"
+    tree = [_living_thread(process) for process in tree]
     in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
     if disk and on_disk > disk:  # the node measures the files that have names
         return f"it used more than {disk >> 20} MiB of disk"
@@ -310,6 +317,13 @@ def _excess(memory: int, processes: int, disk: int) -> str:
         if shared + sum(private for private, _ in used) > memory:
             return f"it used more than {memory >> 20} MiB of memory"
     return ""
+
+
+def _living_thread(process: int) -> int:
+    """Once the first thread of a process has ended, /proc shows its memory and files only under the others."""
+    if os.path.exists(f"/proc/{process}/root"):
+        return process
+    return next((int(thread) for thread in _listed(f"/proc/{process}/task") if int(thread) != process), process)
 
 
 def _memory_of(process: int) -> tuple[int, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 import socket
 import sys
@@ -188,3 +189,28 @@ async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Pat
         assert await desk.printed("rm -f /knows/api; LC_ALL=C ls -A /knows") == ".gitignore\napi"
         (project / "api").write_text("newer")
         assert await desk.printed("cat /knows/api") == "newer"
+
+
+@pytest.mark.parametrize("closed", [False, True])
+async def test_a_key_can_be_changed_unseen_while_a_task_runs(tmp_path: Path, closed: bool) -> None:
+    """In the home by any means, and elsewhere by writing into the file."""
+    home, outer, new = tmp_path / "node", tmp_path / "model.key", tmp_path / "new"
+    home.mkdir()
+    for file in (inner := home / "model.key", outer, new):
+        file.write_text("secret")
+    script = f"echo waits; while test -e {new}; do sleep 0.01; done; cat {inner} {outer}; true"
+    pool = shell(closed=closed, readable=(str(tmp_path),))
+    async with working(home, pool, sandbox=bubblewrap(home, inner, outer)) as desk:
+        run = await desk.start("test-1", input=script.encode(), raw=True)
+        await desk.heard(RunOutput)
+        outer.write_text("another secret")
+        new.replace(inner)
+        assert (await desk.ended(run)).value == b'"waits"'
+
+
+async def test_a_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
+    """No namespace hides the keyring of the lender's session. This only asks for a new one of the agent's thread."""
+    keyctl = {"x86_64": 250, "aarch64": 219}.get(platform.machine()) or pytest.skip("an unknown processor")
+    code = f"import ctypes; print(ctypes.CDLL(None).syscall({keyctl}, 0, -1, 1))"
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
+        assert await desk.printed(f"{sys.executable} -I -S -c '{code}'") == "-1"

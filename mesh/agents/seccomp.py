@@ -1,0 +1,61 @@
+"""The system calls that a closed agent does not get, as a filter for bubblewrap's --seccomp.
+
+- Keyrings: no namespace hides the keys of the lender's session, such as Kerberos tickets.
+- Preallocation: one call could fill the node's disk between two measurements. The C library then writes instead.
+- io_uring: it can preallocate, and passes no filter.
+
+The errors are those of a system without these features. On other processors nothing is filtered.
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+from functools import cache
+
+_CALLS = {  # by AUDIT_ARCH: the numbers of ioctl, fallocate, add_key, request_key and keyctl
+    0xC000003E: (16, 285, 248, 249, 250),  # x86-64
+    0x40000003: (54, 324, 286, 287, 288),  # i386
+    0xC00000B7: (29, 47, 217, 218, 219),  # arm64
+    0x40000028: (54, 352, 309, 310, 311),  # arm
+}
+_IO_URING_SETUP = 425
+_X32 = 0x40000000  # from here on, x86-64 has second numbers for its calls
+_PREALLOCATING = (0x5828, 0x582A, 0x5839)  # FS_IOC_RESVSP, RESVSP64 and ZERO_RANGE, without size and direction
+
+_LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06  # classic BPF
+_NUMBER, _ARCH, _SECOND_ARGUMENT = 0, 4, 24  # offsets in seccomp_data
+_ALLOW, _ERRNO = 0x7FFF0000, 0x00050000
+_STEP = struct.Struct("=HBBI")
+
+
+@cache
+def closed_filter() -> bytes:
+    """Return the compiled filter."""
+    program, allow = _step(_LOAD, _ARCH), _step(_RETURN, _ALLOW)
+    for arch, (ioctl, fallocate, *keyrings) in _CALLS.items():
+        requests = _step(_LOAD, _SECOND_ARGUMENT), _step(_AND, 0xFFFF), _refuse(errno.EOPNOTSUPP, *_PREALLOCATING)
+        program += _when(
+            arch,
+            _step(_LOAD, _NUMBER),
+            _when(_X32, _step(_RETURN, _ERRNO | errno.ENOSYS), test=_IF_AT_LEAST),
+            _refuse(errno.ENOSYS, _IO_URING_SETUP, *keyrings),
+            _refuse(errno.EOPNOTSUPP, fallocate),
+            _when(ioctl, *requests),
+            allow,
+        )
+    return program + allow
+
+
+def _step(code: int, value: int) -> bytes:
+    return _STEP.pack(code, 0, 0, value)
+
+
+def _when(value: int, *steps: bytes, test: int = _IF_EQUAL) -> bytes:
+    """Skip `steps` unless the loaded word passes the test against `value`."""
+    body = b"".join(steps)
+    return _STEP.pack(test, 0, len(body) // _STEP.size, value) + body
+
+
+def _refuse(error: int, *values: int) -> bytes:
+    return b"".join(_when(value, _step(_RETURN, _ERRNO | error)) for value in values)
