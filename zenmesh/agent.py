@@ -60,7 +60,7 @@ class Task:
         self.dir = Path(message["dir"])  # the files that the borrower sent
         self.out = Path(message["out"])  # files for the borrower
         self.state = Path(message["state"])  # moves with the task, and stays for the next turn of a conversation
-        self.resumed = resumed  # another process began this task
+        self.resumed = resumed  # another process or attempt began this task
         self._node = node
         self._interrupted = threading.Event()
         self._answers: queue.SimpleQueue[dict[str, Any] | None] = queue.SimpleQueue()
@@ -163,7 +163,7 @@ class _Node:
                 if op == "start":
                     resumed = message["resume"]
                 elif op == "task":
-                    task, resumed = Task(self, message, resumed=resumed), False
+                    task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
                     self.tasks.put(task)
                 elif op == "effect" and task is not None:
                     task._answers.put(message)

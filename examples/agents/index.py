@@ -7,7 +7,8 @@ It speaks JSON lines (mode = "lines"), needs Python alone, and takes tasks such 
 `index.jsonl` comes back: one word a line, in order, with the places where it stands, counted in words. The same texts
 give the same bytes, wherever they are indexed. `lang` (de or en) leaves out the words that every text has.
 
-Each finished text is kept in the task's state directory, so an agent that moves goes on where it was.
+Each finished text is kept in the task's state directory. An agent that moves, or that is stopped and gets the task
+again, goes on where it was.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ def indexer(task: Task) -> dict[str, object]:
 
 
 def places_of(text: Path, kept: Path) -> Places:
-    """Where each word stands in `text`: as kept before a move, or read now and kept."""
+    """Where each word stands in `text`: as kept by an earlier process, or read now and kept."""
     data = text.read_bytes()
     file = kept / hashlib.sha256(data).hexdigest()
     if file.exists():

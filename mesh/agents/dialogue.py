@@ -119,7 +119,8 @@ class Dialogue:
         self.uses_state = False  # it keeps a task's progress in `state`, so `work` need not move
         self.ended: Ended | None = None  # set once all that it wrote is read
         self.fault = ""  # why the node killed it
-        self.asked: set[str] = set()  # effects that wait for their answers
+        self.asked: list[str] = []  # effects that wait for their answers
+        self._dones_left = 0  # that reach the borrower: one for each answer, and some for an earlier process
         self.leaving = False  # it was told to drain
         self._held: list[str] | None = None  # while `drain` is due: effects that the borrower is not asked for
         self._place = place
@@ -149,11 +150,11 @@ class Dialogue:
     def give(self, run: Run, value: bytes) -> None:
         """Hand over a task with its input, which is JSON text."""
         self._last_task = self._given.order.task if self._given else None
-        self._given, self._told_at, self.asked = run, 0.0, set()
+        self._given, self._told_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
         order, view = run.order, self._place.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
-        self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, **paths)
+        self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, resume=run.resumed, **paths)
 
     async def cancel(self) -> None:
         """Ask it to end its task."""
@@ -165,7 +166,9 @@ class Dialogue:
         if self._run is not None:
             before = {"before": answer.before} if answer.before else {}
             self.say("effect", key=answer.key, granted=answer.granted, **before)
-        self.asked.discard(answer.key)
+        if answer.key in self.asked:
+            self.asked.remove(answer.key)
+            self._dones_left += 1
         self._place.changes.notify()
 
     def hold_effects(self) -> None:
@@ -308,11 +311,12 @@ class Dialogue:
 
     def _ask(self, key: str) -> None:
         if self._run is not None:
-            self.asked.add(key)
+            self.asked.append(key)
             self._place.report(EffectAsked(run=self._run.order.run, key=key))
 
     def _on_done(self, said: _Line) -> None:
-        if self._run is not None and len(key := _text(said.key)) <= EFFECT_CHARS:
+        if self._run is not None and self._dones_left and len(key := _text(said.key)) <= EFFECT_CHARS:
+            self._dones_left -= 1
             self._place.report(EffectDone(run=self._run.order.run, key=key))
 
     def _on_result(self, said: _Line) -> None:

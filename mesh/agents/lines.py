@@ -14,6 +14,7 @@ import msgspec
 import trio
 
 from mesh.agents.dialogue import Dialogue
+from mesh.agents.interrupted import attempt_name
 from mesh.agents.place import LOGGER, MAX_ERROR, Backoff, Place, in_thread, is_json
 from mesh.agents.processes import Process
 from mesh.agents.program import keeps_process
@@ -168,6 +169,8 @@ class LinesAgent:
         self._uses_state = dialogue.uses_state
         dialogue.say("start", resume=self.run is not None, agent=place.name)
         while (run := await self._next_run(dialogue)) is not None and not _is_arriving(run):
+            if self._uses_state and not run.returns_changes:  # else its work is in `task`, which a retry gets anew
+                run.attempt = attempt_name(run.order, place.pool.type, dialogue.ready.version)
             await self._work(run, dialogue)
             if run.outcome is None or not keeps_process(place.pool):
                 return  # code of a borrower must not live while its files are read, nor see the next task

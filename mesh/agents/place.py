@@ -4,6 +4,7 @@ agents/NAME/                   the agent's directories (`workspace.py`)
 agents/NAME.log
 agents/.private/agents/NAME/   the side of its workspace
 agents/.private/pools/         copies for `knows`, and the sides of standbys; nothing in it outlives the node
+agents/.private/interrupted/   what tasks saved for their next attempt
 agents/.private/trash/
 """
 
@@ -22,6 +23,7 @@ import trio
 
 from mesh.agents.calls import CallServer
 from mesh.agents.gateway.control import Gateway, uses_gateway
+from mesh.agents.interrupted import Interrupted
 from mesh.agents.knows import update_copy
 from mesh.agents.log import AgentLog
 from mesh.agents.processes import READ_BYTES, Launcher, Process
@@ -78,6 +80,7 @@ class Host:
         self.call_server = call_server
         self.launcher = Launcher()
         self.trash = Trash(self.private / "trash")
+        self.interrupted = Interrupted(self.private / "interrupted", self.trash)
 
     def workspace(self, name: str, keeps: Keeps) -> Workspace:
         """The directories of the agent `name`."""
@@ -88,9 +91,12 @@ class Host:
         """Remove what tasks left when the node last ended, also in pools that it has no more. This blocks."""
         with suppress(OSError, ZenmeshError):
             self.trash.take(self.private / "pools")
+            self.interrupted.expire()
         for side in self.private.glob("agents/*"):
             with suppress(OSError, ZenmeshError):  # an agent that needs this place says what is wrong with it
-                self.workspace(side.name, Keeps.WORK).reset()
+                workspace = self.workspace(side.name, Keeps.WORK)
+                workspace.keep_attempt(self.interrupted)
+                workspace.reset()
                 self.trash.take(side)
 
 

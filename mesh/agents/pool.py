@@ -73,6 +73,7 @@ from wire.errors import ZenmeshError
 
 DISK_S = 0.25  # between two looks at the machine
 ROOM = SPARE_DISK * 5 // 4  # so much has to be free before they begin anew
+INODE_BYTES = 64 * 1024  # that a free inode counts for, so agents leave 4,096
 FULL = "the disk of its machine is nearly full"
 RETIRED = "it starts again with new settings"
 
@@ -269,6 +270,8 @@ class Agents:
             await self._changes.until(lambda: self._kept)
             await trio.sleep(DISK_S)
             self._watch_disk()
+            with suppress(OSError, ZenmeshError):
+                self._host.interrupted.expire(everything=self._full)
             if self._host.trash.filled:
                 self._changes.notify()
             if self._hidden_inodes() != self._covered:  # a key file was replaced, and its cover went with it
@@ -286,7 +289,7 @@ class Agents:
     def _watch_disk(self) -> None:
         """A node that cannot write stops, so no agent may take the last room, nor tasks that it could not finish."""
         directory = self._host.directory
-        free = shutil.disk_usage(directory).free if directory.exists() else SPARE_DISK
+        free = _free_disk(directory) if directory.exists() else SPARE_DISK
         if free < SPARE_DISK:
             for agent in self._agents.values():
                 if agent.run is not None and agent.run.working:
@@ -376,6 +379,12 @@ class Agents:
                 mover.drop()
             case CopyRun() | FreezeRun():
                 self._report(RunCopied(run=order.run, error=RUN_ENDED, final=isinstance(order, FreezeRun)))
+
+
+def _free_disk(directory: Path) -> int:
+    """The free bytes, or less if inodes run out first. Some file systems have no limit on those."""
+    free, disk = shutil.disk_usage(directory).free, os.statvfs(directory)
+    return min(free, disk.f_favail * INODE_BYTES) if disk.f_files else free
 
 
 def _without_terms(pool: Pool) -> Pool:

@@ -39,6 +39,8 @@ class Run:
         self.reason = ""  # why the node ends it
         self.aborted = False  # this machine cannot go on with it; another may do better
         self.has_files = False  # its directories are filled
+        self.attempt = ""  # its name in `Interrupted`, if its agent can go on from what it has saved
+        self.resumed = False  # another process or attempt began it
         self.working = False  # a process works on it
         self.deadline = trio.current_time() + order.duration_s
         self.live = LiveOutput(order.run, place.report)
@@ -118,6 +120,9 @@ class Run:
             elif order.files is not None or order.state is not None:
                 await in_thread(self._check_room, order.files, order.state)
                 await in_thread(partial(place.workspace.receive, order.files, order.state, repo=order.repo))
+            self.resumed = self.has_files
+            if self.attempt:
+                await self._begin_attempt()
             self.has_files = True
             place.changes.notify()
             await place.shared.update_knows()
@@ -167,6 +172,10 @@ class Run:
             ended = replace(ended, value=None, error=excess, lost=True)
         if self.has_files and not ended.lost:
             ended = await self._with_files(ended)
+        if self.attempt and ended.value is None and (ended.lost or self.reason) and not self.aborted:
+            await in_thread(self._place.workspace.keep_attempt, self._place.host.interrupted)
+        elif self.attempt:
+            self._place.workspace.end_attempt()
         self._place.report(replace(ended, log=self._place.log.tail()))
 
     def note(self, sentences: list[str]) -> None:
@@ -174,6 +183,13 @@ class Run:
         for sentence in map(self._place.workspace.without_paths, sentences):
             self._place.log.note(sentence)
             self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
+
+    async def _begin_attempt(self) -> None:
+        place = self._place
+        if not self.resumed and (kept := place.host.interrupted.find(self.attempt)):
+            await in_thread(place.workspace.resume_attempt, kept)
+            self.resumed = True
+        place.workspace.begin_attempt(self.attempt)
 
     async def _with_files(self, ended: RunEnded) -> RunEnded:
         space = self._place.workspace

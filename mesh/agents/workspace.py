@@ -5,6 +5,7 @@
     top/out/         what the borrower gets back from an agent in JSON lines
     top/state/       what the task keeps for a move, and for the next turn of its conversation
     side/scratch-…/  for one process: its /tmp and /dev/shm in a closed sandbox, and the sockets that it may use
+    side/attempt     names the running task, if its next attempt should get `state` and `out` (`interrupted.py`)
     side/host/       the agent's own `work`, while an agent that moved here uses that place
 
 All below `top`, `tmp` and `shm` is hostile input, and so is a checkpoint. While a process lives, only `zenmesh.files`
@@ -21,6 +22,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
+from mesh.agents.interrupted import Interrupted, move_contents
 from mesh.agents.trash import Trash
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
@@ -51,6 +53,7 @@ class Workspace:
         self._host = side / "host"
         self._next = side / "next"  # the `top` of a standby, while the agent's files move into it
         self._arriving = side / "arriving"
+        self._attempt = side / "attempt"  # a link, because one system call writes it
         self._baseline_file = side / "baseline"
         self._baseline = files.Baseline()  # what the borrower sent
         discarded = {Keeps.WORK: self._of_task, Keeps.TOP: (self.work, *self._of_task), Keeps.NOTHING: (top,)}
@@ -74,7 +77,7 @@ class Workspace:
         if self._host.exists():
             self._trash.take(self.work)
             self._host.rename(self.work)
-        for path in (*self._discarded, self._arriving, self._baseline_file):
+        for path in (self._attempt, *self._discarded, self._arriving, self._baseline_file):
             self._trash.take(path)
         self._baseline, self.has_guest = files.Baseline(), False
         self.mend()
@@ -137,6 +140,31 @@ class Workspace:
         if self._baseline_file.exists():
             self._baseline = files.Baseline.load(self._baseline_file.read_bytes(), self.task)
             self._baseline_file.unlink()
+
+    def begin_attempt(self, attempt: str) -> None:
+        """Note whose files these are, so that they can be kept even if the node is killed. This is quick."""
+        with suppress(FileExistsError):  # its move failed
+            os.symlink(attempt, self._attempt)
+
+    def end_attempt(self) -> None:
+        """No other attempt needs these files. This is quick."""
+        self._attempt.unlink(missing_ok=True)
+
+    def keep_attempt(self, interrupted: Interrupted) -> None:
+        """Set aside what an attempt has saved. If that fails, the next one starts anew."""
+        with suppress(OSError, files.DirectoryError):
+            attempt = os.readlink(self._attempt)
+            self.end_attempt()
+            if self.has_state and not self._next.exists():
+                interrupted.keep(self.top.name, attempt, (self.state, self.out))
+
+    def resume_attempt(self, kept: Path) -> None:
+        """Fill `state` and `out` with what `keep_attempt` set aside."""
+        self._trash.take(self._arriving)
+        kept.rename(self._arriving)
+        for directory in (self.state, self.out):
+            self._trash.take_contents(directory)
+            move_contents(self._arriving / directory.name, directory)
 
     def keep_guest(self) -> None:
         """Let the `work` that moved here stay, if this agent had no files of its own."""

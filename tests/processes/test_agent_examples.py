@@ -14,12 +14,14 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from bootstrap.daemon.pools import pools_of
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
 from mesh.agents.sandbox import Sandbox
+from mesh.protocol.agent_io import AgentReady, RunProgress
 from tests.support.agents import Desk, working
 from zenmesh.files import pack, unpack
 
@@ -73,6 +75,29 @@ async def test_the_indexer_finds_every_word(tmp_path: Path) -> None:
         said = [word for word in file.read_text().casefold().split() if word != "42"]
         places = [at for at, word in enumerate(said) if word == "strasse"]
         assert found["strasse"].get(file.name, []) == places
+
+
+async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path: Path) -> None:
+    corpus = texts(tmp_path / "corpus")
+    kept = tmp_path / "agents" / "indexer-1" / "state" / "kept"
+    read, stuck = (kept / sha256((corpus / name).read_bytes()).hexdigest() for name in ("0.txt", "1.txt"))
+    async with examples(tmp_path, "indexer") as desk:
+        await desk.heard(AgentReady, agent="indexer-1")
+        kept.mkdir()
+        os.mkfifo(stuck)  # it stops at the second text
+        run = desk.begin("indexer-1", {"lang": "de"}, key="k", files=pack(corpus, desk.chunks))
+        await desk.heard(RunProgress, note="1.txt")
+        assert "apfel" in json.loads(read.read_text())
+        read.write_text('{"planted": [0]}')  # as no text has it: who reads the text again does not find it
+        work = str(kept.parents[1] / "work")
+        [agent] = (one for one in psutil.Process().children(recursive=True) if one.as_dict(["cwd"])["cwd"] == work)
+        agent.kill()
+        stuck.unlink()
+        assert (await desk.ended(run)).lost
+        _, found = await index(desk, corpus, tmp_path / "index", key="k")
+    assert found["planted"] == {"0.txt": [0]}
+    assert "0.txt" not in found["apfel"]
+    assert not list((tmp_path / "agents").rglob("kept"))
 
 
 async def test_an_indexer_that_moved_goes_on_where_it_was(tmp_path: Path) -> None:

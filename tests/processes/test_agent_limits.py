@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -17,7 +18,12 @@ pytestmark = pytest.mark.processes
 
 PYTHON = f"{sys.executable} -I -S -c 'import mmap, os, time; M = 1 << 20; %s; time.sleep(600)'"
 MEMORY, DISK = "it used more than 32 MiB of memory", "it used more than 4 MiB of disk"
+NO_MAIN_THREAD = (
+    "import ctypes, threading; threading.Timer(0.3, lambda: (os.urandom(48 * M), time.sleep(600))).start(); "
+    "ctypes.CDLL(None).pthread_exit(0)"
+)
 WAYS = {
+    "a process whose first thread has ended": (PYTHON % NO_MAIN_THREAD, MEMORY),
     "a shared mapping": (PYTHON % "m = mmap.mmap(-1, 48 * M); [m.write(bytes(M)) for _ in range(48)]", MEMORY),
     "a file in memory": (PYTHON % 'f = os.memfd_create(""); [os.write(f, bytes(M)) for _ in range(48)]', MEMORY),
     "processes": ("for n in $(seq 12); do sleep 600 & done; wait", "it ran more than 8 processes"),
@@ -55,3 +61,17 @@ async def test_one_tasks_temporary_files_do_not_fail_the_next(tmp_path: Path) ->
     async with working(tmp_path, shell(Mode.LINES, closed=True, disk_mib=4), sandbox=bubblewrap(tmp_path)) as desk:
         assert (await desk.script("head -c 8M /dev/zero > /tmp/x")).error == DISK
         assert await desk.printed("echo fits") == "fits"
+
+
+async def test_a_closed_agent_takes_disk_only_by_writing(tmp_path: Path) -> None:
+    """One call could otherwise fill the node's disk between two measurements."""
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
+        assert await desk.printed("fallocate -l 1M x; fallocate --posix -l 1M y; stat -c %s x y") == "0\n1048576"
+
+
+async def test_agents_leave_inodes_for_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    real = os.statvfs(tmp_path)
+    async with working(tmp_path, shell()) as desk:
+        run = await desk.start("test-1", input=b"sleep 20", raw=True)
+        monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((*real[:5], 10**6, 100, 100, *real[8:])))
+        assert (await desk.ended(run)).error == "the disk of its machine is nearly full"

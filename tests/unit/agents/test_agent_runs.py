@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents import lines, live
+from mesh.agents import dialogue, lines, live
 from mesh.agents.place import MAX_VALUE
 from mesh.agents.trash import Trash
-from mesh.protocol.agent_io import AnswerCall, Mode, Pool, RunCall, RunEnded, RunOutput
+from mesh.protocol.agent_io import AnswerCall, EffectAsked, EffectDone, Mode, Pool, RunCall, RunEnded, RunOutput
 from tests.support.agents import Desk, bubblewrap, shell, speaker, working
 from zenmesh import files
 
@@ -157,3 +157,16 @@ for _ in range(2):
             desk.order(AnswerCall(run=run, call=call.call, **answer))
         assert json.loads((await desk.ended(run)).value) == "{'step': 1}\nnot yours"
         assert await desk.printed('test -e "$ZENMESH_SOCKET" || echo none') == "none"
+
+
+@pytest.mark.parametrize(("op", "report"), [("effect", EffectAsked), ("done", EffectDone)])
+async def test_no_flood_of_effects_reaches_the_node(tmp_path: Path, op: str, report: type) -> None:
+    code = f"""
+for line in heard():
+    if line["op"] == "task":
+        for _ in range({2 * dialogue.MAX_ASKED}): say("{op}", key="the same")
+        say("result", task=line["id"], value=1)
+"""
+    async with working(tmp_path, speaker(code)) as desk:
+        await desk.work("test-1")
+    assert sum(isinstance(body, report) for body in desk.history) == dialogue.MAX_ASKED

@@ -1,0 +1,70 @@
+"""What interrupted tasks had saved, so that their next attempt on this node goes on from there.
+
+    AGENT.ATTEMPT/state/  AGENT.ATTEMPT/out/
+
+Each agent leaves at most one, for an hour. `out` stays with `state`, which may say that a file is written already.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+
+from mesh.agents.trash import Trash
+from mesh.protocol.agent_io import RunTask
+from zenmesh.files.disk import opened
+
+KEPT_S = 3600
+
+
+def attempt_name(order: RunTask, type_: str, version: str) -> str:
+    """A name that only attempts at the same work of the same borrower share."""
+    work = order.key, order.input, order.raw, order.input_files, order.files, order.state
+    return sha256(msgspec.msgpack.encode((order.borrower, type_, version, work))).hexdigest()[:32]
+
+
+class Interrupted:
+    """A directory that no agent sees. Any thread may call the methods, which raise OSError."""
+
+    def __init__(self, directory: Path, trash: Trash) -> None:
+        self._directory = directory
+        self._trash = trash
+
+    def keep(self, agent: str, attempt: str, directories: Iterable[Path]) -> None:
+        """Take the contents of an agent's directories. `find` returns all of them or nothing."""
+        for path in self._all():
+            if path.stem == agent or path.suffix == f".{attempt}":
+                self._trash.take(path)
+        partial = self._directory / f"{agent}.partial"
+        for directory in directories:
+            (partial / directory.name).mkdir(parents=True)
+            move_contents(directory, partial / directory.name)
+        partial.rename(partial.with_suffix(f".{attempt}"))
+
+    def find(self, attempt: str) -> Path | None:
+        """Return what an earlier attempt left. This is quick."""
+        return next((path for path in self._all() if path.suffix == f".{attempt}"), None)
+
+    def expire(self, *, everything: bool = False) -> None:
+        """Drop what is old."""
+        for path in self._all():
+            if everything or path.stat().st_mtime < time.time() - KEPT_S:
+                self._trash.take(path)
+
+    def _all(self) -> list[Path]:
+        with suppress(FileNotFoundError):
+            return list(self._directory.iterdir())
+        return []
+
+
+def move_contents(source: Path, target: Path) -> None:
+    """Move all that is in `source`. A running agent may hold either directory, so no link is followed."""
+    with opened(source) as old, opened(target) as new:
+        for name in os.listdir(old):
+            os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)

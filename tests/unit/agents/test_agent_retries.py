@@ -1,0 +1,64 @@
+"""The next attempt at an interrupted task finds what the last one saved, and no other task does."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from mesh.agents import interrupted
+from mesh.protocol.agent_io import Mode, Pool, RunProgress
+from tests.support.agents import bubblewrap, eventually, working
+
+AGENT = """
+import os
+from zenmesh.agent import Failed, agent
+@agent(version="1")
+def work(task):
+    if task.saved:
+        return [task.resumed, task.saved, os.listdir(task.out)]
+    (task.out / "half").touch()
+    task.save("saved")
+    task.progress(0.5)
+    if task.input == "crash":
+        os._exit(1)
+    if task.input == "fail":
+        raise Failed("it cannot")
+    task.sleep(600)
+work.run()
+"""
+POOL = Pool(type="test", command=(sys.executable, "-c", AGENT), mode=Mode.LINES, count=2, closed=True)
+RESUMED = b'[true, "saved", ["half"]]'
+
+
+async def test_only_the_same_work_of_the_same_borrower_is_resumed(tmp_path: Path) -> None:
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        assert (await desk.script("crash", key="k")).lost
+        assert (await desk.script("crash", "test-2", key="k", borrower="another")).lost
+        for _ in range(2):  # other input; and an agent that reports an error starts anew
+            assert (await desk.script("fail", "test-2", key="k")).error == "it cannot"
+        assert (await desk.script("crash", "test-2", key="k")).value == RESUMED
+        assert (await desk.script("crash", "test-2", key="k")).lost
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_saved_work_outlives_the_node(tmp_path: Path, cancelled: bool) -> None:
+    async with working(tmp_path, POOL) as desk:
+        run = await desk.start("test-1", "wait", key="k")
+        await desk.heard(RunProgress)
+        if cancelled:
+            desk.stop(run)
+            await desk.ended(run)
+    async with working(tmp_path, POOL) as desk:
+        assert (await desk.work("test-1", "wait", key="k")).value == RESUMED
+
+
+async def test_saved_work_is_removed_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    kept = tmp_path / "agents" / ".private" / "interrupted"
+    async with working(tmp_path, POOL) as desk:
+        for _ in range(2):
+            await desk.script("crash")
+        assert len(list(kept.iterdir())) == 1
+        monkeypatch.setattr(interrupted, "KEPT_S", 0)
+        await eventually(lambda: not list(kept.iterdir()))
