@@ -31,7 +31,7 @@ SIMULATED = int(os.environ.get("ZENMESH_BENCH_SIMULATED", "100"))
 GROW_S = 110
 SETTLE_S = 8
 IDLE_S = 15
-TOGETHER = 5  # nodes that join at once
+TOGETHER = 2  # nodes that join at once: new links are costly, and all nodes share this machine
 
 
 def run() -> Iterator[Figure]:
