@@ -32,6 +32,7 @@ from zenmesh import files
 
 LOG_S = 1.0  # between two parts of the log
 CACHE_S = 3600.0  # a chunk stays so long after its last use
+RAY_TOKEN = Path(os.path.expanduser(os.environ.get("RAY_AUTH_TOKEN_PATH") or "~/.ray"))  # it opens the whole cluster
 RAY_VARIABLES = ("OMP_NUM_THREADS", "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 
 
@@ -66,8 +67,7 @@ class Worker:
 
     async def _start(self, order: msgspec.Struct) -> str:
         assert isinstance(order, StartAgent), "the node's only request, but for chunks"
-        token = os.path.expanduser(os.environ.get("RAY_AUTH_TOKEN_PATH") or "~/.ray")  # it opens the whole cluster
-        sandbox = await in_thread(find_sandbox, self._directory.parent, Path(token), *map(Path, order.hidden))
+        sandbox = await in_thread(find_sandbox, self._directory.parent, RAY_TOKEN, *map(Path, order.hidden))
         if sandbox.problem and wants_closed(order.pool):
             raise RemoteError(f"it needs the closed sandbox, and {sandbox.problem}")
         await self._channel.fetch(order.programs)
