@@ -58,7 +58,7 @@ test: lint
 	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
-	$(BIN)/pytest -q -n $$(($(JOBS) + 1)) --dist loadgroup tests $(addprefix --ignore=,$(CORE) tests/interop)
+	$(BIN)/pytest -q -n $$(($(JOBS) + 1)) --dist loadfile tests $(addprefix --ignore=,$(CORE) tests/interop)
 
 interop: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop
@@ -67,7 +67,7 @@ bench: $(READY)
 	$(BIN)/python -m benchmarks
 
 soak: $(READY)
-	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadgroup tests --ignore=tests/interop
+	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests --ignore=tests/interop
 
 $(MUTANTS)/.ready: Makefile
 	$(PYTHON) -m venv $(MUTANTS)

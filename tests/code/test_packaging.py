@@ -34,10 +34,9 @@ def declared(*extras: str) -> set[str]:
 
 
 def on_demand() -> set[str]:
-    """Names of what a make target installs into an environment of its own, pinned there."""
-    return {
-        normal(name) for name in re.findall(r" ([a-z][a-z0-9-]*)==[0-9.]+$", (ROOT / "Makefile").read_text(), re.M)
-    }
+    """Names of what a make target or a benchmark installs into an environment of its own, pinned there."""
+    text = "".join((ROOT / file).read_text() for file in ("Makefile", "benchmarks/task_queues.py"))
+    return {normal(name) for name in re.findall(r"([a-z][a-z0-9-]*)==[0-9.]+", text)}
 
 
 def entries(lock: str) -> Iterator[str]:

@@ -27,7 +27,7 @@ REWRITES, FILLER = 12, "x" * 8000  # so much rewritten that the state is shorter
 ACTIVE_AT = 4  # beta's JOIN and PROMOTE are blocks 1 and 2, gamma's 3 and 4
 OFFER = {"worker_types": ["python", "review"], "max_workers": 4, "memory_available": 512 * 1024 * 1024}
 
-pytestmark = [pytest.mark.node, pytest.mark.processes, pytest.mark.xdist_group("js_peer")]
+pytestmark = [pytest.mark.node, pytest.mark.processes]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,7 +20,7 @@ from tests.support.processes import Federation, Home, Status, agree, patiently
 from tests.support.write_ahead import ROWS
 from wire.errors import ZenmeshError
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("crashed_queens")]
+pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
 SILENT = ("VIEW_CHANGE", "NEW_VIEW")  # the leader hangs, so that it comes to these

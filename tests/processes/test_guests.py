@@ -9,7 +9,7 @@ import pytest
 from tests.support.commands import conforms
 from tests.support.processes import Federation, agree
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 NAMES = ("one", "two", "three", "four", "five", "six")
 

@@ -18,7 +18,7 @@ import pytest
 from tests.support.hostile_peer import ATTACKS
 from tests.support.processes import QUICK, Federation, Home, patiently
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("hostile_peer")]
+pytestmark = pytest.mark.processes
 
 MAX_RSS = 192 * 1024 * 1024  # bytes of a node under attack; idle it has about 70 MB
 PATIENCE_S = 60.0

@@ -14,7 +14,7 @@ import pytest
 from tests.support import posting_agent
 from tests.support.processes import Federation, patiently
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("lending")]
+pytestmark = pytest.mark.processes
 KILLS = 50 if os.environ.get("ZENMESH_SOAK") else 6
 LETTERS = 4  # of a task
 

@@ -14,7 +14,7 @@ from tests.support import stepping_agent
 from tests.support.earlier import BEFORE_FEATURES, Earlier, build
 from tests.support.processes import Federation, Home, agree
 
-pytestmark = [pytest.mark.processes, pytest.mark.history, pytest.mark.xdist_group("versions")]
+pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 PATIENCE_S = 60.0
 Homes = dict[str, Home]

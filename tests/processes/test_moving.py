@@ -23,7 +23,7 @@ from mesh.protocol.work.migration_source import Step
 from tests.support import indexing_agent
 from tests.support.processes import SOCKET_NAME, Federation, Home, Launch, agree, patiently
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("moving")]
+pytestmark = pytest.mark.processes
 
 KILLS = {("source", Step.RELEASE), ("destination", Step.TRANSFER)}  # the others with the full counts
 CUTS = {("silent", Step.RELEASE), ("closed", Step.TRANSFER)}

@@ -14,7 +14,6 @@ from tests.support.processes import patiently
 pytestmark = [
     pytest.mark.netns,
     pytest.mark.skipif(netns.missing() is not None, reason=netns.missing() or ""),
-    pytest.mark.xdist_group("netns"),
 ]
 
 PATIENCE_S = 20.0

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.documents import ROOT
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 def test_a_planner_splits_a_review_among_three_swarms(tmp_path: Path) -> None:

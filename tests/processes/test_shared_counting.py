@@ -16,7 +16,7 @@ from mesh.api.client import CallFailed
 from tests.support.processes import patiently
 from wire.errors import NotRunning
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
 AGENTS = 5  # of each swarm

@@ -11,7 +11,7 @@ from mesh.api.client import Client
 from tests.support.processes import SOCKET_NAME, Federation
 from wire.types import MIB
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("task directories")]
+pytestmark = pytest.mark.processes
 
 LARGE = b"".join(number.to_bytes(8, "big") for number in range(5 * MIB // 8 + 1))
 

@@ -13,7 +13,7 @@ from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write
 from wire.types import MIB
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("task files")]
+pytestmark = pytest.mark.processes
 
 SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))]
 

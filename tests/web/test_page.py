@@ -20,7 +20,7 @@ from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, Federation, Home, all_vote
 from tests.support.web import chromium, site
 
-pytestmark = [pytest.mark.chromium, pytest.mark.processes, pytest.mark.xdist_group("page")]
+pytestmark = [pytest.mark.chromium, pytest.mark.processes]
 
 MARKUP = "\"'><img src=x onerror=alert(1)><script>alert(2)<\\script><u>grüße"
 # Repeats its input wherever an agent can. With "stay" it works until it has moved.

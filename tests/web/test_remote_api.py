@@ -39,7 +39,7 @@ from tests.support.processes import Federation, Home, patiently
 from tests.support.web import Site, site
 from zenmesh.errors import Rejected, UsageError
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("remote api")]
+pytestmark = pytest.mark.processes
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 OPERATIONS = {*routes.OPERATIONS, *files.OPERATIONS, diffs.OPERATION}

@@ -18,7 +18,7 @@ from tests.support.commands import command
 from tests.support.documents import ROOT
 from tests.support.processes import Home
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("client")]
+pytestmark = pytest.mark.processes
 Call = Callable[..., str]
 
 

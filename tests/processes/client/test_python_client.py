@@ -22,7 +22,7 @@ from tests.support.documents import ROOT
 from tests.support.processes import Home
 from zenmesh._submission import MAX_DATA
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("client")]
+pytestmark = pytest.mark.processes
 
 
 def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, tmp_path: Path) -> None:
