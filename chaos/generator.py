@@ -36,7 +36,7 @@ from chaos.actions import (
     Twin,
     Write,
 )
-from chaos.intrigues import lies, moments, restarts, successions
+from chaos.fault_schedule import lies, moments, restarts, successions
 from chaos.motions import Way, motions, way_of
 from chaos.scenario import COST, Scenario, spares_of
 from consensus.governance.actions import Priority

@@ -8,8 +8,8 @@ from typing import Protocol
 
 from chaos.actions import Left
 from chaos.clocks import Clocks
-from chaos.colony import Home
 from chaos.disk import SimulatedDisk
+from chaos.federation import Home
 from chaos.workers import Workers
 from mesh.protocol.commands import Outcome
 from mesh.protocol.events import InEvent

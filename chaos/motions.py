@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import TypedDict
 
 from chaos.actions import AnyAction, Ballot, Detail, Leave, Propose, Vote
-from chaos.intrigues import backed
+from chaos.fault_schedule import backed
 from chaos.scenario import Policy
 from wire.rng import Rng
 

@@ -13,8 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
-from chaos.colony import Colony
 from chaos.disk import Crash
+from chaos.federation import SimulatedFederation
 from chaos.gossip import Gossip
 from chaos.host import Host, Running
 from chaos.links import Links
@@ -75,7 +75,7 @@ class Environment(Protocol):
     rules: Rules
     trace: WorldTrace
     verify: Verify
-    colony: Colony
+    colony: SimulatedFederation
     links: Links
     gossip: Gossip
 

@@ -16,8 +16,8 @@ from copy import copy
 from typing import Protocol
 
 from chaos.actions import Left
-from chaos.colony import Colony, Home, found
 from chaos.disk import Crash, SimulatedDisk
+from chaos.federation import Home, SimulatedFederation, found
 from chaos.gossip import Gossip
 from chaos.host import Host, Running
 from chaos.ledger import Ledger, quorum
@@ -76,7 +76,7 @@ class World(Simulation):
         self.verify: keys.Verify = MemoVerifier() if scenario.memo else keys.verify
         self.observers = tuple(observers)
         names = [f"s{number}" for number in range(1, scenario.swarms + 1)]
-        self.colony: Colony = found(
+        self.colony: SimulatedFederation = found(
             names,
             scenario.profile,
             self.rng.split("colony"),

@@ -12,7 +12,7 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.colony import TERM, Home, found
+from chaos.federation import TERM, Home, found
 from chaos.planting import plant_again
 from chaos.rules import Rules
 from consensus.bft.replica import Replica

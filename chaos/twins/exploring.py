@@ -21,8 +21,8 @@ from typing import NamedTuple
 
 from chaos.rules import Rules
 from chaos.twins.council import PROCESSES, Council
+from chaos.twins.explored_states import ExploredStates, Input, Letter, Meet, Submit, Tick
 from chaos.twins.judging import Broken
-from chaos.twins.minds import Input, Letter, Meet, Minds, Submit, Tick
 from chaos.twins.ways import CUTS, OPEN, WAYS, Way, spelled
 from wire.rng import Rng
 from wire.time import MILLISECOND, seconds
@@ -110,7 +110,7 @@ class _Exploration:
     def __init__(self, plan: Plan, rules: Callable[[Rng], Rules], told: Callable[[int, int], None]) -> None:
         self._plan = plan
         self._council = Council(plan.doubled, rules)
-        self._minds = Minds(self._council)
+        self._minds = ExploredStates(self._council)
         self._honest = [process for process in range(PROCESSES) if self._council.honest(process)]
         self._told = told
         self._now = 0

@@ -14,7 +14,7 @@ import pytest
 from chaos.canaries import CANARIES
 from chaos.twins import QUEENS, Found, Grain, Plan, explore
 from chaos.twins.council import PROCESSES, Council
-from chaos.twins.minds import Minds, Submit, Tick
+from chaos.twins.explored_states import ExploredStates, Submit, Tick
 from chaos.twins.ways import CUTS, OPEN, WAYS, Way, spelled
 from tests.support.explored import FULL, SAMPLE
 
@@ -68,7 +68,7 @@ def test_a_vote_that_is_bound_by_no_lock_splits_the_council() -> None:
 
 
 def test_equal_states_are_one_and_others_are_not() -> None:
-    minds = Minds(Council(0))
+    minds = ExploredStates(Council(0))
     begun = minds.begin(1)
     assert begun == minds.begin(1) != minds.begin(2)
     wish, tick = minds.content(Submit(minds.council.wish(1))), minds.content(Tick())

@@ -12,7 +12,7 @@ from mesh.protocol.outbox import pack
 from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmitMany, TaskWait
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
-from tests.unit.node.test_tasks import ask, pool, refused, submit, town_of
+from tests.unit.protocol.work.test_tasks import ask, pool, refused, submit, town_of
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import Channel, MessageType

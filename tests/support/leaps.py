@@ -14,9 +14,9 @@ from consensus.chain import Chain
 from consensus.history import Record
 from consensus.snapshot import encode
 from consensus.state import State
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import CREATED_MS, Realm
+from tests.support.replica_harness import Chamber
 from wire.ids import Digest
 
 SPACING = 10

@@ -50,9 +50,9 @@ LAWS = [f"tests/laws/test_{about}_*.py" for about in ("crdt", "owner_log", "repl
 ROUNDS: list[dict[str, str]] = [
     {
         "crdt": f"{PYTEST} tests/unit/crdt tests/unit/crdt_types tests/unit/sync",
-        "mesh": f"{PYTEST} tests/unit/protocol tests/unit/node tests/simulation/test_regressions.py",
+        "mesh": f"{PYTEST} tests/unit/protocol tests/simulation/test_regressions.py",
     },
-    {"crdt": f"{PYTEST} tests/unit/protocol tests/unit/node tests/golden"},
+    {"crdt": f"{PYTEST} tests/unit/protocol tests/golden"},
     {"crdt": CHAOS, "mesh": CHAOS},
     {"crdt": f"{PYTEST} {' '.join(LAWS)}"},
 ]

@@ -36,8 +36,8 @@ from chaos.actions import (
     Vote,
     Write,
 )
+from chaos.fault_schedule import successions
 from chaos.generator import AMONG, KINDS, MEMOLESS, few, generate
-from chaos.intrigues import successions
 from chaos.motions import MOTIONS, motions
 from chaos.runner import core_of
 from chaos.scenario import Policy, Scenario, dump, hosts_of, load, spares_of

@@ -11,8 +11,8 @@ from consensus import succession
 from consensus.accusations import Accusation, open_accusation, open_certificate
 from consensus.blocks import SuspendTx, encode_tx
 from consensus.membership import MemberState
-from tests.support.chamber import Chamber
 from tests.support.realm import queen, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, cose, keys
 from wire.errors import RemoteError
 from wire.types import ContentType

@@ -16,9 +16,9 @@ from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import CREATED_MS, peer, queen, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, keys
 from wire.errors import DecodeError, ProtocolViolation, Stale, UsageError
 from wire.ids import sha256

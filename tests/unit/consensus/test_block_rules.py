@@ -15,9 +15,9 @@ from consensus.governance.standing import (
 )
 from consensus.governance.tally import Status
 from consensus.membership import MemberState
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import Realm, queen, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, cose
 from wire.errors import BadSignature, Equivocation, ProtocolViolation, Stale
 from wire.ids import sha256

@@ -6,7 +6,7 @@ import pytest
 
 from consensus.bft.messages import NewView, Phase
 from consensus.chain import Chain
-from tests.support.chamber import Chamber, Locked
+from tests.support.replica_harness import Chamber, Locked
 from wire import cbor
 from wire.ids import sha256
 from wire.types import MessageType

@@ -6,7 +6,7 @@ import pytest
 
 from consensus.certificates import DAY_MS, YEAR_MS, year_from
 from consensus.clock import WINDOW_MS, ChainClock
-from tests.support.chamber import Chamber
+from tests.support.replica_harness import Chamber
 from wire.ids import sha256
 from wire.time import SECOND
 from wire.types import MessageType

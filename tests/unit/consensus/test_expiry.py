@@ -11,9 +11,9 @@ from consensus.certificates import YEAR_MS
 from consensus.chain import Chain
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumName
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import CREATED_MS, Realm, queen, swarm
+from tests.support.replica_harness import Chamber
 from wire.errors import ProtocolViolation, RemoteError, Stale
 
 END_MS = CREATED_MS + YEAR_MS

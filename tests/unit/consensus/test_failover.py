@@ -13,9 +13,9 @@ from consensus.blocks import FailoverStatement, RenewTx, SuspendTx, encode_tx, f
 from consensus.certificates import YEAR_MS, Backup
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumSetting
-from tests.support.chamber import Chamber
 from tests.support.council import proposal_tx
 from tests.support.realm import CREATED_MS, Realm, certificate, key, peer, queen, root, swarm
+from tests.support.replica_harness import Chamber
 from wire.errors import ProtocolViolation, RemoteError, Stale
 from wire.ids import peer_id_of
 

@@ -23,9 +23,9 @@ from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Sub
 from consensus.governance.standing import MAX_OPEN_OF_ONE
 from consensus.membership import MemberState
 from consensus.transactions import MAX_DEADLINE_MS
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, governed_realm, proposal_tx
 from tests.support.realm import Realm, queen, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, cose
 from wire.errors import RemoteError, Stale
 from wire.ids import sha256

@@ -9,8 +9,8 @@ from consensus.certificates import YEAR_MS
 from consensus.handover import GRACE_MS
 from consensus.membership import MemberState
 from consensus.snapshot import decode, encode
-from tests.support.chamber import Chamber
 from tests.support.realm import CREATED_MS, CREATOR, DAY_MS, Realm, queen, swarm
+from tests.support.replica_harness import Chamber
 from tests.support.takeovers import certificate, of_before, supported
 from wire.errors import Stale
 

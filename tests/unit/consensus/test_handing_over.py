@@ -9,9 +9,9 @@ import pytest
 from consensus.bft.messages import Phase
 from consensus.blocks import GovernTx, block_hash, encode_tx, make_certificate, sign_core, support
 from consensus.governance.proposals import Choice
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import CREATOR, Realm, queen, swarm
+from tests.support.replica_harness import Chamber
 from wire.errors import RemoteError
 from wire.ids import sha256, tagged_hash
 

@@ -8,8 +8,8 @@ import pytest
 
 from consensus.bft.messages import CONTENT, MAX_HEARD, Phase, ViewChangeHeader
 from consensus.blocks import Core, sign_core
-from tests.support.chamber import Chamber
 from tests.support.realm import queen, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, cose
 from wire.errors import BadSignature, ProtocolViolation
 from wire.ids import sha256

@@ -10,8 +10,8 @@ from consensus.bft.effects import Decided, Fetch, Note, NoteKind, Say, Submit
 from consensus.bft.messages import CertificateNews, Phase
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.blocks import Block
-from tests.support.chamber import Chamber
 from tests.support.realm import swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor
 from wire.errors import Overloaded, RemoteError
 from wire.time import seconds

@@ -9,8 +9,8 @@ import pytest
 
 from consensus.bft.effects import Blame, Effect, Fetch, Note, NoteKind, Serve
 from consensus.bft.messages import NewView, NewViewHeader, ViewChange
-from tests.support.chamber import Chamber
 from tests.support.realm import swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, cose
 from wire.ids import sha256
 from wire.types import MessageType

@@ -9,8 +9,8 @@ import pytest
 from consensus.bft.effects import Blame, Convict, Decided, Fetch, Note, NoteKind, Say, Serve, Store
 from consensus.bft.messages import Phase
 from consensus.bft.votes import AHEAD_HEIGHTS, AHEAD_VIEWS
-from tests.support.chamber import Chamber
 from tests.support.realm import swarm
+from tests.support.replica_harness import Chamber
 from wire.ids import sha256
 from wire.types import MessageType
 

@@ -7,9 +7,9 @@ import pytest
 from consensus.bft.pool import MAX_ASIDE, Pool
 from consensus.blocks import QuarantineTx, encode_tx
 from consensus.governance.proposals import Choice
-from tests.support.chamber import Chamber
 from tests.support.council import ballot_tx, proposal_tx
 from tests.support.realm import swarm
+from tests.support.replica_harness import Chamber
 from wire.errors import DecodeError, Overloaded, RemoteError, Stale
 
 NOW = 100

@@ -10,7 +10,7 @@ from consensus import replays
 from consensus.bft.messages import Phase
 from consensus.governance import standing
 from consensus.replays import Replays
-from tests.support.chamber import Chamber
+from tests.support.replica_harness import Chamber
 from wire.errors import Stale
 from wire.types import MessageType
 

@@ -15,8 +15,8 @@ from consensus.evidence import convicted
 from consensus.governance import standing
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
-from tests.support.chamber import Chamber
 from tests.support.realm import queen, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor, keys
 from wire.errors import BadSignature
 from wire.ids import sha256

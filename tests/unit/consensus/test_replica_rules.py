@@ -7,8 +7,8 @@ import pytest
 from consensus.bft.effects import Decided, Fetch, Say, Serve
 from consensus.bft.messages import Phase
 from consensus.bft.replica_state import ReplicaConfig
-from tests.support.chamber import Chamber
 from tests.support.realm import swarm
+from tests.support.replica_harness import Chamber
 from wire.ids import sha256
 from wire.time import seconds
 from wire.types import MessageType

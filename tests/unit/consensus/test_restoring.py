@@ -9,9 +9,9 @@ import pytest
 from consensus.blocks import TermBumpTx, block_hash, decode_tx, make_certificate, restore_tx, sign_core, term_bump_tx
 from consensus.governance.standing import RESTORED_ALONE, RESTORED_MEMBERS
 from consensus.membership import MemberState
-from tests.support.chamber import Chamber
 from tests.support.council import governed_realm
 from tests.support.realm import Realm, certificate, queen, root, swarm
+from tests.support.replica_harness import Chamber
 from wire import cbor
 from wire.errors import Equivocation, ProtocolViolation, RemoteError
 from wire.keys import SigningKey

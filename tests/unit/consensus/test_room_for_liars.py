@@ -8,9 +8,9 @@ import pytest
 
 from consensus.blocks import RenewTx, encode_tx
 from consensus.growth import ACCEPTED, EPOCH, PROPOSED, Growth
-from tests.support.chamber import Chamber
 from tests.support.council import Council, proposal_tx
 from tests.support.realm import swarm
+from tests.support.replica_harness import Chamber
 from wire.errors import Overloaded
 from wire.time import SECOND
 from wire.types import MessageType

@@ -44,7 +44,7 @@ from tests.support.lenders import (
 )
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Swarm, Town
-from tests.unit.node.test_departures import leave
+from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
 from wire.types import MessageType
 

@@ -30,7 +30,7 @@ from mesh.protocol.work.commands import (
 from mesh.protocol.work.tasks import Tasks
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
-from tests.unit.node.test_departures import leave
+from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
 
 

@@ -22,7 +22,7 @@ from mesh.protocol.work.usage import GetUsage
 from tests.support.borrower import ask, overhear, pool, refused, restart, running, says, show, submit, town_of, wait
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
-from tests.unit.node.test_departures import leave
+from tests.unit.protocol.members.test_departures import leave
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType

@@ -70,7 +70,7 @@ class Home:
 
 
 @dataclass(frozen=True, slots=True)
-class Colony:
+class SimulatedFederation:
     """A founded federation: what every member holds on its disk when a scenario begins."""
 
     genesis: bytes
@@ -95,7 +95,7 @@ def found(
     late: Sequence[str] = (),
     backups: Sequence[str] = (),
     expire_s: Sequence[tuple[str, int]] = (),
-) -> Colony:
+) -> SimulatedFederation:
     """Keys for all, a genesis by the first, and blocks that let everyone in who is not `late`; the queens of
     `backups` have one for each time that they are named; certificates hold for a year, or for `expire_s` seconds from
     the start."""
@@ -111,7 +111,7 @@ def found(
     records = [BlockRecord(block=block, certificate=certificate) for block, certificate in chain.all_blocks()]
     on_disk = tuple(Record(RecordKind.BLOCK, cbor.encode_struct(record)) for record in records)
     seconds = tuple(_spare(spare, home, rng) for home in homes for spare in spares.get(home.name, ()))
-    return Colony(genesis, chain.federation_id, (*homes, *seconds), on_disk, chain)
+    return SimulatedFederation(genesis, chain.federation_id, (*homes, *seconds), on_disk, chain)
 
 
 def _by_creator(chain: Chain, homes: Sequence[Home], others: Sequence[Home]) -> None:

@@ -1,6 +1,6 @@
 """What a replica may have in mind: every state that one process can come to, each made once and known by a number.
 
-    minds = Minds(council)
+    minds = ExploredStates(council)
     mind, letters = minds.react(process, mind, inputs, now)
 
 A replica is deterministic: what it becomes, and says, follows from its state and from what it hears. So each reaction
@@ -111,7 +111,7 @@ class _Loader(pickle.Unpickler):
         return self._shared[name]
 
 
-class Minds:
+class ExploredStates:
     """All that the processes of a council were ever found to have in mind."""
 
     def __init__(self, council: Council) -> None:

@@ -10,7 +10,7 @@ from mesh.protocol.node.report_cache import ReportCache
 from mesh.protocol.outbox import pack
 from tests.support import governed
 from tests.support.small_swarms import Town
-from tests.unit.node.test_tasks import ask, pool, submit, town_of
+from tests.unit.protocol.work.test_tasks import ask, pool, submit, town_of
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import Channel, MessageType

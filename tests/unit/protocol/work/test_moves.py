@@ -27,7 +27,7 @@ from mesh.protocol.work.transfers import Transfers
 from tests.support.lenders import start_at
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
-from tests.unit.node.test_tasks import ask, refused, submit, town_of
+from tests.unit.protocol.work.test_tasks import ask, refused, submit, town_of
 from wire.ids import PeerId
 from wire.time import SECOND
 from wire.types import MessageType
