@@ -327,6 +327,7 @@ class Handshake(Service):
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """The chain changed: links may have become members' or strangers'."""
         context = self._context
+        context.dialer.know_backups(PeerId(one.peer) for member in context.chain.members() for one in member.backups)
         context.dialer.want(self._wanted(), now)
         for link in context.links.all():
             swarm = context.swarm_of(link.peer)

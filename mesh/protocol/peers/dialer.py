@@ -67,6 +67,7 @@ class Dialer:
         self._rng = rng
         self._book: dict[PeerId, Contact] = {}
         self._wanted: dict[PeerId, None] = {}
+        self._backups: frozenset[PeerId] = frozenset()
         self._linked: dict[PeerId, PeerId | None] = {}  # with the carrier of a carried link
         self._idle: dict[PeerId, Contact] = {}
         self._missing: dict[PeerId, None] = {}
@@ -145,6 +146,10 @@ class Dialer:
         if resting:
             self._dial(self._rng.choice(resting), out)
         self._set_timer()
+
+    def know_backups(self, peers: Iterable[PeerId]) -> None:
+        """Backups carry links too: after a failover, the old queen may be the only node with an open port."""
+        self._backups = frozenset(peers)
 
     def want(self, peers: Iterable[PeerId], now: Instant) -> None:
         """From now on exactly `peers` are to be linked; those linked already are not dialled."""
@@ -241,7 +246,8 @@ class Dialer:
     def _ways(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
         """Addresses through members that are linked directly: others at each try, and the last carrier last. Each
         pair has an order of its own, so that carriers share the load."""
-        near = [one for one, carrier in self._linked.items() if carrier is None and one in self._wanted]
+        direct = [one for one, carrier in self._linked.items() if carrier is None]
+        near = [one for one in direct if one in self._wanted or one in self._backups]
         near.sort(key=lambda one: sha256(f"{one}{peer}".encode()))
         first = contact.failures * MOST_ASKED % max(1, len(near))
         turns = sorted(near[first:] + near[:first], key=lambda one: one == contact.carrier)

@@ -52,6 +52,13 @@ def test_members_with_a_direct_link_are_asked_to_carry() -> None:
     assert through(C) not in dialled(machine, HIDDEN, next_dial(machine, HIDDEN))
 
 
+def test_a_backup_with_a_direct_link_is_asked_to_carry() -> None:
+    machine, backup = dialer(), PeerId("backup")
+    machine.know_backups([backup])
+    machine.linked(backup, backup, inbound=True, now=0)
+    assert set(dialled(machine, HIDDEN, 0)) == {HIDDEN, through(A), through(B), through(backup)}
+
+
 def test_a_carried_link_gives_way_to_a_direct_one() -> None:
     machine = dialer()
     dialled(machine, HIDDEN, 0)
