@@ -1,4 +1,4 @@
-"""The tests of this folder share two real nodes."""
+"""The tests of each file here share two real nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support import workshop
 from tests.support.processes import Home
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def alpha(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Home]:
     with workshop.borrower(tmp_path_factory.mktemp("client")) as home:
         yield home
