@@ -1,12 +1,10 @@
 """A node with many ended tasks beside the same node with 1,000: memory, a start, a submit, a page of the list.
 
-All tasks really run, as batches on two agents of another swarm. That also gives the rate of `map`. The batches
-stop at 100,000 tasks, or after ZENMESH_ENDED_TASKS_S seconds (default 100). The figures name the number reached.
+All tasks really run, as batches on two agents of another swarm. That also gives the rate of `map`.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 import tempfile
 import time
@@ -22,7 +20,6 @@ from tests.support.processes import Federation, Home
 
 FEW, MANY = 1_000, 100_000
 STEP = 3_000
-FILL_S = float(os.environ.get("ZENMESH_ENDED_TASKS_S", "100"))
 MAX_RATIO = 1.5
 MAX_RSS = 100_000_000
 
@@ -35,7 +32,7 @@ def run(most: int = MANY) -> Iterator[Figure]:
         _map(home, FEW)
         base = _costs(home)
         many, start = FEW, time.perf_counter()
-        while many < most and time.perf_counter() - start < FILL_S:
+        while many < most:
             _map(home, STEP)
             many += STEP
         rate = (many - FEW) / (time.perf_counter() - start)
