@@ -250,8 +250,8 @@ class Dialer:
         near = [one for one in direct if one in self._wanted or one in self._backups]
         near.sort(key=lambda one: sha256(f"{one}{peer}".encode()))
         first = contact.failures * MOST_ASKED % max(1, len(near))
-        turns = sorted(near[first:] + near[:first], key=lambda one: one == contact.carrier)
-        return tuple(through(one) for one in turns[:MOST_ASKED])
+        turns = sorted((near[first:] + near[:first])[:MOST_ASKED], key=lambda one: one == contact.carrier)
+        return tuple(through(one) for one in turns)
 
     def _contact(self, peer: PeerId) -> Contact:
         """What is known of `peer`, if only that it exists."""

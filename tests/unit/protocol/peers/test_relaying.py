@@ -59,6 +59,18 @@ def test_a_backup_with_a_direct_link_is_asked_to_carry() -> None:
     assert set(dialled(machine, HIDDEN, 0)) == {HIDDEN, through(A), through(B), through(backup)}
 
 
+def test_the_last_carrier_is_asked_again_among_many_others() -> None:
+    machine, others = dialer(), [PeerId(f"other{number}") for number in range(MOST_ASKED)]
+    machine.want([*MEMBERS, *others], 0)
+    for peer in others:
+        machine.linked(peer, peer, inbound=True, now=0)
+    machine.contacts()[HIDDEN].carrier, asked = A, set()
+    for _ in range(2):
+        asked.update(dialled(machine, HIDDEN, now := next_dial(machine, HIDDEN)))
+        machine.failed(HIDDEN, "refused", now)
+    assert through(A) in asked
+
+
 def test_a_carried_link_gives_way_to_a_direct_one() -> None:
     machine = dialer()
     dialled(machine, HIDDEN, 0)
