@@ -107,6 +107,7 @@ def test_the_fourth_guest_of_the_creator_takes_part_without_a_vote_until_the_oth
     last = meadow.member("g3")
     assert (last.state, last.weight, last.certified_weight) == (MemberState.LEARNER, 0, 0)
     assert "alpha has brought in 3 members that vote" in meadow.chain.against_vote(swarm("g3"))
+    assert meadow.chain.against_vote(swarm("stranger")) == ""
     meadow.decide("set_weight", swarm=swarm("g3").hex(), weight=1)
     meadow.order(meadow.realm.promote("g3"))
     assert meadow.member("g3").weight == 1
