@@ -44,8 +44,10 @@ def _compiled(package: str, version: str, addon: str) -> Path:
     with (npm.CACHE / name / "building").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (source / "build/Release" / addon).exists():
-            options = {"PATH": path, "CFLAGS": "-O0", "CXXFLAGS": "-O0"}
-            command = ["npm", "exec", "--offline", "-c", f"node-gyp rebuild --release --nodedir='{node.parent}'"]
+            # node-gyp prefers npm's settings to its own options, and these may name the headers of another Node.js.
+            headers = dict.fromkeys(("npm_config_nodedir", "npm_package_config_node_gyp_nodedir"), str(node.parent))
+            options = {"PATH": path, "CFLAGS": "-O0", "CXXFLAGS": "-O0", **headers}
+            command = ["npm", "exec", "--offline", "-c", "node-gyp rebuild --release"]
             ran = subprocess.run(command, cwd=source, env=os.environ | options, capture_output=True, text=True)
             assert ran.returncode == 0, f"{package} needs make, g++ and the headers of Node.js\n{ran.stderr}"
     return source / "build"
