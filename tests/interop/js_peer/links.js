@@ -62,7 +62,8 @@ export class Links {
       wall_ms: now(),
       yours,
       name,
-      software
+      software,
+      features: ''
     })
   }
 

@@ -45,8 +45,8 @@ const REGISTRY = [
   [1, 'HELLO', 'priority', 4 * KIB, record([
     ['protocol_version', uint], ['federation', hash], ['swarm', swarm], ['term', uint], ['boot_nonce', bytes(16)],
     ['epoch', uint], ['height', uint], ['state_root', hash], ['wall_ms', uint], ['yours', nullable(HeldRow)],
-    ['name', text(1, 64)], ['software', text(0, 64)]
-  ])],
+    ['name', text(1, 64)], ['software', text(0, 64)], ['features', text(0, 768)]
+  ], { defaults: [''] })],
   [2, 'HEARTBEAT', 'mesh', 4 * KIB],
   [3, 'DISCOVERY', 'mesh', 16 * KIB],
   [4, 'BATCH', 'mesh', 300 * KIB],
