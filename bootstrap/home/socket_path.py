@@ -29,7 +29,7 @@ def socket_directory(home: Path) -> Path:
     return home if _fits(home / SOCKET) else _short_place(home)
 
 
-def prepare_socket(home: Path, place: Path) -> Path:
+def prepare_socket(home: Path, place: Path | None = None) -> Path:
     """The path where the daemon of `home` (absolute) is to listen. Its directory `place` is the one that
     `socket_directory` named as the daemon started, for its agents do not see that one. Only its user can enter it.
 
@@ -38,6 +38,7 @@ def prepare_socket(home: Path, place: Path) -> Path:
         StoreError: its record cannot be written.
         OSError: the short place cannot be made.
     """
+    place = place or socket_directory(home)
     if place == home:
         return home / SOCKET
     with contextlib.suppress(FileExistsError):

@@ -77,13 +77,13 @@ class Answer:
     body: bytes
     content_type: str = _JSON
     allow: str = ""  # the methods that would do, where this one does not
-    unread: bool = False  # the request was not read, so the client may send it again
     bodiless: bool = False  # the answer to HEAD: what GET would get, without its body
+    unread: bool = False  # the request was not read, so the client may send it again
 
 
 async def serve(
     control: Control,
-    place: Callable[[], Path],
+    place: Callable[[], Path] | Path,
     metrics_tcp: str | None = None,
     limits: Limits | None = None,
     chunks: ChunkStore | None = None,
@@ -98,7 +98,7 @@ async def serve(
     """
     limits = limits or Limits()
     listeners = await _tcp_listeners(metrics_tcp) if metrics_tcp else []
-    local = _ControlSocket(place)
+    local = _ControlSocket(place if callable(place) else lambda: place)
     try:
         async with trio.open_nursery() as nursery:
             door = _Door(Api(control, limits, operations=True, chunks=chunks).answer, limits)
