@@ -6,7 +6,6 @@ import os
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 
 from zenmesh._manifest import Checkout, shown
@@ -15,8 +14,9 @@ from zenmesh.files.disk import Found, opened, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.node import NodeChunks
 from zenmesh.files.packer import Packer
-from zenmesh.files.packing import Reader, RelocatingReader
+from zenmesh.files.packing import RelocatingReader
 from zenmesh.files.paths import IGNORE_FILE, in_git, parents
+from zenmesh.files.stat_cache import pack_repository
 from zenmesh.files.store import Chunks, deleted, size_of
 from zenmesh.files.unpacking import check_out, unpack
 
@@ -78,7 +78,7 @@ def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
 def _send(
     directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str], wanted: Filter, checkout: Checkout | None
 ) -> bytes:
-    real, packer = Path(os.path.realpath(directory)), Packer(store)
+    real = Path(os.path.realpath(directory))
     with Report(tell) as report, explained(directory), opened(real) as top:
         excluded = _exclusions(real, exclude)
 
@@ -90,10 +90,13 @@ def _send(
 
         if isinstance(store, NodeChunks):
             store.expect(lambda: sum(found.status.st_size for found in chosen() if not found.is_directory))
-        reader = (Reader if checkout else RelocatingReader)(real, packer, report)
-        for found in chosen():
-            reader.read(found)
-        root = packer.finish(origin=sha256(os.fsencode(real)).digest()[:16], checkout=checkout)
+        if checkout is not None:
+            root = pack_repository(real, top, chosen(), store, report, checkout)
+        else:
+            reader = RelocatingReader(real, packer := Packer(store), report)
+            for found in chosen():
+                reader.read(found)
+            root = packer.finish(origin=origins.name_of(real))
     before = origins.recall(root)
     origins.remember(root, origins.Origin(str(real), list(exclude), before.applied if before else []))
     return root

@@ -71,7 +71,8 @@ def parent_of(top: int, path: bytes, made: list[bytes] | None = None) -> Iterato
 
 def names_in(handle: int) -> list[bytes]:
     """Return the names in a directory, the last one first."""
-    return sorted(map(os.fsencode, os.listdir(handle)), reverse=True)
+    names = os.listdir(handle)
+    return sorted(os.fsencode("/".join(names)).split(b"/"), reverse=True) if names else []
 
 
 def walk(top: int, prefix: bytes = b"") -> Iterator[Found]:
@@ -103,7 +104,7 @@ def _look(parent: int, name: bytes, path: bytes) -> Found | None:
         found = Found(path, parent, name, os.lstat(name, dir_fd=parent))
         if len(path) > MAX_PATH:
             found.problem = f"has a path of over {MAX_PATH} bytes"
-        elif found.is_directory:
+        elif stat.S_ISDIR(found.status.st_mode):
             if path.count(b"/") >= MAX_DEPTH - 1:
                 found.problem = f"lies more than {MAX_DEPTH} directories deep"
             elif not os.access(name, os.R_OK | os.X_OK, dir_fd=parent, effective_ids=True, follow_symlinks=False):

@@ -82,7 +82,7 @@ def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
 
     A tracked file may be missing from the working tree.
     """
-    paths, waiting = set(), [b""]
+    paths, waiting = [], [b""]
     with Report(tell) as report, explained(directory):
         while waiting:
             prefix = waiting.pop()
@@ -93,12 +93,12 @@ def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
                 if path.endswith(b"/"):
                     report(path, "is a repository of its own, and no submodule: left out")
                 elif untracked or not row.startswith(b"160000", 2):
-                    paths.add(path)
+                    paths.append(path)
                 elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
                     report(path, "is a submodule that is not checked out: left out")
                 else:
                     waiting.append(path + b"/")
-    return sorted(paths)
+    return sorted(dict.fromkeys(paths))  # a file in a merge conflict is listed up to three times
 
 
 def names(output: bytes) -> list[bytes]:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from hashlib import sha256
 
-from zenmesh._manifest import hashes_of
+from zenmesh._manifest import HASH_SIZE, hashes_of
 
 MISSING, PUT, GET = "files/missing", "files/put", "files/get"
 TOGETHER = 32  # chunks that are asked about at once
+_QUESTION = 1024 * HASH_SIZE  # bytes of names in one call
 
 Progress = Callable[[int, int], None]  # the bytes done, and the bytes in all
 
@@ -47,8 +48,13 @@ class NodeChunks:
         self._count(len(chunk))
         return chunk
 
+    def missing(self, names: bytes) -> set[bytes]:
+        """Return which of these joined hashes the node lacks. It keeps the others as if they were put now."""
+        questions = (names[at : at + _QUESTION] for at in range(0, len(names), _QUESTION))
+        return {name for question in questions for name in hashes_of(self._call(MISSING, question))}
+
     def _send(self) -> None:
-        missing = set(hashes_of(self._call(MISSING, b"".join(self._waiting))))
+        missing = self.missing(b"".join(self._waiting))
         for name, chunk in self._waiting.items():
             if name in missing:
                 self._call(PUT, chunk)

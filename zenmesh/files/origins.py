@@ -11,6 +11,7 @@ import tempfile
 import time
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from hashlib import sha256
 from pathlib import Path
 
 import msgspec
@@ -36,18 +37,31 @@ def recall(root: bytes) -> Origin | None:
 
 
 def remember(root: bytes, origin: Origin) -> None:
-    """Write the note, and remove old ones beside it. If that fails, later commands ask for the directory."""
-    place = _place(root)
+    """Write the note. If that fails, later commands ask for the directory."""
+    write_note(_place(root), json.dumps(asdict(origin)).encode())
+
+
+def name_of(directory: Path) -> bytes:
+    """Return `Root.origin` for a real path."""
+    return sha256(os.fsencode(directory)).digest()[:16]
+
+
+def write_note(place: Path, data: bytes) -> None:
+    """Replace a file, and remove old ones beside it. A failure is ignored."""
     with suppress(OSError):
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with tempfile.NamedTemporaryFile("w", dir=place.parent, delete=False) as file:
-            json.dump(asdict(origin), file)
+        with tempfile.NamedTemporaryFile(dir=place.parent, delete=False) as file:
+            file.write(data)
         os.replace(file.name, place)
         for other in place.parent.iterdir():
             if other.stat().st_mtime < time.time() - KEPT_S:
                 other.unlink()
 
 
+def state_directory() -> Path:
+    """Return the directory of this user's notes."""
+    return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "zenmesh")
+
+
 def _place(root: bytes) -> Path:
-    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    return Path(state, "zenmesh", "sent", root.hex()[:2], root.hex())
+    return state_directory() / "sent" / root.hex()[:2] / root.hex()

@@ -40,6 +40,7 @@ class ListingWriter:
         self._page: list[Entry] = []
         self._page_size = 0
         self._pages: list[bytes] = []
+        self._section = 0, 0, 0  # the entries, bytes and pages before this section
         self.entries = self.size = 0
 
     def add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
@@ -62,6 +63,21 @@ class ListingWriter:
         self._end_shared()
         self._end_page()
         return Listing(self.entries, self.size, b"".join(self._pages))
+
+    def end_section(self) -> Listing:
+        """Store what is pending, and return what was added since the last section."""
+        self._end_shared()
+        self._end_page()
+        (entries, size, pages), self._section = self._section, (self.entries, self.size, len(self._pages))
+        return Listing(self.entries - entries, self.size - size, b"".join(self._pages[pages:]))
+
+    def add_section(self, section: Listing) -> None:
+        """Add what `end_section` once returned. The store holds its chunks."""
+        self.end_section()
+        self._pages.append(section.pages)
+        self.entries += section.entries
+        self.size += section.size
+        self.end_section()
 
     def _cut(self, path: bytes, pieces: Iterable[bytes]) -> tuple[int, bytes, bytes]:
         """Return the size of a file, and the hashes of its own chunks or, if it is small, its bytes."""
@@ -108,6 +124,15 @@ class Packer:
         """As `ListingWriter.add`. Raises ManifestError before it reads a file whose size passes the caps."""
         self._caps.check(self._common.entries + self._extra.entries + 1, self._common.size + entry.size)
         (self._extra if entry.is_extra else self._common).add(entry, pieces)
+
+    def end_section(self) -> Listing:
+        """As `ListingWriter.end_section`. Deletions and links that lead out belong to no section."""
+        return self._common.end_section()
+
+    def add_section(self, section: Listing) -> None:
+        """As `ListingWriter.add_section`. Raises ManifestError if that passes the caps."""
+        self._common.add_section(section)
+        self._caps.check(self._common.entries + self._extra.entries, self._common.size)
 
     def finish(self, **more: object) -> bytes:
         """Return the root once all is durable. `more` are further fields of `Root`."""

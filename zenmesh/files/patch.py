@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
@@ -17,7 +17,7 @@ from zenmesh.files.disk import opened
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_writer import GitWriter
 from zenmesh.files.paths import IGNORE_FILE, LEADS_OUT, file_name, in_git, is_git_head, parents, safe_target
-from zenmesh.files.store import Chunks, Contents, deleted, entries_of, listed
+from zenmesh.files.store import Chunks, Contents, Entries, deleted, entries_of, listed
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
 
@@ -85,10 +85,10 @@ class Patch:
         root, contents = read_root(store.get(sent)), Contents(store)
         self.checkout = root.checkout
         self.prefix = root.checkout.prefix if root.checkout else b""
-        before = {entry.path: entry for entry in entries_of(sent, store)}
+        before = Entries(sent, store)
         local = {entry.path: entry for entry in listed(root.local, store)}
         after = {} if result is None else _changed(before, result, store)
-        self._base, self._contents = before | local, contents
+        self._before, self._local, self._contents = before, local, contents
         self.edits: dict[bytes, Edit] = {}
         for path in sorted(after.keys() | local.keys()):
             old = before.get(path)
@@ -109,11 +109,11 @@ class Patch:
 
     def base(self, path: bytes) -> Blob | None:
         """Return the file or link that the sender had at `path`."""
-        return Blob.stored(self._base.get(path), self._contents)
+        return Blob.stored(self._local.get(path) or self._before.get(path), self._contents)
 
     def base_paths(self) -> Iterable[bytes]:
         """Return the paths of all files and links that the sender had."""
-        return filter(self.base, self._base)
+        return filter(self.base, dict.fromkeys((*self._before, *self._local)))
 
     def diff(self) -> bytes:
         """Return the patch as `git apply` takes it, with paths from the top of the repository."""
@@ -174,7 +174,7 @@ def _size(edits: dict[bytes, Edit]) -> int:
     return sum(blob.size for edit in edits.values() for blob in (edit.base, edit.result) if blob)
 
 
-def _changed(before: dict[bytes, Entry], result: bytes, store: Chunks) -> dict[bytes, Entry | None]:
+def _changed(before: Mapping[bytes, Entry], result: bytes, store: Chunks) -> dict[bytes, Entry | None]:
     """Return the new entry of each path that the result touches, or None where it is gone."""
     after: dict[bytes, Entry | None] = dict.fromkeys(map(os.fsencode, deleted(result, store)))
     replaced = set()

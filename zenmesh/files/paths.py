@@ -19,7 +19,8 @@ _GIT = re.compile(rb"(?:\A|[/\\])(?:\.git|git~1)[. ]*(?:[/\\:]|\Z)", re.IGNORECA
 
 def in_git(path: bytes) -> bool:
     """Return True if a part of `path` means `.git` on some file system."""
-    return _GIT.search(path if path.isascii() else _INVISIBLE.sub(b"", path)) is not None
+    visible = path if path.isascii() else _INVISIBLE.sub(b"", path)
+    return visible.lower().find(b"git") >= 0 and _GIT.search(visible) is not None  # the search alone is slow
 
 
 def is_git_head(path: bytes, pieces: Iterable[bytes]) -> bool:

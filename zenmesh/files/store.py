@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import heapq
 import os
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol
@@ -25,6 +26,8 @@ from zenmesh._manifest import (
     shown,
 )
 from zenmesh.files.errors import explained
+
+WRONG_SIZE = "the directory does not have the size that it claims"
 
 
 class Chunks(Protocol):
@@ -79,7 +82,7 @@ def listed(listing: Listing, store: Chunks) -> Iterator[Entry]:
             break
         yield entry
     if (count, size) != (listing.entries, listing.size):
-        raise ManifestError("the directory does not have the size that it claims")
+        raise ManifestError(WRONG_SIZE)
 
 
 def entries_of(root: bytes, store: Chunks, caps: Caps | None = None) -> Iterator[Entry]:
@@ -88,6 +91,37 @@ def entries_of(root: bytes, store: Chunks, caps: Caps | None = None) -> Iterator
     (caps or Caps()).check(common.entries + extra.entries, common.size + extra.size)
     entries = heapq.merge(listed(common, store), listed(extra, store), key=order)
     return in_order(entry for entry in entries if entry.kind is not Kind.DELETED)
+
+
+class Entries(Mapping[bytes, Entry]):
+    """The entries of a directory that we sent, by path. A lookup reads only a few pages. Raises ManifestError."""
+
+    def __init__(self, root: bytes, store: Chunks) -> None:
+        common, extra, _ = read_root(store.get(root)).listings
+        self._root, self._store = root, store
+        self._names = hashes_of(common.pages)
+        self._pages: dict[bytes, tuple[bytes, dict[bytes, Entry]]] = {}  # where each begins, and its entries
+        self._extra = {entry.path: entry for entry in listed(extra, store) if entry.kind is not Kind.DELETED}
+        self._count = common.entries + len(self._extra)
+
+    def __getitem__(self, path: bytes) -> Entry:
+        if path in self._extra or not self._names:
+            return self._extra[path]
+        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=lambda name: self._page(name)[0])
+        return self._page(self._names[after - 1])[1][path]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return (entry.path for entry in entries_of(self._root, self._store))
+
+    def __len__(self) -> int:
+        return self._count
+
+    def _page(self, name: bytes) -> tuple[bytes, dict[bytes, Entry]]:
+        if name not in self._pages:
+            if not (entries := read_page(self._store.get(name))):
+                raise ManifestError("a page of its list of files is empty")
+            self._pages[name] = order(entries[0]), {entry.path: entry for entry in entries}
+        return self._pages[name]
 
 
 def deleted(root: bytes, store: Chunks) -> list[str]:

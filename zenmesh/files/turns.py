@@ -19,6 +19,7 @@ from zenmesh.files.merging import Merge
 from zenmesh.files.packer import ListingWriter, Packer
 from zenmesh.files.patch import Blob, Patch
 from zenmesh.files.paths import parents
+from zenmesh.files.stat_cache import ends_section
 from zenmesh.files.store import Chunks, Contents, entries_of
 
 
@@ -95,6 +96,8 @@ class _StoredTree:
         for entry in sorted(entries.values(), key=order):
             blob = writes.get(entry.path)
             packer.add(entry, blob.pieces() if blob and blob.kind is not Kind.LINK else None)
+            if ends_section(entry.path, entry.size):  # the same pages as before, which the lender may have kept
+                packer.end_section()
         for path in sorted(writes):
             local.add(self._entries.get(path, Entry(path, Kind.DELETED)))
         return packer.finish(local=local.finish(), origin=self._root.origin, checkout=self._root.checkout)
