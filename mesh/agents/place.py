@@ -3,7 +3,7 @@
 agents/NAME/                   the agent's directories (`workspace.py`)
 agents/NAME.log
 agents/.private/agents/NAME/   the side of its workspace
-agents/.private/pools/         copies for `knows`, and the sides of standbys; nothing in it outlives the node
+agents/.private/pools/         copies for `knows`, kept trees, the sides of standbys; each start empties it
 agents/.private/interrupted/   what tasks saved for their next attempt
 agents/.private/trash/
 """
@@ -14,9 +14,7 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import trio
@@ -24,11 +22,13 @@ import trio
 from mesh.agents.calls import CallServer
 from mesh.agents.gateway.control import Gateway, uses_gateway
 from mesh.agents.interrupted import Interrupted
+from mesh.agents.kept_trees import KeptTrees
 from mesh.agents.knows import update_copy
 from mesh.agents.log import AgentLog
 from mesh.agents.processes import READ_BYTES, Launcher, Process
 from mesh.agents.program import Setup, write_shared_files
 from mesh.agents.sandbox import Sandbox
+from mesh.agents.threads import in_thread as in_thread
 from mesh.agents.trash import Trash
 from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Pool
@@ -109,6 +109,7 @@ class Shared:
         knows = self.directory / "knows"
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) else None
+        self.trees = KeptTrees(self.directory / "trees", host.trash, pool)
         self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()
 
@@ -174,15 +175,6 @@ class Place:
                 show("stderr", part)
             if len(part) > READ_BYTES // 2:
                 await trio.sleep(QUIET_S)
-
-
-Result = TypeVar("Result")
-
-
-async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
-    """Work with files, which may take long; a node that ends does not wait for it."""
-    call = partial(work, *arguments)
-    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # mypy loses it
 
 
 def first_error(group: BaseException) -> BaseException:

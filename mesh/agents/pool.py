@@ -203,6 +203,7 @@ class Agents:
         async with trio.open_nursery() as helpers:
             if generation.shared.gateway is not None:
                 helpers.start_soon(generation.shared.gateway.serve)
+            helpers.start_soon(generation.shared.trees.serve)
             if generation.cluster is not None:
                 helpers.start_soon(generation.cluster.serve)
             async with self._standby_turns[type_], trio.open_nursery() as standbys:

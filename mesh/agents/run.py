@@ -18,13 +18,16 @@ from msgspec.structs import replace
 
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
+from mesh.agents.kept_trees import Key
 from mesh.agents.live import LiveOutput
 from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place, in_thread
 from mesh.agents.processes import Process
-from mesh.agents.program import TASK_SOCKET
+from mesh.agents.program import TASK_SOCKET, keeps_process
 from mesh.protocol.agent_io import Mode, RunEnded, RunTask, RunUsage
 from wire.errors import ZenmeshError
+from wire.manifest import read_root
 from zenmesh import files
+from zenmesh.files.inventory import Inventory
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # and so many times as long as the last one took
@@ -50,6 +53,7 @@ class Run:
         self._place = place
         self._max_tokens = order.max_tokens
         self._spent = (0, 0)
+        self._tree: tuple[Key, Inventory] | None = None  # of a repository that is kept afterwards
         self._trouble: Trouble | None = None
 
     @property
@@ -119,7 +123,7 @@ class Run:
                 await in_thread(place.workspace.load_baseline)
             elif order.files is not None or order.state is not None:
                 await in_thread(self._check_room, order.files, order.state)
-                await in_thread(partial(place.workspace.receive, order.files, order.state, repo=order.repo))
+                await self._receive()
             self.resumed = self.has_files
             if self.attempt:
                 await self._begin_attempt()
@@ -176,6 +180,9 @@ class Run:
             await in_thread(self._place.workspace.keep_attempt, self._place.host.interrupted)
         elif self.attempt:
             self._place.workspace.end_attempt()
+        tree, self._tree = self._tree, None
+        if tree is not None and not ended.lost:
+            await self._place.shared.trees.keep(self._place.workspace.task, *tree)
         self._place.report(replace(ended, log=self._place.log.tail()))
 
     def note(self, sentences: list[str]) -> None:
@@ -183,6 +190,16 @@ class Run:
         for sentence in map(self._place.workspace.without_paths, sentences):
             self._place.log.note(sentence)
             self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
+
+    async def _receive(self) -> None:
+        order, place, sent = self.order, self._place, self.order.files
+        # A process that stays could hold a file open, and write to it after the check.
+        if sent is not None and order.repo and order.borrower and not keeps_process(place.pool):
+            key = order.borrower, read_root(await in_thread(place.host.chunks.get, sent)).origin
+            async with place.shared.trees.take(key) as used:
+                inventory = await in_thread(place.workspace.receive_to_keep, sent, used)
+            self._tree, sent = (key, inventory) if inventory else None, None
+        await in_thread(partial(place.workspace.receive, sent, order.state, repo=order.repo))
 
     async def _begin_attempt(self) -> None:
         place = self._place

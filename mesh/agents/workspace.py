@@ -26,6 +26,9 @@ from mesh.agents.interrupted import Interrupted, move_contents
 from mesh.agents.trash import Trash
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
+from zenmesh.files.inventory import Inventory, await_tick
+from zenmesh.files.lending import receive_repository
+from zenmesh.files.repository import UsedTree
 
 Tell = Callable[[str], None]  # gets a sentence about each file that was left out
 
@@ -198,6 +201,11 @@ class Workspace:
         if state is not None:
             self._trash.take_contents(self.state)  # it is the HOME of a process that has loaded
             files.restore(state, self._store, self.state)
+
+    def receive_to_keep(self, sent: bytes, used: UsedTree | None) -> Inventory | None:
+        """Fill `task` with a repository. Return its inventory, unless this disk could hide what the agent changes."""
+        self._baseline, inventory = receive_repository(sent, self._store, self.task, used=used)
+        return inventory if await_tick(self.side) else None
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
         """Return the root and size of all that the run needs to go on elsewhere."""

@@ -13,14 +13,15 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, ManifestError, read_root, shown
+from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, read_root
 from zenmesh.files.disk import READ, Found, opened, stamp, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
-from zenmesh.files.git_writer import GitWriter, index_stamp
 from zenmesh.files.ignoring import MAX_TEXT, Ignores
+from zenmesh.files.inventory import Inventory
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import Reader
 from zenmesh.files.paths import in_git, parents
+from zenmesh.files.repository import RepositoryWriter, UsedTree
 from zenmesh.files.store import Caps, Chunks, entries_of
 from zenmesh.files.unpacking import contents_in_order, filling, write_tree
 
@@ -67,33 +68,32 @@ def receive(root: bytes, store: Chunks, directory: Path, repo: bool = False, cap
 
     With `repo`, the directory becomes a git repository with one commit.
     """
+    if repo:
+        return receive_repository(root, store, directory, caps)[0]
     baseline = Baseline()
 
     def note(entry: Entry, status: os.stat_result) -> None:
         baseline.stamps[entry.path] = stamp(status)
 
     with filling(directory) as top:
-        entries, contents = entries_of(root, store, caps), contents_in_order(store)
-        if not repo:
-            write_tree(top, entries, contents, written=note)
-            return baseline
-        baseline.checkout = read_root(store.get(root)).checkout or Checkout()
-        blobs, stamps = dict[bytes, tuple[Kind, bytes]](), dict[bytes, bytes]()
-
-        def track(entry: Entry, status: os.stat_result) -> None:
-            if in_git(entry.path):
-                raise ManifestError(f"a repository travels without {shown(entry.path)}")
-            note(entry, status)
-            if entry.kind is Kind.LINK:
-                target = entry.target or entry.content
-                git.add(len(target), [target])
-            if entry.kind is not Kind.DIRECTORY:
-                blobs[entry.path], stamps[entry.path] = (entry.kind, git.latest), index_stamp(entry.kind, status)
-
-        with GitWriter(top, baseline.checkout) as git:
-            write_tree(top, entries, lambda entry: git.passing(entry.size, contents(entry)), written=track)
-            git.commit(blobs, stamps)
+        write_tree(top, entries_of(root, store, caps), contents_in_order(store), written=note)
     return baseline
+
+
+def receive_repository(
+    root: bytes, store: Chunks, directory: Path, caps: Caps | None = None, used: UsedTree | None = None
+) -> tuple[Baseline, Inventory]:
+    """As `receive` with `repo`. What `used` has already is moved from there."""
+    try:
+        with filling(directory) as top:
+            checkout = read_root(store.get(root)).checkout or Checkout()
+            inventory = RepositoryWriter(top, store, used).write(root, checkout, caps or Caps())
+    except DirectoryError:
+        if used is None:
+            raise
+        return receive_repository(root, store, directory, caps)
+    stamps = {item.entry.path: item.stamp for items in inventory.pages.values() for item in items if item.index_stamp}
+    return Baseline(stamps, checkout), inventory
 
 
 def pack_changes(directory: Path, store: Chunks, baseline: Baseline, tell: Tell, caps: Caps | None = None) -> bytes:
@@ -106,13 +106,16 @@ def pack_changes(directory: Path, store: Chunks, baseline: Baseline, tell: Tell,
         reader = Reader(directory, packer, report)
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
         for found in _candidates(top, baseline):
+            changed = unseen.pop(found.path, None) != stamp(found.status) or found.problem
+            if not changed and found.inner is None:
+                continue
             while above and not found.path.startswith(above[-1].path + b"/"):
                 above.pop()
-            if unseen.pop(found.path, None) != stamp(found.status) or found.problem:
+            if changed:
                 for one in (*above, found):
                     reader.read(one)
                 above.clear()
-            elif found.is_directory:
+            else:
                 above.append(found)
             if found.problem:
                 unreadable.add(found.path)

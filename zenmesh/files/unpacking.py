@@ -90,8 +90,12 @@ def write_tree(
     *,
     exact: bool = True,
     written: Callable[[Entry, os.stat_result], None] = lambda entry, status: None,
+    moved: Callable[[Entry, int, bytes], bool] = lambda entry, parent, name: False,
 ) -> None:
-    """Create checked entries below `top`. `exact` modes ignore the umask. `written` hears of each finished entry."""
+    """Create checked entries below `top`. `exact` modes ignore the umask. `written` hears of each finished entry.
+
+    `moved` may put an entry in its place from elsewhere, and then returns True.
+    """
     stack: list[tuple[int, Entry]] = []
 
     def finish(handle: int, entry: Entry, pieces: Iterable[bytes] = ()) -> None:
@@ -107,20 +111,25 @@ def write_tree(
         finally:
             os.close(handle)
 
+    def finish_by_name(parent: int, name: bytes, entry: Entry) -> None:
+        if entry.mtime_ns is not None:
+            os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
+        written(entry, os.lstat(name, dir_fd=parent))
+
     try:
         for entry in entries:
             while len(stack) > entry.path.count(b"/"):
                 finish(*stack.pop())
             parent, name = stack[-1][0] if stack else top, entry.path.rpartition(b"/")[2]
             mode = entry.mode if entry.mode is not None else 0o666 if entry.kind is Kind.FILE else 0o777
-            if entry.kind is Kind.DIRECTORY:
+            if moved(entry, parent, name):
+                finish_by_name(parent, name, entry)
+            elif entry.kind is Kind.DIRECTORY:
                 os.mkdir(name, mode | 0o700, dir_fd=parent)
                 stack.append((os.open(name, DIRECTORY, dir_fd=parent), entry))
             elif entry.kind is Kind.LINK:
                 os.symlink(entry.target or entry.content, name, dir_fd=parent)
-                if entry.mtime_ns is not None:
-                    os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
-                written(entry, os.lstat(name, dir_fd=parent))
+                finish_by_name(parent, name, entry)
             else:
                 pieces = contents(entry)
                 finish(os.open(name, CREATE, mode | 0o400, dir_fd=parent), entry, pieces)

@@ -1,0 +1,142 @@
+"""The repositories of a pool's ended tasks. The same borrower's next task takes the unchanged files from there.
+
+    NAME/tree/       the task's directory
+    NAME/inventory   what is untouched in it
+
+Only this object knows which directories count. So none is used after a crash, and the next start removes them.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.agents.threads import in_thread
+from mesh.agents.trash import Trash
+from mesh.protocol.agent_io import Pool
+from wire.errors import ZenmeshError
+from zenmesh.files.inventory import Inventory, prune
+from zenmesh.files.repository import UsedTree
+
+_LOGGER = logging.getLogger("zenmesh.agents")
+
+KEPT_S = 3600.0
+LOOK_S = 5.0  # between two looks at the clock and the disk
+MAX_TREES = 8
+MAX_SIZE = 4 << 30  # bytes of all trees
+FREE_SHARE = 10  # they take at most one part in so many of the free disk
+_BLOCK = 4096  # bytes that a name may take beyond its contents
+
+Key = tuple[str, bytes]  # the borrower's swarm, and `Root.origin`
+
+
+@dataclass(eq=False)
+class _Tree:
+    key: Key
+    path: Path
+    size: int
+    expires: float
+    unchecked: Inventory | None
+    lock: trio.Lock = field(default_factory=trio.Lock)
+
+
+class KeptTrees:
+    """A directory that no agent sees. It is only a cache, so errors of the disk are not passed on."""
+
+    def __init__(self, directory: Path, trash: Trash, pool: Pool) -> None:
+        self._directory = directory
+        self._trash = trash
+        self._max_size = min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE)
+        self._trees: list[_Tree] = []  # the oldest first
+        self._added = trio.Event()
+
+    async def keep(self, task: Path, key: Key, inventory: Inventory) -> None:
+        """Take away the directory of a task. All processes that could reach it must have ended."""
+        path = self._directory / os.urandom(8).hex()
+        try:
+            size = await in_thread(self._move_in, task, inventory, path)
+        except OSError:
+            size = None
+        if size is None:
+            await self._discard(path)
+            return
+        self._trees.append(_Tree(key, path, size, trio.current_time() + KEPT_S, inventory))
+        self._added.set()
+        await self._evict()
+
+    @asynccontextmanager
+    async def take(self, key: Key) -> AsyncIterator[UsedTree | None]:
+        """Hand out the latest tree of `key`, if there is one. Afterwards the rest of it is removed."""
+        tree = next((tree for tree in reversed(self._trees) if tree.key == key), None)
+        if tree is None:
+            yield None
+            return
+        self._trees.remove(tree)
+        try:
+            await self._check(tree)
+            yield await in_thread(_load, tree.path)
+        finally:
+            await self._discard(tree.path)
+
+    async def serve(self) -> None:
+        """Check new trees before a task has to wait for that, and remove old ones, until cancelled."""
+        while True:
+            with trio.move_on_after(LOOK_S if self._trees else float("inf")):
+                await self._added.wait()
+            self._added = trio.Event()
+            await self._evict()
+            for tree in list(self._trees):
+                await self._check(tree)
+
+    def _move_in(self, task: Path, inventory: Inventory, path: Path) -> int | None:
+        """Return the size of the tree with its git packs, or None if it is too large to keep."""
+        size = sum(2 * item.entry.size + _BLOCK for items in inventory.pages.values() for item in items)
+        path.mkdir(mode=0o700, parents=True)
+        if size > self._room():
+            return None
+        task.rename(path / "tree")
+        return size
+
+    def _room(self) -> int:
+        with suppress(OSError):
+            return min(self._max_size, shutil.disk_usage(self._directory).free // FREE_SHARE)
+        return 0
+
+    async def _evict(self) -> None:
+        trees, room, now = self._trees, self._room(), trio.current_time()
+        while trees and (len(trees) > MAX_TREES or sum(tree.size for tree in trees) > room or trees[0].expires < now):
+            oldest = trees.pop(0)
+            oldest.unchecked = None
+            await self._discard(oldest.path)
+
+    async def _check(self, tree: _Tree) -> None:
+        async with tree.lock:
+            inventory, tree.unchecked = tree.unchecked, None
+            if inventory is not None:
+                try:
+                    await in_thread(self._prune, tree.path, inventory)
+                except (OSError, ZenmeshError) as error:
+                    _LOGGER.debug("the repository of an ended task is not kept: %s", error)
+                    await self._discard(tree.path)
+
+    def _prune(self, path: Path, inventory: Inventory) -> None:
+        prune(path / "tree", inventory, self._trash.take)
+        (path / "inventory").write_bytes(msgspec.msgpack.encode(inventory))
+
+    async def _discard(self, path: Path) -> None:
+        with suppress(OSError, ZenmeshError):
+            await in_thread(self._trash.take, path)
+
+
+def _load(path: Path) -> UsedTree | None:
+    with suppress(OSError, msgspec.DecodeError):
+        return UsedTree(path / "tree", msgspec.msgpack.decode((path / "inventory").read_bytes(), type=Inventory))
+    return None

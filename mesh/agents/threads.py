@@ -1,0 +1,17 @@
+"""Runs the slow work on agents' files outside of the event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+Result = TypeVar("Result")
+
+
+async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
+    """Work with files, which may take long; a node that ends does not wait for it."""
+    call = partial(work, *arguments)
+    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # mypy loses it

@@ -1,0 +1,70 @@
+"""A pool keeps the repository of an ended task only for the same borrower, and within its limits."""
+
+from __future__ import annotations
+
+import glob
+import os
+from pathlib import Path
+
+import pytest
+
+from mesh.agents import kept_trees
+from mesh.protocol.agent_io import Mode
+from tests.support.agents import bubblewrap, eventually, shell, working
+from zenmesh import files
+
+
+def kept(home):
+    return list(map(Path, glob.glob(f"{home}/agents/.private/pools/*/trees/*/tree")))
+
+
+async def turn(desk, script="true", borrower="bob"):
+    return await desk.printed(script, files=files.pack_file("a", b"sent", desk.chunks), repo=True, borrower=borrower)
+
+
+@pytest.mark.parametrize("pool", [shell(closed=True), shell(Mode.LINES, runs_code=True, standby=1)])
+async def test_only_the_same_borrower_gets_kept_files(tmp_path, pool):
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
+        await turn(desk, "touch left")
+        [tree] = kept(tmp_path)
+        await eventually(lambda: not (tree / "left").exists())
+        with (tree / "a").open() as file:  # so that no new file gets its number
+            inode = str(os.fstat(file.fileno()).st_ino)
+            assert await turn(desk, "stat -c %i a", "carol") != inode
+            assert await turn(desk, "stat -c %i a; git status -s; echo more >> a") == inode
+        assert await turn(desk, "cat *") == "sent"
+
+
+async def test_a_link_in_place_of_the_directory_is_not_followed(tmp_path):
+    async with working(tmp_path, shell()) as desk:
+        await turn(desk, f"touch left; cd ..; mv task '{tmp_path}/decoy'; ln -s '{tmp_path}/decoy' task")
+        assert await turn(desk, "ls") == "a"
+    assert sorted(os.listdir(tmp_path / "decoy")) == [".git", "a", "left"]
+
+
+async def test_nothing_is_kept_under_a_process_that_stays(tmp_path):
+    async with working(tmp_path, shell(Mode.LINES)) as desk:
+        await turn(desk)
+        assert not kept(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "left"), [("MAX_TREES", 1, 1), ("MAX_SIZE", 6000, 1), ("FREE_SHARE", 2**60, 0)]
+)
+async def test_limits(tmp_path, monkeypatch, limit, value, left):
+    monkeypatch.setattr(kept_trees, limit, value)
+    async with working(tmp_path, shell()) as desk:
+        for borrower in ("bob", "carol"):
+            await turn(desk, borrower=borrower)
+        await eventually(lambda: len(kept(tmp_path)) == left)
+
+
+async def test_a_start_and_time_remove_trees(tmp_path, monkeypatch):
+    async with working(tmp_path, shell()) as desk:
+        await turn(desk)
+    assert kept(tmp_path)
+    monkeypatch.setattr(kept_trees, "KEPT_S", 0.05)
+    monkeypatch.setattr(kept_trees, "LOOK_S", 0.01)
+    async with working(tmp_path, shell()) as desk:
+        await turn(desk)
+        await eventually(lambda: not kept(tmp_path))

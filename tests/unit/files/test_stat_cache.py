@@ -1,0 +1,84 @@
+"""A repository that is sent again is read only where it changed, and has the root that a full read gives."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import pytest
+
+from mesh.api.files import carry_out
+from mesh.storage.chunks import ChunkStore, missing
+from tests.support.trees import MemoryChunks, repository, scramble, sh
+from zenmesh import files
+from zenmesh.files import origins, stat_cache
+from zenmesh.files.inventory import await_tick
+from zenmesh.files.store import Entries
+
+
+@pytest.fixture
+def source(tmp_path, monkeypatch):
+    monkeypatch.setattr(stat_cache, "SECTION_ENTRIES", 4)
+    monkeypatch.setattr(stat_cache, "RACY_NS", 0)
+    return repository(tmp_path / "source", {f"part{number % 3}/{number}": "text" for number in range(30)})
+
+
+@pytest.fixture
+def chunks(tmp_path):
+    return ChunkStore(tmp_path / "chunks")
+
+
+def send(source, chunks, tell=pytest.fail):
+    """Return how many of the first files were read."""
+    store, packed = files.NodeChunks(partial(carry_out, chunks)), []
+    put = store.put
+    store.put = lambda chunk: packed.append(chunk) or put(chunk)
+    assert await_tick(source)
+    root = files.send_repository(source, store, tell)
+    assert root == files.send_repository(source, MemoryChunks(), lambda _: None)
+    assert missing(root, chunks) == []
+    return b"".join(packed).count(b"text")
+
+
+def test_only_the_section_of_an_edit_is_read_even_with_the_old_size_and_time(source, chunks):
+    assert [send(source, chunks), send(source, chunks)] == [30, 0]
+    sh(source, "cp -p part1/4 ../old; printf edit > part1/4; touch -r ../old part1/4")
+    assert send(source, chunks) < 15
+
+
+def test_young_files_are_read_again(source, chunks, monkeypatch):
+    monkeypatch.setattr(stat_cache, "RACY_NS", 3600 * 10**9)
+    sh(source, "touch -t 200101010000 * */*")
+    assert [send(source, chunks), send(source, chunks)] == [30, 30]
+
+
+def test_chunks_that_the_node_dropped_are_sent_again(source, chunks):
+    send(source, chunks)
+    chunks.drop((), 0)
+    assert send(source, chunks) == 30
+
+
+def test_a_damaged_cache_is_not_used(source, chunks):
+    send(source, chunks)
+    file = origins.state_directory() / "stat-cache" / origins.name_of(source.resolve()).hex()
+    file.write_bytes(file.read_bytes()[:-8] + bytes(8))
+    assert send(source, chunks) == 30
+
+
+def test_what_is_left_out_is_named_each_time(source, chunks):
+    sh(source, "rm part1/4; mkfifo part1/4")
+    told = []
+    for _ in range(2):
+        send(source, chunks, told.append)
+    assert told == ["part1/4 is a socket or a named pipe: left out"] * 2
+
+
+def test_any_edits(source, chunks):
+    draw = random.Random(1)
+    for _ in range(8):
+        scramble(source, draw, 5, any_link=True)
+        send(source, chunks)
+    root = files.send_repository(source, chunks, pytest.fail)
+    entries = Entries(root, chunks)
+    assert entries == {entry.path: entry for entry in files.entries_of(root, chunks)}
+    assert not any(path in entries for path in (b"\x01", b"part1/none", b"\xff\xff"))

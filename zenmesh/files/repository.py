@@ -1,0 +1,152 @@
+"""Writes a task's files as a new git repository, and takes what it can from the tree of an earlier task.
+
+No tree is repaired in place. The new one starts empty. A file or a whole directory moves into it only if it is
+untouched (`inventory.py`) and the new manifest has the very same. All else is written from the chunk store.
+Each page of the manifest has a git pack of its own, so `.git` never holds an object of an earlier task.
+"""
+
+from __future__ import annotations
+
+import heapq
+import os
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+from typing import NamedTuple
+
+from zenmesh._manifest import (
+    FILES,
+    Checkout,
+    Entry,
+    Kind,
+    Listing,
+    ManifestError,
+    hashes_of,
+    in_order,
+    order,
+    read_page,
+    read_root,
+    shown,
+)
+from zenmesh.files.disk import parent_of
+from zenmesh.files.git_writer import GitWriter, PackWriter
+from zenmesh.files.inventory import Inventory, Item
+from zenmesh.files.paths import in_git, parents
+from zenmesh.files.store import WRONG_SIZE, Caps, Chunks
+from zenmesh.files.unpacking import contents_in_order, write_tree
+
+
+class UsedTree(NamedTuple):
+    """The tree of an earlier task, after `prune`. It can be used once."""
+
+    directory: Path
+    inventory: Inventory
+
+
+class RepositoryWriter:
+    """Fills the empty directory `top`. Raises ManifestError and OSError."""
+
+    def __init__(self, top: int, store: Chunks, used: UsedTree | None = None) -> None:
+        self._top = top
+        self._store = store
+        self._source = os.fsencode(used.directory) + b"/" if used else b""
+        self._old = used.inventory if used else Inventory()
+        self._new = Inventory()
+        self._blob_contents = contents_in_order(store)
+        self._items: dict[bytes, Item] = {}  # in the order of the manifest
+
+    def write(self, root: bytes, checkout: Checkout, caps: Caps) -> Inventory:
+        """Write the files of `root`, with one commit that has them all."""
+        common, extra, _ = read_root(self._store.get(root)).listings
+        caps.check(common.entries + extra.entries, common.size + extra.size)
+        items = list(heapq.merge(self._read(common), self._read(extra), key=lambda item: order(item.entry)))
+        checked = in_order(item.entry for item in items)
+        self._items = {entry.path: item for entry, item in zip(checked, items, strict=True)}
+        with GitWriter(self._top, checkout) as git:
+            for page in self._new.pages:
+                self._place_pack(page)
+            self._compare()
+            contents = contents_in_order(self._store)
+            write_tree(self._top, self._outermost(), contents, written=self._note, moved=self._move)
+            files = [item for item in items if item.digest]
+            blobs = {item.entry.path: (item.entry.kind, item.digest) for item in files}
+            git.commit(blobs, {item.entry.path: item.index_stamp for item in files})
+        return self._new
+
+    def _read(self, listing: Listing) -> list[Item]:
+        items, size = list[Item](), 0
+        for page in hashes_of(listing.pages):
+            part = self._old.pages.get(page)
+            if part is None:
+                part = [Item(entry) for entry in read_page(self._store.get(page))]
+                if path := next(filter(in_git, (item.entry.path for item in part)), None):
+                    raise ManifestError(f"a repository travels without {shown(path)}")
+            self._new.pages[page] = part
+            items += part
+            size += sum([item.entry.size for item in part])
+            if len(items) > listing.entries or size > listing.size:
+                break
+        if (len(items), size) != (listing.entries, listing.size):
+            raise ManifestError(WRONG_SIZE)
+        return [item for item in items if item.entry.kind is not Kind.DELETED]
+
+    def _place_pack(self, page: bytes) -> None:
+        files = self._old.packs.get(page)
+        if not files or not all(file.untouched for file in files):
+            files = self._write_pack(page)
+        for file in files:
+            with parent_of(self._top, file.entry.path) as (parent, name):
+                if file.untouched:
+                    os.rename(self._source + file.entry.path, name, dst_dir_fd=parent)
+                file.note(os.lstat(name, dir_fd=parent))
+        self._new.packs[page] = files
+
+    def _write_pack(self, page: bytes) -> list[Item]:
+        with PackWriter(self._top, page.hex()[:40]) as pack:
+            for item in self._new.pages[page]:
+                entry = item.entry
+                if entry.kind is Kind.LINK:
+                    target = entry.target or entry.content
+                    item.digest = pack.add(len(target), [target])
+                elif entry.kind in FILES:
+                    item.digest = pack.add(entry.size, self._blob_contents(entry))
+        return [Item(Entry(path, Kind.FILE), digest) for path, digest in pack.files.items()]
+
+    def _compare(self) -> None:
+        """Leave `untouched` set on just those items that the used tree has as they must be."""
+        before, changed = _only_in(self._old, self._new), []
+        for path, item in _only_in(self._new, self._old).items():
+            old = before.pop(path, None)
+            if old is not None and old.untouched and _on_disk(old) == _on_disk(item):
+                item.stamp, item.index_stamp, item.untouched = old.stamp, old.index_stamp, True
+            else:
+                changed.append(path)
+        for directory in {path.rpartition(b"/")[0] for path in chain(changed, before)}:
+            for path in self._items.keys() & (directory, *parents(directory)):
+                self._items[path].untouched = False
+
+    def _outermost(self) -> Iterator[Entry]:
+        """Yield the entries, except those in a directory that moves as a whole."""
+        moving = b"/"
+        for path, item in self._items.items():
+            if not path.startswith(moving):
+                if item.untouched:
+                    moving = path + b"/"
+                yield item.entry
+
+    def _move(self, entry: Entry, parent: int, name: bytes) -> bool:
+        if untouched := self._items[entry.path].untouched:
+            os.rename(self._source + entry.path, name, dst_dir_fd=parent)
+        return untouched
+
+    def _note(self, entry: Entry, status: os.stat_result) -> None:
+        self._items[entry.path].note(status)
+
+
+def _only_in(one: Inventory, other: Inventory) -> dict[bytes, Item]:
+    items = chain.from_iterable(items for page, items in one.pages.items() if page not in other.pages)
+    return {item.entry.path: item for item in items if item.entry.kind is not Kind.DELETED}
+
+
+def _on_disk(item: Item) -> tuple[object, ...]:
+    return item.entry.kind, item.digest, item.entry.mode, item.entry.mtime_ns
