@@ -146,11 +146,11 @@ class Task:
 
         return changes(*self._roots(), self._session.chunks(), self._session.warn)
 
-    def diff(self) -> bytes:
-        """Return the agent's changes as a patch for `git apply`."""
+    def diff(self, *, limit: int | None = None) -> bytes:
+        """Return the agent's changes as a patch for `git apply`, or only its first `limit` bytes."""
         from zenmesh.files import diff
 
-        return diff(*self._roots(), self._session.chunks(), self._session.warn)
+        return diff(*self._roots(), self._session.chunks(), self._session.warn, limit)
 
     def apply(self, directory: StrPath | None = None) -> list[Change]:
         """Merge the agent's changes into the directory that was sent, or into `directory`: all or nothing.

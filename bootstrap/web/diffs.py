@@ -35,7 +35,7 @@ def diff(node: Client, body: bytes) -> Diff:
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise UsageError(f'{OPERATION} takes {{"task": ID}}: {error}') from None
     warnings: list[str] = []
-    patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff()
+    patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff(limit=MAX_DIFF + 1)
     whole_lines = patch[: patch.rfind(b"\n", 0, MAX_DIFF) + 1]
     return {
         "diff": whole_lines.decode(errors="replace"),

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 from typing import Literal
 
-from zenmesh._manifest import GIB, Checkout, Entry, Kind, read_root
+from zenmesh._manifest import GIB, MIB, Checkout, Entry, Kind, read_root
 from zenmesh.files import git
 from zenmesh.files.disk import opened
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
@@ -20,6 +20,7 @@ from zenmesh.files.paths import IGNORE_FILE, LEADS_OUT, file_name, in_git, is_gi
 from zenmesh.files.store import Chunks, Contents, Entries, deleted, entries_of, listed
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
+_BATCH = 4 * MIB  # the same, when only the start of a diff is wanted
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,14 +116,37 @@ class Patch:
         """Return the paths of all files and links that the sender had."""
         return filter(self.base, dict.fromkeys((*self._before, *self._local)))
 
-    def diff(self) -> bytes:
-        """Return the patch as `git apply` takes it, with paths from the top of the repository."""
+    def diff(self, limit: int | None = None) -> bytes:
+        """Return the patch as `git apply` takes it, with paths from the top of the repository.
+
+        With `limit`, return only so many bytes. Git makes no diff of the files far behind them.
+        """
         if _size(self.edits) > MAX_DIFF:
             raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB, too much for a diff: use --out")
         # `git apply` refuses a directory in the place of a link that the same patch renames.
         links = {path for path, edit in self.edits.items() if edit.base and edit.base.kind is Kind.LINK}
         plain = any(not links.isdisjoint(parents(path)) for path in self.edits)
-        return _compare(self.edits, self.prefix, "--patch", "--binary", "--no-renames" if plain else "--find-renames")
+        options = "--patch", "--binary", "--no-renames" if plain else "--find-renames"
+        if limit is None:
+            return _compare(self.edits, self.prefix, *options)
+        patch = b""
+        for batch in self._batches():
+            patch += _compare(batch, self.prefix, *options, limit=limit - len(patch))
+            if len(patch) >= limit:
+                break
+        return patch
+
+    def _batches(self) -> Iterator[dict[bytes, Edit]]:
+        """Yield the edits in parts. The two sides of a rename stay together."""
+        moved, batch, size = set(self.renames.values()), dict[bytes, Edit](), 0
+        for path in (path for path in self.edits if path not in moved):
+            sides = {one: self.edits[one] for one in (path, self.renames.get(path, path))}
+            if batch and size + _size(sides) > _BATCH:
+                yield batch
+                batch, size = {}, 0
+            batch |= sides
+            size += _size(sides)
+        yield batch
 
     @cached_property
     def renames(self) -> dict[bytes, bytes]:
@@ -146,10 +170,10 @@ class Patch:
         return found
 
 
-def diff(sent: bytes, result: bytes, store: Chunks, tell: Tell) -> bytes:
+def diff(sent: bytes, result: bytes, store: Chunks, tell: Tell, limit: int | None = None) -> bytes:
     """Return a task's change as a patch for `git apply`, with renames, modes and binaries. Raises DirectoryError."""
     with Report(tell) as report, explained():
-        return Patch(sent, result, store, report).diff()
+        return Patch(sent, result, store, report).diff(limit)
 
 
 def changes(sent: bytes, result: bytes, store: Chunks, tell: Tell) -> list[Change]:
@@ -187,7 +211,7 @@ def _changed(before: Mapping[bytes, Entry], result: bytes, store: Chunks) -> dic
     return after
 
 
-def _compare(edits: dict[bytes, Edit], prefix: bytes, *options: str) -> bytes:
+def _compare(edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int | None = None) -> bytes:
     """Let git compare both sides, as objects in a scratch repository. No file gets a name that the agent chose."""
     sides = [(path, edit.base) for path, edit in edits.items()], [(path, edit.result) for path, edit in edits.items()]
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
@@ -198,4 +222,6 @@ def _compare(edits: dict[bytes, Edit], prefix: bytes, *options: str) -> bytes:
                     prefix + path: (blob.kind, writer.add(blob.size, blob.pieces())) for path, blob in side if blob
                 }
                 trees.append(writer.add_tree(blobs).hex())
-        return git.run(Path(scratch), "diff-tree", "-r", *options, *trees, scratch=True).stdout
+        git.run(Path(scratch), "diff-tree", "-r", "--output=output", *options, *trees, scratch=True)
+        with Path(scratch, "output").open("rb") as output:
+            return output.read(limit)

@@ -248,3 +248,13 @@ def test_out_tells_deletions_links_and_git_data(loan, tmp_path):
     told = []
     files.download(loan.result, loan.store, tmp_path / "two", told.append)
     assert [line.split()[0] for line in told if "Warning" in line] == [".git", "bare/HEAD"]
+
+
+def test_the_start_of_a_diff_needs_only_the_first_files(loan, monkeypatch):
+    monkeypatch.setattr("zenmesh.files.patch._BATCH", 1)
+    write(loan.directory, {"zeros": ""})
+    loan.turn("echo more >> app.py; mv old.py b.py; head -c 300000 /dev/zero > zeros")
+    whole = loan.diff()
+    assert files.diff(loan.sent, loan.result, loan.store, pytest.fail, len(whole) + 1) == whole
+    del loan.store.chunks[loan.store.put(bytes(300000))]
+    assert files.diff(loan.sent, loan.result, loan.store, pytest.fail, 200) == whole[:200]
