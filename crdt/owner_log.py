@@ -23,6 +23,8 @@ from crdt.trie import Trie
 from wire.errors import BadSignature, Offence, ProtocolViolation
 from wire.ids import ZERO_DIGEST, Digest
 
+_BATCH_OVERHEAD, _OP_OVERHEAD = 600, 140  # bytes of the Python objects that hold a retained batch
+
 
 class Flag(IntEnum):
     """Whether a log can still grow."""
@@ -38,9 +40,10 @@ class Limits:
 
     entries_per_owner: int = 10_000
     bytes_per_owner: int = 4 * 1024 * 1024
-    retained_bytes: int = 4 * 1024 * 1024
+    retained_bytes: int = 3 * 1024 * 1024  # of memory for recent batches, of all logs together
     owners: int = 4096  # logs, of all swarms together
     terms: int = 64  # logs that a swarm may have in any case, however many others have
+    future_ms: int = 5_000  # ignored; earlier releases had it
 
 
 Undo = Mapping[bytes, bytes | None]  # path to the entry that stood there before
@@ -54,6 +57,12 @@ class Retained:
     undo: Undo
     head: Head
 
+    @property
+    def size(self) -> int:
+        """About how much memory it takes. For a small batch this is three times its length."""
+        overhead = _BATCH_OVERHEAD + _OP_OVERHEAD * len(self.undo)
+        return len(self.raw) + len(self.head.envelope) + _size(self.undo) + overhead
+
 
 class OwnerLog:
     """The log of one author. Signatures are checked by the replica; here, everything else."""
@@ -66,10 +75,10 @@ class OwnerLog:
         self.entries: dict[bytes, bytes] = {}
         self.trie = Trie()
         self.size = 0  # bytes of all entries
+        self.retained_bytes = 0  # of memory; the replica keeps the sum within its limit
         self._limits = limits
         self._base: Head | None = None  # the head before the first retained batch
         self._retained: deque[Retained] = deque()
-        self._retained_bytes = 0
         self._keys: dict[str, SortedKeys] = {}  # of the collections that were listed
 
     # reading
@@ -91,10 +100,6 @@ class OwnerLog:
     def first_retained(self) -> int:
         """The sequence number of the oldest batch still kept (seq + 1 when none is)."""
         return self.seq - len(self._retained) + 1
-
-    @property
-    def retained_bytes(self) -> int:
-        return self._retained_bytes
 
     @property
     def crowded(self) -> bool:
@@ -152,8 +157,7 @@ class OwnerLog:
             raise BadSignature("a batch that signs another state root than its ops lead to", Offence.ROOT)
         self.head = batch.signed.head
         self._retained.append(Retained(batch.raw, undo, self.head))
-        self._retained_bytes += len(batch.raw)
-        self.forget(self._limits.retained_bytes)
+        self.retained_bytes += self._retained[-1].size
 
     def cut_at(self, seq: int, flag: Flag) -> bool:
         """Rewind to the state after batch `seq` and stay there. False when that state is not known any more.
@@ -163,7 +167,7 @@ class OwnerLog:
         self.flag, self.cut = flag, seq
         while self._retained and self.seq > seq:
             last = self._retained.pop()
-            self._retained_bytes -= len(last.raw)
+            self.retained_bytes -= last.size
             self._put(last.undo)
             self.head = self._retained[-1].head if self._retained else self._base
         if seq == 0:
@@ -187,13 +191,13 @@ class OwnerLog:
         self.entries, self.trie, self._keys = entries, trie, {}
         self.size = sum(map(len, entries.values()))
         self._retained.clear()
-        self._retained_bytes = 0
+        self.retained_bytes = 0
 
     def forget(self, keep_bytes: int, acked: int = 0) -> None:
         """Drop the oldest retained batches: those up to `acked`, and those over `keep_bytes` in all."""
-        while self._retained and (self._retained_bytes > keep_bytes or self.first_retained <= acked):
+        while self._retained and (self.retained_bytes > keep_bytes or self.first_retained <= acked):
             first = self._retained.popleft()
-            self._retained_bytes -= len(first.raw)
+            self.retained_bytes -= first.size
             self._base = first.head
 
     # changing entries

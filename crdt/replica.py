@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from operator import attrgetter
 from typing import NamedTuple, Protocol
 
 from crdt import batch as batches
@@ -25,6 +26,8 @@ from crdt.shared import Shared
 from wire import keys
 from wire.errors import Offence, ProposalTooLarge, ProtocolViolation
 from wire.ids import Digest, FederationId, PublicKey, SwarmId, sha256, tagged_hash
+
+_RETAINED = attrgetter("retained_bytes")
 
 
 class KeyRing(Protocol):
@@ -126,16 +129,26 @@ class Replica(Namespace):
             state_root=root,
         )
         raw = batches.build(header, encoded, key)
-        log.apply(batches.parse(raw))
-        self.shared.follow(log, raw_ops)
-        self.logs[author] = log
-        self._changed(author)
+        self._append(log, batches.parse(raw))
         return raw
+
+    def _append(self, log: OwnerLog, batch: Batch) -> None:
+        log.apply(batch)
+        self.shared.follow(log, batch.ops)
+        self.logs[log.author] = log
+        self._changed(log.author)
+        self._trim_retained()
+
+    def _trim_retained(self) -> None:
+        """The log that retains most forgets first, so a busy writer cannot push out the batches of a quiet one."""
+        while sum(map(_RETAINED, self.logs.values())) > self.limits.retained_bytes:
+            largest = max(self.logs.values(), key=_RETAINED)
+            largest.forget(largest.retained_bytes - 1)
 
     # receiving
 
-    def receive(self, raw: bytes) -> Receipt:
-        """Verify a batch and apply it when it is the next of its log.
+    def receive(self, raw: bytes, wall_ms: int = 0) -> Receipt:
+        """Verify a batch and apply it when it is the next of its log. `wall_ms` is ignored; earlier releases had it.
 
         Raises:
             RemoteError: forged, malformed, or breaking a rule of its author; nothing changed.
@@ -154,11 +167,7 @@ class Replica(Namespace):
         status = self._obstacle(log, batch, held)
         if status is not None:
             return Receipt(status, author, seq)
-        log = log or self.room_for(author)
-        log.apply(batch)
-        self.shared.follow(log, batch.ops)
-        self.logs[author] = log
-        self._changed(author)
+        self._append(log or self.room_for(author), batch)
         self.enforce_cut(author)
         return Receipt(ReceiptStatus.APPLIED, author, seq)
 

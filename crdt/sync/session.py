@@ -131,8 +131,8 @@ class SyncSession:
             return pack(Bye(nonce=self._nonce))
         return message
 
-    def receive_message(self, code: int, payload: bytes) -> list[SyncEvent]:
-        """Take one message of the peer; what is to be persisted because of it.
+    def receive_message(self, code: int, payload: bytes, wall_ms: int = 0) -> list[SyncEvent]:
+        """Take one message of the peer, and return what to persist. `wall_ms` is ignored; earlier releases had it.
 
         Raises:
             RemoteError: the peer lied or broke the protocol. The replica holds nothing unverified; drop the session.

@@ -176,6 +176,6 @@ class NodeConfig:
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction
     archive_bytes: int = 4096 * 1024 * 1024  # of ended tasks
     archive_days: int = 90
-    retain_bytes: int = 4 * 1024 * 1024  # of one owner's recent batches, for laggards
+    retain_bytes: int = 4 * 1024 * 1024  # ignored; `crdt.owner_log.Limits.retained_bytes` is the limit
     max_pending_joins: int = 64
     max_pending_ops: int = 4096

@@ -234,7 +234,7 @@ def check(replica: Replica) -> None:
         assert log.trie.root == trie_of(log.entries).root
         assert len(log.trie) == len(log.entries)
         assert log.size == sum(map(len, log.entries.values()))
-        assert log.retained_bytes == sum(map(len, log.batches_from(log.first_retained)))
+        assert log.retained_bytes == sum(retained.size for retained in log._retained)
         if log.head is not None and not log.stranded:
             assert log.trie.root == log.head.root
 
