@@ -37,6 +37,10 @@ STUBBED: Mapping[str, str] = {
     "dns": "names in addresses: resolved before libp2p sees them",
     "fastecdsa": "ECDSA keys, key exchange of secio",
     "httpx": "certificates from ACME servers",
+    "libp2p.kad_dht": "the distributed hash table; brings Bitswap and IPNS",
+    "libp2p.peer.persistent": "persistent peer stores",
+    "libp2p.security.tls": "TLS",
+    "libp2p.transport.websocket": "the WebSocket transport",
     "miniupnpc": "UPnP port mapping",
     "prometheus_client": "metrics of libp2p",
     "psutil": "memory limits and health checks of the resource manager; wildcard listen addresses",
@@ -50,11 +54,16 @@ STUBBED: Mapping[str, str] = {
 INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver"})
 
 
+def _stubbed_package(name: str) -> str:
+    """The package in `STUBBED` that a dotted name belongs to; empty if there is none."""
+    return next((package for package in STUBBED if f"{name}.".startswith(f"{package}.")), "")
+
+
 class StubUsed(Exception):
     """A feature of libp2p was reached whose dependency is not loaded in this process."""
 
     def __init__(self, name: str) -> None:
-        package = name.partition(".")[0]
+        package = _stubbed_package(name)
         super().__init__(f"{name} is not loaded in this process ({STUBBED[package]}); {OFF_SWITCH}=1 loads it")
 
 
@@ -65,7 +74,7 @@ class _HollowClass(type):
         return _hollow_class(f"{cls.__module__}.{cls.__qualname__}", name)
 
     def __call__(cls, *args: object, **kwargs: object) -> object:
-        hollow = next(base for base in cls.__mro__ if base.__module__.partition(".")[0] in STUBBED)
+        hollow = next(base for base in cls.__mro__ if _stubbed_package(base.__module__))
         name = f"{hollow.__module__}.{hollow.__qualname__}"
         if name not in INERT:
             raise StubUsed(name)
@@ -93,8 +102,8 @@ class _StubFinder(MetaPathFinder, Loader):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        package = fullname.partition(".")[0]
-        if package not in STUBBED or (package != fullname and not isinstance(sys.modules[package], _HollowModule)):
+        package = _stubbed_package(fullname)
+        if not package or (package != fullname and not isinstance(sys.modules[package], _HollowModule)):
             return None
         return ModuleSpec(fullname, self, is_package=True)
 
@@ -116,6 +125,9 @@ def third_party_stubs() -> Iterator[None]:
         sys.meta_path.remove(finder)
         for name in [name for name, module in sys.modules.items() if isinstance(module, _HollowModule)]:
             del sys.modules[name]
+            parent, _, child = name.rpartition(".")
+            if parent and name in STUBBED:
+                delattr(sys.modules[parent], child)  # or `from parent import child` would find the hollow one
 
 
 def import_libp2p_lean() -> bool:

@@ -71,11 +71,11 @@ def child_environment() -> dict[str, str]:
 
 
 def test_nothing_stubbed_is_loaded_and_no_trace_of_the_stubs_is_left() -> None:
-    heavy = [*STUBBED, *BROUGHT_ALONG]
+    heavy = tuple(f"{name}." for name in (*STUBBED, *BROUGHT_ALONG))
     script = f"""
 lean = import_libp2p_lean()
 import libp2p.pubsub.gossipsub, libp2p.transport.tcp.tcp, libp2p.rcmgr.manager
-loaded = [name for name in sys.modules if name.partition(".")[0] in {heavy}]
+loaded = [name for name in sys.modules if (name + ".").startswith({heavy})]
 finders = [type(finder).__module__ for finder in sys.meta_path if type(finder).__module__.startswith("mesh")]
 print(json.dumps([lean, loaded, finders]))
 """
@@ -106,6 +106,8 @@ def test_with_libp2p_there_already_nothing_happens() -> None:
 def test_later_imports_get_the_real_packages() -> None:
     script = f"""
 import_libp2p_lean()
+from libp2p import kad_dht
+assert kad_dht.__spec__.origin
 import importlib
 hollow = [name for name in {list(STUBBED)} if importlib.import_module(name).__spec__.origin is None]
 import sqlite3, dns.message, prometheus_client
