@@ -10,7 +10,8 @@ items a message of theirs can have.
 
 from __future__ import annotations
 
-from functools import cache
+from collections.abc import Iterable
+from functools import cache, lru_cache
 from typing import Any, NoReturn, TypeVar
 
 import cbor2
@@ -18,6 +19,7 @@ import msgspec
 from msgspec import inspect
 
 from wire.errors import DecodeError, Offence
+from wire.memo import SMALL
 from wire.scan import scan
 
 MAX_DEPTH = 16
@@ -26,12 +28,14 @@ LATER_FIELDS = 16  # that a later version may append to a message
 DEFAULT_LIMIT = 4 * 1024 * 1024  # bytes: one frame
 
 _ANY_NUMBER = 1 << 32
+_RECENT = 64  # decoded messages
 
 StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 64) - 1
 _ATOMS = frozenset((bytes, str, bool, type(None)))
 _ARRAYS = (list, tuple)
+_SCALARS = (inspect.IntType, inspect.BytesType, inspect.StrType, inspect.BoolType, inspect.NoneType, inspect.EnumType)
 
 
 def _no_tag(*_args: object) -> NoReturn:
@@ -50,7 +54,7 @@ def encode(value: object) -> bytes:
     Raises:
         AssertionError: a float or another type: our own mistake, since only our own values are encoded.
     """
-    assert _is_plain(value), "only ints of 64 bits, bytes, text, bool, None, lists and text-keyed dicts are encoded"
+    assert _are_plain((value,)), "only ints of 64 bits, bytes, text, bool, None, lists and text-keyed dicts"
     return cbor2.dumps(value, canonical=True)
 
 
@@ -91,10 +95,36 @@ def decode(data: bytes, limit: int = DEFAULT_LIMIT, items: int = MAX_ITEMS) -> o
 def decode_as(data: bytes, kind: type[StructT], limit: int = DEFAULT_LIMIT) -> StructT:
     """`data` as a typed message of class `kind`.
 
+    Small immutable messages are remembered for a short while: several services read each vote, block and certificate.
+
     Raises:
         DecodeError: as `decode`, or the value does not fit the fields of `kind`.
     """
+    if len(data) <= min(limit, SMALL) and type(data) is bytes and _is_immutable(kind):
+        recent: StructT = _decode_recent(data, kind)
+        return recent
     return convert(decode(data, limit, most_items(kind)), kind)
+
+
+@lru_cache(maxsize=_RECENT)
+def _decode_recent(data: bytes, kind: type[msgspec.Struct]) -> Any:
+    return convert(decode(data, SMALL, most_items(kind)), kind)
+
+
+@cache
+def _is_immutable(kind: type[msgspec.Struct]) -> bool:
+    return _immutable(inspect.type_info(kind))
+
+
+def _immutable(kind: inspect.Type) -> bool:
+    match kind:
+        case inspect.StructType():
+            return kind.cls.__struct_config__.frozen and all(_immutable(field.type) for field in kind.fields)
+        case inspect.TupleType(item_types=parts) | inspect.UnionType(types=parts):
+            return all(map(_immutable, parts))
+        case inspect.VarTupleType():
+            return _immutable(kind.item_type)
+    return isinstance(kind, _SCALARS)
 
 
 @cache
@@ -129,21 +159,17 @@ def convert(value: object, kind: type[StructT]) -> StructT:
         raise DecodeError(f"not a {kind.__name__}: {error}") from error
 
 
-def _is_plain(value: object) -> bool:
-    """True iff `value` is made of nothing but the types that this codec speaks. Level by level: most items are atoms,
-    and those of a whole level are told from the rest at once."""
-    level = [value]
-    while level:
-        rest = [item for item in level if type(item) not in _ATOMS]
-        level = []
-        for item in rest:
-            if isinstance(item, int):  # an enum's, too
-                if not _INT_MIN <= item <= _INT_MAX:
-                    return False
-            elif isinstance(item, _ARRAYS):
-                level += item
-            elif isinstance(item, dict) and all(type(key) is str for key in item):
-                level += item.values()
-            else:
-                return False
+def _are_plain(items: Iterable[Any]) -> bool:
+    """Return True if the items are made only of the types that this codec speaks."""
+    for item in items:
+        if type(item) in _ATOMS:
+            continue
+        if isinstance(item, int):  # an enum's, too
+            plain = _INT_MIN <= item <= _INT_MAX
+        elif isinstance(item, _ARRAYS):
+            plain = _are_plain(item)
+        else:
+            plain = isinstance(item, dict) and set(map(type, item)) <= {str} and _are_plain(item.values())
+        if not plain:
+            return False
     return True

@@ -31,7 +31,7 @@ MAX_CODE = 1 << 16
 
 _PLAIN, _ZSTD = b"\0", b"\1"
 _PAIR = b"\x82"  # the head of a CBOR array of two
-_VALUE_SIZES = {24: 1, 25: 2, 26: 4}  # what the low bits of a head say of the bytes behind it (RFC 8949 §3)
+_VALUE_SIZES = {25: 2, 26: 4}  # what the low bits of a head say of the bytes behind it (RFC 8949 §3)
 
 
 def pack_message(code: int, payload: bytes) -> bytes:
@@ -69,6 +69,8 @@ def code_of(message: bytes) -> int:
 def _value(message: bytes | memoryview, at: int) -> tuple[int, int]:
     """The value in the CBOR head at `at`, and where what follows it begins; raises IndexError behind the end."""
     value = message[at] & 31
+    if value == 24:
+        return message[at + 1], at + 2
     size = _VALUE_SIZES.get(value)
     if size is None:
         return value, at + 1

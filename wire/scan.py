@@ -16,6 +16,7 @@ _SHORT = 24  # what is less stands in the first byte of a head
 _MANY_BYTES = 0x58  # the first byte of 24 to 255 bytes
 _WIDTHS = {24: 1, 25: 2, 26: 4, 27: 8}  # what the low bits of a head say of the bytes behind it
 _LEAST = {1: _SHORT, 2: 1 << 8, 4: 1 << 16, 8: 1 << 32}  # what is less has a shorter head
+_LEAST_HEADS = {lead: bytes([lead]) + _LEAST[width].to_bytes(width, "big") for lead, width in _WIDTHS.items()}
 
 
 def _stride(lead: int) -> int:
@@ -59,6 +60,9 @@ class _Scanner:
                 at += stride
             elif lead == _MANY_BYTES and data[at + 1] >= _SHORT:  # hashes, keys, signatures
                 at += 2 + data[at + 1]
+            elif lead in _WIDTHS:  # an unsigned integer; heads of one width compare as their values do
+                end = at + 1 + _WIDTHS[lead]
+                at = end if data[at:end] >= _LEAST_HEADS[lead] else self._value(lead, at, depth)
             else:
                 at = self._value(lead, at, depth)
         return at
@@ -72,13 +76,13 @@ class _Scanner:
             at += 1
         else:
             value, at = self._argument(value, at)
-        if major in (_BYTES, _TEXT):
-            return at + value
         if major < _BYTES:
             if major == _NEGATIVE and value >> 63:
                 raise DecodeError("an integer below -2^63")
             return at
-        if major not in (_ARRAY, _MAP):
+        if major < _ARRAY:
+            return at + value
+        if major > _MAP:
             raise DecodeError("a float, undefined or simple value")
         if depth == self._depth:
             raise DecodeError(f"CBOR nested deeper than {depth}")
