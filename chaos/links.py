@@ -177,11 +177,12 @@ class Links:
         )
         world.trace.content(message)
         nobody = other.process is None and other.name not in connection.standing  # its machine is off
-        if nobody or not connection.whole or not connection.ways[name].open:
+        lost, held = nobody or not connection.whole, not connection.ways[name].open
+        if lost or held:
             connection.disturbed = world.now
-        if nobody or not connection.whole:
+        if lost:
             world.trace.note(world.now, name, Kind.LOST, number, "nobody is there any more")
-        elif not connection.ways[name].open:
+        elif held:
             self._hold(host, connection, channel, message, number)
         elif other.name not in connection.standing:
             self._broken(host, connection, "the other side knows of no such connection")

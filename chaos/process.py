@@ -244,7 +244,9 @@ class Process:
             self._ended_by(end)
         if self.host.process is self:
             self.world.watch(self, event)
-            self._wake_by(self.node.next_deadline())
+            deadline = self.node.next_deadline()
+            if deadline != self._deadline or self._wake_at is None or self._wake_at <= self.world.now:
+                self._wake_by(deadline)
 
     def _tell_wall(self) -> None:
         """Show the node its wall clock, when that is not where the node thinks that it is."""
@@ -306,8 +308,8 @@ class Process:
     def _release(self, effect: Effect) -> None:
         world, host = self.world, self.host
         match effect:
-            case Send(peer=peer, channel=channel, message=message):
-                world.links.send(host, peer, channel, message)
+            case Send():
+                world.links.send(host, effect.peer, effect.channel, effect.message)
             case Trace(record=record):
                 detail = " ".join(f"{name}={value}" for name, value in record.fields.items())
                 world.trace.note(world.now, host.name, Kind.NODE, record.kind.value, detail)

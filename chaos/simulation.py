@@ -51,7 +51,7 @@ class Simulation:
     def at(self, time: int, action: Callable[[], None]) -> None:
         """Let something happen at a time (not in the past)."""
         self._numbers += 1
-        self._agenda.add((max(time, self.now), self._numbers, action))
+        self._agenda.add((time if time > self.now else self.now, self._numbers, action))
 
     def later(self, delay: int, action: Callable[[], None]) -> None:
         """Let something happen after a while."""

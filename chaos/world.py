@@ -40,6 +40,7 @@ from wire.rng import Rng
 from wire.types import MessageType
 
 SECOND = 1_000_000
+_TASK = MessageType.TASK.value
 BOOTSTRAPS = 3  # addresses that each host is told of
 
 
@@ -221,8 +222,8 @@ class World(Simulation):
     def watch(self, process: Running, event: InEvent) -> None:
         """Tell the observers of a step; who was late starts once a chain names it."""
         chain = process.node.context.chain
-        process.host.height = chain.height
-        if chain.height > self.ledger.height and not process.host.byzantine:
+        height = process.host.height = chain.height
+        if height > self.ledger.height and not process.host.byzantine:
             self.ledger.follow(chain)
         for name in self.scenario.late:  # whoever made the ledger follow: a checker may have been quicker
             if self.hosts[name].boots == 0:
@@ -237,7 +238,7 @@ class World(Simulation):
 
     def release(self, process: Running, effect: Effect) -> None:
         """Tell the observers of an effect."""
-        if isinstance(effect, Send) and code_of(effect.message) == MessageType.TASK:
+        if type(effect) is Send and code_of(effect.message) == _TASK:
             self.recent_tasks.append((process.host, effect))
         for observer in self.observers:
             observer.releasing(self, process, effect)

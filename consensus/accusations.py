@@ -70,8 +70,8 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
 
 def confirmed(accused: SwarmId, accusers: Iterable[SwarmId], voters: ValidatorSet) -> bool:
     """Whether these weigh more than half of all but the accused."""
-    against = voters.weight(swarm for swarm in accusers if swarm != accused)
-    return 2 * against > voters.total - voters.weight([accused])
+    own = voters.weight([accused])
+    return 2 * (voters.weight([accused, *accusers]) - own) > voters.total - own
 
 
 def open_certificate(

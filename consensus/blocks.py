@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
+from functools import lru_cache
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -336,6 +337,14 @@ def open_certificate(
     Raises:
         RemoteError: malformed, a bitmap that does not fit, or a bad signature.
     """
+    core, signers = _open_certificate(raw, tuple(validators), federation, verify, content)
+    return core, list(signers)
+
+
+@lru_cache(maxsize=8)  # a certificate is opened when it arrives, and again when its block is appended
+def _open_certificate(
+    raw: bytes, validators: tuple[PublicKey, ...], federation: bytes, verify: keys.Verify, content: ContentType
+) -> tuple[Core, Sequence[int]]:
     cert = cbor.decode_as(raw, Certificate, MAX_CERTIFICATE)
     core = cbor.decode_as(cert.core, Core)
     if core.federation != federation:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import accumulate, islice
+from itertools import accumulate, islice, repeat
 from operator import sub
 
 from consensus.blocks import Core, make_certificate, open_certificate
@@ -60,6 +60,10 @@ class ValidatorSet:
     def _positions(self) -> dict[SwarmId, int]:
         return {validator.swarm: position for position, validator in enumerate(self.validators)}
 
+    @cached_property
+    def _weights(self) -> dict[SwarmId, int]:
+        return {validator.swarm: validator.weight for validator in self.validators}
+
     def position(self, swarm: SwarmId) -> int | None:
         """Where a swarm stands in the order; None for one that does not vote."""
         return self._positions.get(swarm)
@@ -78,8 +82,7 @@ class ValidatorSet:
 
     def weight(self, swarms: Iterable[SwarmId]) -> int:
         """What these weigh together; who does not vote weighs nothing."""
-        positions = {self.position(swarm) for swarm in swarms}
-        return sum(self.validators[position].weight for position in positions if position is not None)
+        return sum(map(self._weights.get, dict.fromkeys(swarms), repeat(0)))
 
     def is_quorum(self, swarms: Iterable[SwarmId]) -> bool:
         """They decide."""

@@ -68,7 +68,8 @@ class Panel:
         context, look = process.node.context, self._looks.of(process)
         for checker in self._stepped[world.scenario.govern]:
             if look.steps % checker.every == 0:
-                self._judge(world, process.host.name, checker, checker.stepped(world, process, event))
+                for what in checker.stepped(world, process, event):
+                    self._broken(world, process.host.name, checker.name, what)
         look.steps += 1
         if look.chain != context.chain.head_hash:
             look.chain = context.chain.head_hash

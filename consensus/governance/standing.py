@@ -72,6 +72,9 @@ class Policy:
     positions: tuple[tuple[bytes, int, int], ...] = ()  # swarm, term, batch: up to where its shared writes count
 
 
+_NO_LIMITS = Policy()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Directive:
     """A decided allocation or pre-emption, for the swarms that it concerns to carry out."""
@@ -147,7 +150,7 @@ class Standing:
 
     def policy_of(self, swarm: SwarmId) -> Policy:
         """What holds for a swarm: its own policy, else the one for all, else no limit."""
-        return self.policies.get(swarm) or self.policies.get(None) or Policy()
+        return self.policies.get(swarm) or self.policies.get(None) or _NO_LIMITS
 
     def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
         """The last (term, batch) of a swarm's log whose shared writes count; None if it may write.
@@ -185,7 +188,8 @@ class Standing:
 
     def voted(self, proposal: ProposalId, voter: SwarmId, choice: Choice) -> Standing:
         entry = self.open[proposal]
-        return self.proposed(replace(entry, ballots={**entry.ballots, voter: choice}))
+        ballots = {**entry.ballots, voter: choice}
+        return self.proposed(OpenProposal(proposal=entry.proposal, height=entry.height, ballots=ballots))
 
     def closed(self, outcome: Outcome) -> Standing:
         """A proposal is decided: it is open no more."""

@@ -129,7 +129,7 @@ class Context:
         """How much further than it may the end of a log is ahead of our clock, by what the log says of its own; 0 for
         one that is not."""
         head = self.replica.head(author)
-        if head is None or head.hlc <= _until(self.wall_ms(now)):  # as a rule
+        if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # as a rule
             return 0
         made = made_at(head.hlc, self.replica.shared.mends(author))
         return max(0, hlc_wall_ms(made) - hlc_wall_ms(self.latest_stamp(now)))

@@ -144,7 +144,18 @@ def quorate(context: Context, now: Instant) -> bool:
     voters = context.chain.validators()
     if context.chain.governed and voters.position(context.me.swarm) is not None and _mute(context, context.me.swarm):
         return False
-    return voters.is_quorum([v.swarm for v in voters.validators if in_reach(context, v.swarm, now)])
+    return voters.is_quorum(_all_in_reach(context, now))
+
+
+def _all_in_reach(context: Context, now: Instant) -> list[SwarmId]:
+    """The swarms for which `in_reach` holds, in one pass: every ping asks."""
+    lately = now - context.config.profile.contact_window
+    others = [
+        link.swarm
+        for link in context.links.members()
+        if link.queen and link.swarm and (link.resting or link.answered >= lately or now < link.presumed_until)
+    ]
+    return [context.me.swarm, *others]
 
 
 def _mute(context: Context, swarm: SwarmId) -> str:

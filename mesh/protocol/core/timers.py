@@ -62,9 +62,12 @@ class Timers:
 
     def next_deadline(self) -> Instant | None:
         """When the next timer is due."""
-        while self._heap and not self._is_live(self._heap[0]):
+        while self._heap:
+            at, number, key = self._heap[0]
+            if (live := self._live.get(key)) is not None and live[0] == number:
+                return at
             heapq.heappop(self._heap)
-        return self._heap[0][0] if self._heap else None
+        return None
 
     def due(self, now: Instant) -> Iterator[Call]:
         """Take the timers that are due by `now`, in the order of time, and those that are set meanwhile."""

@@ -321,6 +321,8 @@ class Detector(Service):
         """
         if not self._probes.watched(swarm, now):
             return
+        if case.failed_at is not None and now < case.failed_at + self._context.config.suspend_after:
+            return
         wall_ms = self._context.chain_ms(now)
         against = case.against(voters, wall_ms)
         if not confirmed(swarm, against, voters):

@@ -91,7 +91,10 @@ class ReplicaDriver(Service):
         return {ClockSet: lambda notice, now, out: self._tick(now, out)}
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        self.allow(self._context.signing, now, out)
+        context = self._context
+        votes = context.signing and self._signing and not context.abstains
+        if not votes or self._remembered is not False or self._own_log.forgetful:
+            self.allow(context.signing, now, out)
 
     def status(self, now: Instant) -> Mapping[str, object]:
         context, replica = self._context, self.replica

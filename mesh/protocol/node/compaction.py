@@ -35,6 +35,10 @@ class Compaction(Service):
         self._context = context
         self._services = services
         self._written = 0
+        self._grew = True  # the chain may have a new checkpoint
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self._grew = True
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {
@@ -49,9 +53,11 @@ class Compaction(Service):
         """Account for the records of this step; compact when it is time."""
         if not out.effects:
             return
-        self._save_checkpoint(out)
+        if self._grew:
+            self._grew = False
+            self._save_checkpoint(out)
         for effect in out.effects:
-            if isinstance(effect, Persist):
+            if type(effect) is Persist:
                 self._written += len(effect.body)
         if self._written >= self._context.config.compact_bytes:
             self._compact(dict(self._context.replica.dirty), out)

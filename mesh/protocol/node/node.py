@@ -46,6 +46,7 @@ class Node:
         self.context = context
         self.services = Services(services)
         self._dispatch = Dispatch(context, self.services)
+        self._end_steps = [service.end_step for service in self.services.finishing]
         self._latest: Instant = context.started
 
     @property
@@ -111,8 +112,8 @@ class Node:
     def _finish(self, now: Instant, out: Outbox) -> list[Effect]:
         self._latest = now
         self._deliver(now, out)
-        for service in self.services.finishing:
-            service.end_step(now, out)
+        for end_step in self._end_steps:
+            end_step(now, out)
             if out.grew or out.notices:
                 self._deliver(now, out)
         return out.effects

@@ -151,7 +151,8 @@ class OwnLogCheck(Service):
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         """Any step may have brought an answer, a part of our log, or the proof of a fork."""
-        self._refit(out)
+        if self._beyond:
+            self._refit(out)
         log = self._context.replica.logs.get(self._context.me.author)
         if log is not None and log.flag is Flag.FORKED:
             self._conflict = "two different records of this swarm's log are signed for one place"
