@@ -40,8 +40,9 @@ from wire.rng import Rng
 from wire.types import MessageType
 
 SECOND = 1_000_000
-_TASK = MessageType.TASK.value
 BOOTSTRAPS = 3  # addresses that each host is told of
+_SIGNATURES = 32_768  # that all nodes of a world remember together
+_TASK = MessageType.TASK.value
 
 
 class Observer(Protocol):
@@ -74,7 +75,7 @@ class World(Simulation):
         keep: bool = False,
     ) -> None:
         super().__init__(scenario, rules, keep)
-        self.verify: keys.Verify = MemoVerifier() if scenario.memo else keys.verify
+        self.verify: keys.Verify = MemoVerifier(capacity=_SIGNATURES) if scenario.memo else keys.verify
         self.observers = tuple(observers)
         names = [f"s{number}" for number in range(1, scenario.swarms + 1)]
         self.colony: SimulatedFederation = found(

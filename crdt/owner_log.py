@@ -40,7 +40,7 @@ class Limits:
 
     entries_per_owner: int = 10_000
     bytes_per_owner: int = 4 * 1024 * 1024
-    retained_bytes: int = 3 * 1024 * 1024  # of memory for recent batches, of all logs together
+    retained_bytes: int = 2 * 1024 * 1024  # of memory for recent batches, of all logs together
     owners: int = 4096  # logs, of all swarms together
     terms: int = 64  # logs that a swarm may have in any case, however many others have
     future_ms: int = 5_000  # ignored; earlier releases had it

@@ -53,7 +53,7 @@ from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.work.commands import GetAgents
 from mesh.runtime import clock
-from mesh.runtime.allocator import give_back, one_arena
+from mesh.runtime.allocator import give_back, keep_trimming, one_arena
 from mesh.runtime.awake import AwakeClock
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.runtime.loop import Halted, Network, NodeLoop
@@ -180,6 +180,7 @@ class Daemon:
                 nursery.start_soon(loop.run, birth.effects)
                 nursery.start_soon(feed_bootstrap, self._config.bootstrap, loop.post)
                 nursery.start_soon(self._scrub)
+                nursery.start_soon(keep_trimming)
                 nursery.start_soon(renew_ended, self._home, self.execute)
                 nursery.start_soon(self._agents.run)
                 nursery.start_soon(self._chunk_worker.run)

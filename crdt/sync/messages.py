@@ -219,7 +219,7 @@ def pack_hello(beginning: Hello, rows: Iterable[Row]) -> bytes:
     return pack_message(MessageType.SYNC_HELLO, start + cbor.head(4, len(spelled)) + b"".join(spelled))
 
 
-@lru_cache(maxsize=2 * MAX_ROWS)
+@lru_cache(maxsize=512)
 def _spelled(row: Row) -> bytes:
     """A row as it travels; each is told to many peers before it changes."""
     return cbor.encode_struct(VectorRow(*row))

@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import ctypes
 import gc
+from functools import cache
 
+import trio
+
+TRIM_PERIOD_S = 30.0
 _ARENA_MAX = -8  # M_ARENA_MAX of <malloc.h>
 
 
@@ -25,9 +29,21 @@ def give_back() -> None:
     _call("malloc_trim", 0)
 
 
+async def keep_trimming() -> None:
+    """Return free memory now and then. Otherwise a node stays as large as it was in its busiest moment."""
+    while True:
+        await trio.sleep(TRIM_PERIOD_S)
+        _call("malloc_trim", 0)
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None)
+
+
 def _call(name: str, *arguments: int) -> None:
     try:
-        function = getattr(ctypes.CDLL(None), name)
+        function = getattr(_libc(), name)
     except (OSError, AttributeError):
         return
     function(*arguments)

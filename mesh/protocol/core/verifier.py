@@ -9,15 +9,16 @@ from __future__ import annotations
 from wire import keys
 from wire.ids import sha256
 
-CAPACITY = 8192
+CAPACITY = 2048
 
 
 class MemoVerifier:
     """A `wire.keys.Verify` that remembers what it verified."""
 
-    __slots__ = ("_known", "_verify")
+    __slots__ = ("_capacity", "_known", "_verify")
 
-    def __init__(self, verify: keys.Verify = keys.verify) -> None:
+    def __init__(self, verify: keys.Verify = keys.verify, capacity: int = CAPACITY) -> None:
+        self._capacity = capacity
         self._verify = verify
         self._known: dict[bytes, None] = {}
 
@@ -27,7 +28,7 @@ class MemoVerifier:
             return True
         if not self._verify(public, message, signature):
             return False
-        if len(self._known) >= CAPACITY:
+        if len(self._known) >= self._capacity:
             del self._known[next(iter(self._known))]
         self._known[token] = None
         return True

@@ -52,7 +52,7 @@ from wire.types import MessageType
 
 LEASE_TTL = seconds(30)
 OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clocks differ by a hundredth at most
-MAX_ANSWERS = 10_000
+MAX_ANSWERS = 512  # grants kept for repeated requests; each takes about 700 bytes
 MAX_GRANTED = 500  # leases that fit into one LEASE_GRANT
 RESTARTED = "its node was started anew"
 
