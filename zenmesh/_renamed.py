@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from operator import attrgetter
 from types import CodeType, ModuleType
+from typing import Any
 
 MODULES = {
     "bootstrap.archive": "bootstrap.home.archive",
@@ -136,12 +138,15 @@ NAMES = {
         "OutOption": "bootstrap.cli.task_options.OutOption",
         "TaskArgument": "bootstrap.cli.task_options.TaskArgument",
     },
+    "bootstrap.client.directories": {"TOGETHER": "zenmesh.files.node.TOGETHER"},
+    "bootstrap.home.home": {"DEFAULT_HOME": "bootstrap.home.format.DEFAULT_HOME"},
     "chaos.canaries": {
         "hunt": "chaos.hunting.hunt",
         "noticed": "chaos.hunting.noticed",
         "Catch": "chaos.hunting.Catch",
         "MOST_SEEDS": "chaos.hunting.MOST_SEEDS",
     },
+    "chaos.checkers.lending": {"may_have_agents": "bootstrap._earlier.may_have_agents"},
     "chaos.federation": {"Colony": "SimulatedFederation"},
     "chaos.twins.explored_states": {"Minds": "ExploredStates"},
     "consensus.bft.normal_case": {"Ordering": "NormalCase"},
@@ -150,6 +155,7 @@ NAMES = {
     "consensus.history": {"Landmarks": "CheckpointIndex"},
     "consensus.reader": {"Moment": "HistoricalState"},
     "consensus.snapshot": {
+        "MAX_IMAGE": "MAX_SNAPSHOT",
         "Image": "ChainSnapshot",
         "TermImage": "TermSnapshot",
         "MemberImage": "MemberSnapshot",
@@ -169,6 +175,7 @@ NAMES = {
         "HANDLERS": "mesh.agents.dialogue.HANDLERS",
     },
     "mesh.agents.place": {"INHERITED": "mesh.agents.program.INHERITED"},
+    "mesh.api.routes": {"GRACE_S": "mesh.protocol.commands.GRACE_S"},
     "mesh.protocol.core.reachability": {"growing_pain": "quorum_loss"},
     "mesh.protocol.discovery.address_query": {"Seeking": "AddressQuery"},
     "mesh.protocol.discovery.handshake": {"Greeting": "Handshake"},
@@ -185,7 +192,22 @@ NAMES = {
         "append": "mesh.protocol.legacy.creator_rule.append",
         "MOST_OPEN": "mesh.protocol.members.queens_rule.MOST_OPEN",
     },
-    "mesh.protocol.node.services": {"Services": "mesh.protocol.node.registry.Services"},
+    "mesh.protocol.node.compaction": {
+        name: f"bootstrap._earlier.{name}" for name in ("VOTES_FILE", "BALLOTS_FILE", "INCARNATION_FILE")
+    },
+    "mesh.protocol.node.services": {
+        name: f"mesh.protocol.node.registry.{name}" for name in ("Services", "ServiceT", "Key", "Row")
+    },
+    "mesh.protocol.node.status": {
+        "CLOCK_WARNING_MS": "mesh.protocol.discovery.wall_clock.WARNING_MS",
+        "Operations": "bootstrap._earlier.Operations",
+        "consensus": "bootstrap._earlier.consensus",
+        "role": "bootstrap._earlier.role",
+        "version_vector": "bootstrap._earlier.version_vector",
+        "warnings": "bootstrap._earlier.warnings",
+        "without_vote": "bootstrap._earlier.without_vote",
+        "work": "bootstrap._earlier.work",
+    },
     "mesh.protocol.peers.addresses": {"Places": "KnownAddresses"},
     "mesh.protocol.peers.rate_limit": {"Allowance": "RateLimit"},
     "mesh.protocol.replication.anti_entropy": {"Syncing": "AntiEntropy"},
@@ -193,7 +215,79 @@ NAMES = {
     "mesh.protocol.replication.quorum_contact": {"Fence": "QuorumContact"},
     "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
     "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
+    "mesh.protocol.work.lending": {
+        "HEAD_START": "mesh.protocol.work.lender.offers.HEAD_START",
+        "OFFERS_PAUSE": "mesh.protocol.work.lender.offers.OFFERS_PAUSE",
+    },
+    "mesh.protocol.work.tasks": {
+        "KEEP_FILES_MS": "mesh.protocol.work.borrower.store.KEEP_FILES_MS",
+        "MAX_QUEUE": "mesh.protocol.work.borrower.submission.MAX_QUEUE",
+        "SAVE_WITHIN": "mesh.protocol.work.borrower.store.SAVE_WITHIN",
+        "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
+    },
     "wire.errors": {"Overtaken": "Stale"},
+}
+
+
+def _load(name: str, module: str = "") -> Any:
+    home, _, name = name.rpartition(".")
+    return getattr(import_module(home or module), name)
+
+
+def _service(kind: str, attribute: str = "") -> Callable[[Any], object]:
+    """Read a service of a node, or an attribute of that service."""
+
+    def read(node: Any) -> object:
+        service = node.services.find(_load(f"mesh.protocol.{kind}"))
+        return getattr(service, attribute) if attribute else service
+
+    return read
+
+
+# By present module: an old attribute of a class in it, and how to read it from an object.
+ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
+    "consensus.chain": {"Chain.landmarks": attrgetter("checkpoints")},
+    "consensus.history": {"CheckpointIndex.whole_image": attrgetter("whole_snapshot")},
+    "consensus.turns": {"Turns.image": attrgetter("snapshot")},
+    "mesh.protocol.core.context": {"Context.understudy": attrgetter("backup")},
+    "mesh.protocol.discovery.handshake": {"Handshake.leaping": attrgetter("state_sync")},
+    "mesh.protocol.failover.detector": {
+        "Detector.charge": attrgetter("evidence"),
+        "Detector.watching": attrgetter("_probes"),
+    },
+    "mesh.protocol.governance.replica_driver": {
+        "ReplicaDriver.docket": attrgetter("evidence"),
+        "ReplicaDriver.witness": attrgetter("equivocations"),
+    },
+    "mesh.protocol.governance.voting": {"Voting.askers": attrgetter("_waiters")},
+    "mesh.protocol.node.node": {
+        "Node.admission": _service("members.admission.Admission"),
+        "Node.announcing": _service("discovery.announcing.Announcing"),
+        "Node.compaction": _service("node.compaction.Compaction"),
+        "Node.deciding": _service("governance.replica_driver.ReplicaDriver"),
+        "Node.detector": _service("failover.detector.Detector"),
+        "Node.dispatch": attrgetter("_dispatch"),
+        "Node.fence": _service("replication.quorum_contact.QuorumContact"),
+        "Node.greeting": _service("discovery.handshake.Handshake"),
+        "Node.handover": _service("legacy.handover.Handover"),
+        "Node.in_step": _service("replication.anti_entropy.AntiEntropy", "in_step"),
+        "Node.lifecycle_reason": _service("node.lifecycle_tracker.LifecycleTracker", "reason"),
+        "Node.may_sign": lambda node: lambda now: node.context.signing,
+        "Node.operations": lambda node: _load("bootstrap._earlier.Operations")(node),
+        "Node.penalties": _service("node.penalties.Penalties"),
+        "Node.read_only_reason": _service("replication.signing.Signing", "read_only_reason"),
+        "Node.reminding": _service("governance.vote_recovery.VoteRecovery"),
+        "Node.seeking": _service("discovery.address_query.AddressQuery"),
+        "Node.startup": _service("replication.own_log_check.OwnLogCheck"),
+        "Node.surroundings": _service("node.lifecycle_tracker.LifecycleTracker", "_surroundings"),
+        "Node.syncing": _service("replication.anti_entropy.AntiEntropy"),
+        "Node.terms": _service("members.terms.Terms"),
+        "Node.understudy": _service("failover.backup.BackupQueen"),
+        "Node.voting": _service("governance.voting.Voting"),
+        "Node.was_operational": _service("node.lifecycle_tracker.LifecycleTracker", "_was_operational"),
+        "Node.writer": _service("replication.writer.Writer"),
+    },
+    "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
 }
 
 
@@ -226,21 +320,23 @@ class _Renaming(SourceFileLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         def find(name: str) -> object:
-            if name not in NAMES[self.name]:
+            if name not in NAMES.get(self.name, ()):
                 raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
-            home, _, new = NAMES[self.name][name].rpartition(".")
-            return getattr(import_module(home or self.name), new)
+            return _load(NAMES[self.name][name], self.name)
 
         super().exec_module(module)
         vars(module)["__getattr__"] = find
+        for name, read in ATTRIBUTES.get(self.name, {}).items():
+            owner, attribute = name.split(".")
+            setattr(getattr(module, owner), attribute, property(read))
 
 
 class _Finder:
-    """Answers for the names in `MODULES` and `NAMES`, and for no others."""
+    """Answers for the modules in the tables, and for no others."""
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if name in NAMES and (spec := PathFinder.find_spec(name, path)) and spec.origin:
+        if (name in NAMES or name in ATTRIBUTES) and (spec := PathFinder.find_spec(name, path)) and spec.origin:
             spec.loader = _Renaming(name, spec.origin)
             return spec
         if name not in MODULES:

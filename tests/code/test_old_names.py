@@ -1,13 +1,64 @@
 """Programs that import modules by the names of earlier releases keep working."""
 
+import json
+import os
 import subprocess
 import sys
 from importlib import import_module
 from inspect import ismodule
+from pathlib import Path
 
 import pytest
 
-from zenmesh._renamed import MODULES, NAMES
+from consensus.turns import Turns
+from mesh.protocol.commands import GetStatus
+from mesh.protocol.outbox import Outbox
+from tests.support import earlier, public_names
+from tests.support.governed import town_of
+from zenmesh._renamed import ATTRIBUTES, MODULES, NAMES
+
+
+@pytest.mark.history
+def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
+    broken = {}
+    for commit in earlier.SUPPORTED:
+        source = earlier.unpack(tmp_path_factory.mktemp(commit), commit, *public_names.PACKAGES)
+        command = [sys.executable, "-P", public_names.__file__, source]
+        names = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(source)}))
+        broken |= {name: why for name, before in names.items() if (why := public_names.broken(name, before))}
+    lines = Path(__file__).with_name("changed_names.txt").read_text().splitlines()
+    rows = [line.split() for line in lines if line and line[0] != "#"]
+    listed = {module + name for module, *names in rows for name in names}
+    unlisted = [f"{name}: {why}" for name, why in broken.items() if name not in listed]
+    assert not unlisted, "\n".join(["add a row to zenmesh/_renamed.py, or a default to the parameter:", *unlisted])
+    assert listed - broken.keys() == set(), "these work again: remove them from changed_names.txt"
+
+
+def test_every_old_attribute_can_be_read():
+    node = town_of(1).node("alpha")
+    chain = node.context.chain
+    objects = [node, node.context, chain, chain.checkpoints, Turns(), *node.services]
+    by_class = {type(one).__name__: one for one in objects}
+    for owner, attribute in (name.split(".") for names in ATTRIBUTES.values() for name in names):
+        assert getattr(by_class[owner], attribute) is not None
+
+
+def test_the_old_ways_to_ask_a_node_agree_with_its_status():
+    from mesh.protocol import operations, status
+
+    town, out = town_of(2), Outbox()
+    node, now = town.node("alpha"), town.world.now
+    node.context.forked_at = 1
+    node.operations.execute(7, GetStatus(), now, out)
+    (reply,) = out.effects
+    shown = reply.outcome.result
+    assert reply.request_id == 7
+    for field in ("role", "version_vector", "without_vote", "warnings"):
+        assert getattr(status, field)(node.context) == shown[field]
+    assert status.consensus(node.context, node.deciding, node.handover.wait()) == shown["consensus"]
+    assert operations.work(node) == shown["work"]
+    assert node.lifecycle_reason() == shown["lifecycle_reason"]
+    assert (node.may_sign(now), node.in_step(), node.read_only_reason(now)) == (True, True, "")
 
 
 @pytest.mark.parametrize(("old", "new"), MODULES.items())

@@ -21,6 +21,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 COMMIT = "HEAD~1"
 BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
+SUPPORTED = ("8eff742", BEFORE_FEATURES)  # programs written against these keep working
 _PIP = [
     "-m",
     "pip",
@@ -29,6 +30,7 @@ _PIP = [
     "--disable-pip-version-check",
     "--no-index",
     "--no-deps",
+    "--no-compile",
     "--no-build-isolation",
 ]
 
@@ -71,14 +73,20 @@ class Earlier:
         ).stdout.strip()
 
 
-def build(directory: Path, commit: str = COMMIT) -> Earlier:
-    """Build the wheel and install it, without a network."""
-    source, packages, place = (directory / name for name in ("source", "packages", "place"))
-    place.mkdir(parents=True)
-    archive = directory / "source.tar"
-    subprocess.run(["git", "archive", "--output", str(archive), commit], cwd=ROOT, check=True)
+def unpack(directory: Path, commit: str, *paths: str) -> Path:
+    """Write the files of a commit, or only `paths`, below `directory`. Return their root."""
+    archive, source = directory / "source.tar", directory / "source"
+    subprocess.run(["git", "archive", "--output", str(archive), commit, *paths], cwd=ROOT, check=True)
     with tarfile.open(archive) as files:
         files.extractall(source, filter="data")
+    return source
+
+
+def build(directory: Path, commit: str = COMMIT) -> Earlier:
+    """Build the wheel and install it, without a network."""
+    packages, place = directory / "packages", directory / "place"
+    place.mkdir(parents=True)
+    source = unpack(directory, commit)
     done = subprocess.run(
         [sys.executable, *_PIP, "--target", str(packages), str(source)], capture_output=True, text=True
     )

@@ -1,0 +1,85 @@
+"""Functions of earlier releases that have no successor with the same arguments. `zenmesh._renamed` leads here."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from mesh.protocol.commands import Operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.versions import old_rules
+from mesh.protocol.discovery.handshake import Handshake
+from mesh.protocol.discovery.wall_clock import Clock
+from mesh.protocol.events import Command
+from mesh.protocol.failover.detector import Detector
+from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.voting import Voting
+from mesh.protocol.legacy.handover import Wait
+from mesh.protocol.node.node import Node
+from mesh.protocol.node.status import Status
+from mesh.protocol.outbox import Outbox
+from wire.time import Instant
+
+if TYPE_CHECKING:
+    from chaos.host import Host
+    from chaos.world import World
+
+VOTES_FILE, BALLOTS_FILE, INCARNATION_FILE = ReplicaDriver.name, Voting.name, Detector.name
+
+
+class Operations:
+    """Executes commands at a node. Today: `node.handle(Command(…))`."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.health = node.services.find(Status).health
+
+    def execute(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+        out.effects.extend(self._node.handle(Command(request_id=request_id, operation=operation), now))
+
+
+def may_have_agents(world: World, host: Host) -> bool:
+    """Return True if the host has agents, or may borrow some."""
+    assert host.process is not None, "it runs"
+    policy = host.process.node.context.chain.standing.policy_of(host.home.swarm)
+    return host.name in world.scenario.agents or policy.max_agents != 0
+
+
+# Each of these returns the field of `zenmesh status` that has its name.
+
+
+def work(node: Node) -> dict[str, int]:
+    return node.services.find(Status).work()
+
+
+def without_vote(context: Context) -> list[dict[str, str]]:
+    chain = context.chain
+    return [{"swarm": one.name, "reason": why} for one in chain.members() if (why := chain.against_vote(one.swarm))]
+
+
+def role(context: Context) -> str:
+    if context.backup():
+        return "backup"
+    member = context.chain.member(context.me.swarm)
+    return "queen" if member is not None and member.term == context.me.term else "observer"
+
+
+def version_vector(context: Context) -> dict[str, object]:
+    return {
+        context.name_of(row.swarm): {"term": row.term, "seq": row.seq, "head": row.hash.hex(), "state": row.flag.name}
+        for row in context.replica.rows()
+    }
+
+
+def consensus(context: Context, deciding: ReplicaDriver, handover: Wait | None) -> dict[str, object]:
+    return {
+        "governed_by": "queens" if context.chain.governed else "creator",
+        "handover": handover and {"reason": handover.reason, "remedy": handover.remedy},
+        **cast("dict[str, object]", deciding.status(context.started)["consensus"]),
+    }
+
+
+def warnings(context: Context) -> list[str]:
+    """Only those about old rules, forks and clocks. None of them depends on the time."""
+    chain, now = context.chain, context.started
+    rules = [old_rules(context)] if chain.governed and not chain.standing.bounds_invitations else []
+    return [*rules, *Handshake(context).warnings(now), *Clock(context).warnings(now)]

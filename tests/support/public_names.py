@@ -1,0 +1,109 @@
+"""The public names of a version, with their parameters, and which of them another version no longer serves.
+
+`PYTHONPATH=ROOT python -P public_names.py ROOT` prints the names of the version in ROOT as JSON.
+"""
+
+from __future__ import annotations
+
+import ast
+import dis
+import functools
+import inspect
+import json
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from inspect import Parameter
+from pathlib import Path
+from typing import Any
+
+PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos")
+
+Parameters = list[tuple[str, int, bool]]  # name, kind, whether a call must give it
+
+
+def public_names(root: Path) -> Iterator[tuple[str, Parameters | None]]:
+    """Yield `module:name` and `module:Class.name` for all that the packages below `root` define."""
+    for file in sorted(file for package in PACKAGES for file in (root / package).rglob("*.py")):
+        if file.stem == "__main__":
+            continue
+        module = import_module(".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__"))
+        assert module.__file__ == str(file)
+        for name in _defined(ast.parse(file.read_text())):
+            value = getattr(module, name)
+            yield f"{module.__name__}:{name}", _parameters(value)
+            if inspect.isclass(value) and value.__module__ == module.__name__:
+                for member in sorted(_members(value)):
+                    yield f"{module.__name__}:{name}.{member}", _parameters(getattr(value, member, None))
+
+
+def broken(name: str, before: Parameters | None) -> str | None:
+    """Say why a use of this name fails in the running version. Return None if it works."""
+    module, _, path = name.partition(":")
+    first, _, member = path.partition(".")
+    if not hasattr(import_module(module), first):
+        return None if member else "gone"
+    value = getattr(import_module(module), first)
+    if member:
+        if f"{value.__name__}.{member}" in import_module("zenmesh._renamed").ATTRIBUTES.get(value.__module__, ()):
+            return None  # only an object can show what it gives
+        if not hasattr(value, member):
+            return None if member in _members(value) else "gone"
+        value = getattr(value, member)
+    return None if before is None else _refused_call(before, value)
+
+
+def _refused_call(before: Parameters, value: Any) -> str | None:
+    """Try the shortest and the longest call of old, by position and by keyword."""
+    for given in (before, [parameter for parameter in before if parameter[2]]):
+        for last_by_position in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.POSITIONAL_ONLY):
+            places = [name for name, kind, _ in given if kind <= last_by_position]
+            keywords = {name: name for name, kind, _ in given if kind > last_by_position}
+            try:
+                bound = inspect.signature(value).bind(*places, **keywords).arguments
+            except TypeError as error:
+                return str(error)
+            if moved := [old for new, old in bound.items() if isinstance(old, str) and old != new]:
+                return f"another parameter is in the place of {moved[0]!r}"
+    return None
+
+
+def _defined(module: ast.Module) -> list[str]:
+    names = []
+    for node in module.body:
+        match node:
+            case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
+                names.append(name)
+            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
+                names.append(name)
+    return [name for name in names if name[0] != "_"]
+
+
+@functools.cache
+def _members(cls: type) -> set[str]:
+    """Methods, fields, and the attributes that a constructor sets."""
+    names: set[str] = set()
+    for base in cls.__mro__:
+        if base.__module__.split(".")[0] in (*PACKAGES, "zenmesh"):
+            names |= {*vars(base), *inspect.get_annotations(base)}
+            if inspect.isfunction(base.__init__):
+                names |= {step.argval for step in dis.get_instructions(base.__init__) if step.opname == "STORE_ATTR"}
+    return {name for name in names if name[0] != "_"}
+
+
+def _parameters(value: Any) -> Parameters | None:
+    if not (inspect.isfunction(value) or inspect.ismethod(value) or inspect.isclass(value)):
+        return None
+    try:
+        parameters = inspect.signature(value).parameters.values()
+    except ValueError:  # a built-in
+        return None
+    return [
+        (one.name, one.kind, one.default is one.empty)
+        for one in parameters
+        if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD) and one.name[0] != "_"
+    ]
+
+
+if __name__ == "__main__":
+    json.dump(dict(public_names(Path(sys.argv[1]))), sys.stdout)
