@@ -195,9 +195,7 @@ NAMES = {
     "mesh.protocol.node.compaction": {
         name: f"bootstrap._earlier.{name}" for name in ("VOTES_FILE", "BALLOTS_FILE", "INCARNATION_FILE")
     },
-    "mesh.protocol.node.services": {
-        name: f"mesh.protocol.node.registry.{name}" for name in ("Services", "ServiceT", "Key", "Row")
-    },
+    "mesh.protocol.node.services": {"Services": "mesh.protocol.node.registry.Services"},
     "mesh.protocol.node.status": {
         "CLOCK_WARNING_MS": "mesh.protocol.discovery.wall_clock.WARNING_MS",
         "Operations": "bootstrap._earlier.Operations",

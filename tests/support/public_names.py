@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from inspect import Parameter
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos")
 
@@ -31,6 +31,8 @@ def public_names(root: Path) -> Iterator[tuple[str, Parameters | None]]:
         assert module.__file__ == str(file)
         for name in _defined(ast.parse(file.read_text())):
             value = getattr(module, name)
+            if isinstance(value, TypeVar):
+                continue
             yield f"{module.__name__}:{name}", _parameters(value)
             if inspect.isclass(value) and value.__module__ == module.__name__:
                 for member in sorted(_members(value)):
