@@ -14,7 +14,7 @@ from libp2p.stream_muxer.yamux.yamux import FLAG_SYN, TYPE_PING, TYPE_WINDOW_UPD
 
 from mesh.protocol.events import GossipReceived, PeerDown
 from mesh.runtime import reader
-from mesh.runtime.hardening import tcp
+from mesh.runtime.hardening import tcp, yamux
 from tests.support.bare_libp2p import MESHSUB, within
 from tests.support.hostile import IDENTIFY, connected_attacker, control, field, signed_by, subscriptions
 from tests.support.station import EVERYBODY, HONEST_SEEDS, TOPIC, Station, open_station, serving
@@ -57,7 +57,8 @@ async def test_what_nobody_reads_is_not_kept(protocol: str) -> None:
     assert most < 32 * MIB
 
 
-async def test_a_node_that_does_not_keep_up_makes_its_members_wait() -> None:
+async def test_a_node_that_does_not_keep_up_makes_its_members_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(yamux, "WINDOW_S", 3.0)
     sent = 0
     with within(PATIENCE_S):
         async with open_station(1, deaf=True) as victim, connected_attacker(victim.address) as attacker:
@@ -75,7 +76,7 @@ async def test_a_peer_that_reads_nothing_is_dropped_and_others_are_served_meanwh
     monkeypatch: pytest.MonkeyPatch, window: int
 ) -> None:
     """It stops at a stream's window, or grants a huge one and lets TCP fill up."""
-    monkeypatch.setattr(tcp, "USER_TIMEOUT_MS", 2_000)
+    monkeypatch.setitem(tcp._PATIENCE, "TCP_USER_TIMEOUT", 2_000)
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address) as attacker:
             peer = str(attacker.bare.peer)
@@ -91,7 +92,7 @@ async def test_a_peer_that_reads_nothing_is_dropped_and_others_are_served_meanwh
 
 
 async def test_pings_from_a_peer_that_reads_nothing_end_its_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tcp, "USER_TIMEOUT_MS", 1_000 * 2 * PATIENCE_S)  # so it is not TCP that ends it
+    monkeypatch.setitem(tcp._PATIENCE, "TCP_USER_TIMEOUT", 1_000 * 2 * PATIENCE_S)  # so it is not TCP that ends it
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address) as attacker:
             peer = str(attacker.bare.peer)
