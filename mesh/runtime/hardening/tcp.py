@@ -26,6 +26,7 @@ from libp2p.transport.tcp import tcp
 from libp2p.transport.tcp.tcp import TCP
 
 from mesh.runtime.dialling import own_turn
+from mesh.runtime.hardening.locks import EagerLock
 from mesh.runtime.interfaces import is_gone
 from wire.types import KIB
 
@@ -49,6 +50,7 @@ class _Stream(TrioTCPStream):
 
     def __init__(self, stream: trio.SocketStream) -> None:
         super().__init__(stream)
+        self.read_lock, self.write_lock = EagerLock(), EagerLock()
         self.gone = trio.Event()
         self.local: tuple[Any, ...] = ()  # the address of this machine that it goes out from, as a socket binds it
         self._ahead = memoryview(b"")

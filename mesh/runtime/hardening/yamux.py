@@ -26,11 +26,13 @@ from typing import Any
 
 import trio
 from libp2p.network.connection.exceptions import RawConnError
+from libp2p.network.stream.net_stream import NetStream
 from libp2p.security.noise.io import MAX_PLAINTEXT_LENGTH
 from libp2p.stream_muxer.exceptions import MuxedStreamError
 from libp2p.stream_muxer.yamux import yamux
 from libp2p.stream_muxer.yamux.yamux import HEADER_SIZE, TYPE_DATA, YAMUX_HEADER_FORMAT, Yamux, YamuxStream
 
+from mesh.runtime.hardening.locks import EagerLock
 from wire.types import KIB, MIB
 
 MAX_REPLIES = 1024  # control frames waiting to be written
@@ -42,11 +44,12 @@ FRAME_S = 0.05
 WINDOW_S = 60.0
 WINDOW_POLL_S = 0.01
 GO_AWAY_S = 1.0
+SWEEP_S = 30
 RTT_S = 600  # between two pings of Yamux. They only tune its window, and every idle link pays for them
 
 _init = Yamux.__init__
 _close = Yamux.close
-_write_frame = Yamux._write_frame
+_init_stream = NetStream.__init__
 _handle_incoming = Yamux.handle_incoming
 _read_data_body = Yamux._read_data_body
 _release = YamuxStream._auto_tune_and_send_window_update
@@ -60,15 +63,22 @@ def hurry(stream: Any) -> None:
 
 def _init_with_turns(self: Any, *args: Any, **named: Any) -> None:
     _init(self, *args, **named)
+    self.streams_lock, self._write_lock = EagerLock(), EagerLock()
     self._zenmesh_urgent = set()
-    self._zenmesh_turn = trio.Lock()  # who holds it is the only one of the others that waits for the connection
+    self._zenmesh_turn = EagerLock()  # who holds it is the only one of the others that waits for the connection
     self._zenmesh_data = MAX_DATA  # bytes that a frame may have
+
+
+def _init_stream_eagerly(self: Any, *args: Any, **named: Any) -> None:
+    _init_stream(self, *args, **named)
+    self._state_lock = EagerLock()
 
 
 async def _write_in_parts(self: Any, data: bytes) -> None:
     conn, sent = self.conn, 0
     while sent < len(data):
-        await _window(self)
+        if self.send_window <= 0 or self.send_closed or self.closed:
+            await _window(self)
         if self.stream_id in conn._zenmesh_urgent:
             sent += await _write_part(self, data, sent)
             continue
@@ -101,6 +111,11 @@ async def _window(self: Any) -> None:
                 return
             await trio.sleep(WINDOW_POLL_S)
     raise MuxedStreamError(f"the other side has read nothing for {WINDOW_S:g} s")
+
+
+async def _write_frame(self: Any, data: bytes) -> None:
+    async with self._write_lock:
+        await self.secured_conn.write(data)
 
 
 async def _write_later(self: Any, data: bytes) -> None:
@@ -141,6 +156,15 @@ async def _release_by_halves(self: Any, *, bytes_read: int = 0) -> None:
         await _release(self, bytes_read=read)
 
 
+async def _sweep_together(self: Any) -> None:
+    """Forget closed streams at the same moment as all other connections: the node wakes once, not once a link."""
+    while not self.event_shutting_down.is_set():
+        with trio.move_on_at((trio.current_time() // SWEEP_S + 1) * SWEEP_S):
+            await self.event_shutting_down.wait()
+        async with self.streams_lock:
+            self._sweep_stale_streams()
+
+
 async def _close_in_time(self: Any, *code: int) -> None:
     async def hang_up() -> None:
         await trio.sleep(GO_AWAY_S)
@@ -158,6 +182,8 @@ def harden_yamux() -> None:
     Yamux.__init__ = _init_with_turns
     YamuxStream.write = _write_in_parts
     YamuxStream._auto_tune_and_send_window_update = _release_by_halves
+    NetStream.__init__ = _init_stream_eagerly
+    Yamux._stale_stream_sweeper = _sweep_together
     Yamux.close = _close_in_time
     Yamux._write_frame = _write_frame_without_waiting
     Yamux.handle_incoming = _remember_reader
