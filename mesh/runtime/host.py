@@ -99,6 +99,7 @@ async def open_host(
         ),
     )
     host.get_network().set_resource_manager(manager, enable_stream_semaphore=False)
+    host._schedule_identify = lambda peer_id, reason: None  # Identify is served, but HELLO tells us all we need
     guard_streams(host, offences)
     router, service = make_gossip(host, offences)
     async with host.run([Multiaddr(address) for address in listen]):

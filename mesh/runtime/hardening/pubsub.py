@@ -4,6 +4,9 @@ py-libp2p's Pubsub ends at the first message whose key does not decode, or whose
 heartbeat that fails, and it dials whatever addresses a stranger puts into a PRUNE. The defaults are made for
 simulations: a heartbeat of two minutes, ten messages a second, queues of 32. All of that is overridden here. And it
 lets everybody listen who connects; here a peer's stream is read, and so its subscriptions count, once it is trusted.
+
+The library also puts a signed record of the sender's addresses into each RPC, and checks that signature up to twice.
+That is no part of GossipSub, and addresses come from elsewhere: here they are not read, and only subscriptions carry one.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ import trio
 from libp2p.abc import IHost, INetStream
 from libp2p.custom_types import TProtocol
 from libp2p.peer.id import ID
-from libp2p.pubsub import pubsub
+from libp2p.pubsub import gossipsub, pubsub
 from libp2p.pubsub.gossipsub import GossipSub
 from libp2p.pubsub.pubsub import Pubsub
 
@@ -34,6 +37,7 @@ MESSAGES_S = 300  # of one forwarder: refill of its bucket. A hundred members sa
 BURST = 300
 REST_S = 1.0  # a forwarder is made to wait by the second, not by the message
 MAX_PACES = 1024
+LAZY = 2  # peers that get IHAVE at each heartbeat. The library takes a quarter of all; anti-entropy repairs the rest
 
 _LOGGER = logging.getLogger("zenmesh.gossip")
 
@@ -118,6 +122,19 @@ class MeshGossipSub(GossipSub):
         self.equivocation_detection.clear()  # keeps whole messages; signed logs detect forks by themselves
         return super().gossip_heartbeat()
 
+    def send_rpc(self, peer_id: ID, rpc: Any, priority: bool = False) -> None:
+        rpc.ClearField("senderRecord")  # an empty record would count as a forged one
+        super().send_rpc(peer_id, rpc, priority)
+
+    def _get_adaptive_gossip_peers_count(self, topic: str, total_peers: int) -> int:
+        return LAZY
+
+    async def _emit_control_msgs(self, peers_to_graft: Any, peers_to_prune: Any, peers_to_gossip: Any) -> None:
+        """Graft peers one by one: the library sends each of them the control messages of all before it, too."""
+        for peer, topics in peers_to_graft.items():
+            await super()._emit_control_msgs({peer: topics}, {}, {})
+        await super()._emit_control_msgs({}, peers_to_prune, peers_to_gossip)
+
     async def handle_prune(self, prune_msg: Any, sender_peer_id: Any) -> None:
         """Only topics that this node knows: the books on back-off would grow with every name made up."""
         if prune_msg.topicID in self.mesh:
@@ -138,6 +155,8 @@ def make_gossip(host: IHost, offences: Counter[str]) -> tuple[MeshGossipSub, Mes
     """The router and the service, to be run before any connection stands."""
     pubsub.RpcQueue = functools.partial(_RPC_QUEUE, max_size=QUEUE)
     pubsub.SUBSCRIPTION_CHANNEL_SIZE = QUEUE
+    gossipsub.env_to_send_in_RPC = lambda host: (b"", False)
+    gossipsub.maybe_consume_signed_record = pubsub.maybe_consume_signed_record = lambda msg, host, peer_id: True
     router = MeshGossipSub(
         protocols=[MESHSUB],
         degree=6,
@@ -149,6 +168,7 @@ def make_gossip(host: IHost, offences: Counter[str]) -> tuple[MeshGossipSub, Mes
         adaptive_gossip_enabled=False,
         spam_protection_enabled=False,
     )
+    router.scorer = None  # it would rate every member at every heartbeat; the node scores its peers itself
     service = MeshPubsub(host, router, strict_signing=True, max_inbound_rpc_size=MAX_RPC, offences=offences)
     return router, service
 
