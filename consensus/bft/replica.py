@@ -52,6 +52,7 @@ BODIES: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.NEW_VIEW: NewView,
 }
 MESSAGES = frozenset(BODIES)
+REPEATS_PER_PAUSE = 4  # receivers of a repeated message, on average, among many voters
 FOR_ALL = frozenset(4**power for power in range(12))  # the times at which a VIEW_CHANGE is repeated to all
 
 
@@ -279,12 +280,16 @@ class Replica:
         left the view over a transaction that nobody else has would leave alone, and its vote be missed there.
 
         A VIEW_CHANGE may hold a block, and everybody says one to everybody. The leader begins the view with it; the
-        others only count it, and hear it again more and more rarely."""
+        others only count it, and hear it again more and more rarely. Among many voters the same holds for votes,
+        and begins later: n² repeated messages would make a slow round slower."""
         state, leader = self._state, self._state.leader().swarm
         times = state.round.repeated[state.view] = state.round.repeated.get(state.view, 0) + 1
+        voters = len(state.validators.validators)
+        many = voters > state.config.repeat_to_all
+        for_all = times in FOR_ALL and (not many or times * REPEATS_PER_PAUSE >= voters)
         for signed in self._said():
-            rare = signed.message is MessageType.VIEW_CHANGE and times not in FOR_ALL
-            state.say(signed, leader if rare else None)
+            rare = signed.message is MessageType.VIEW_CHANGE or (many and leader != state.me)
+            state.say(signed, leader if rare and not for_all else None)
         if leader == state.me:
             self._views.show()
             return

@@ -39,6 +39,7 @@ class ReplicaConfig:
     submit_again: int = 16  # transactions at once that wait here and that the leader may lack
     clock_window_ms: int = WINDOW_MS  # between a new block's time and our wall clock
     all_to_all: int = 6  # up to so many validators, votes go to everyone
+    repeat_to_all: int = 10  # and up to so many, each vote that is said again
     pool: int = 4096  # transactions that wait
     pool_bytes: int = 16 * 1024 * 1024
 

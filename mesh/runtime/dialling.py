@@ -33,6 +33,8 @@ from wire.ids import PeerId
 
 STAGGER_S = 0.25  # between two attempts: what RFC 8305 recommends
 TURN_S = 2.0  # that one connection waits while another one shakes hands
+PAUSE_S, LONGEST_PAUSE_S = 0.005, 2.0  # between the dials of two peers
+WAKE_UPS = 16  # that a handshake takes, about
 MAX_PLACES = 8  # of one name
 _LINK_LOCAL = "/ip6/fe80:"
 _IPV4_ONLY = "ipv4only.arpa"
@@ -66,6 +68,15 @@ async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: 
             with trio.move_on_after(pause):
                 await over.wait()
     return nursery.cancel_scope.cancel_called
+
+
+async def pause_between_dials() -> None:
+    """Wait longer the later this process wakes. Short of CPU, it would begin many handshakes and end none in time."""
+    due = trio.current_time() + PAUSE_S
+    await trio.sleep_until(due)
+    late = trio.current_time() - due
+    if late > PAUSE_S:
+        await trio.sleep(min(LONGEST_PAUSE_S, WAKE_UPS * late))
 
 
 async def own_turn() -> None:

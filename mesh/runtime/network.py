@@ -36,7 +36,15 @@ from mesh.protocol.events import (
     StreamOffence,
 )
 from mesh.protocol.peers.relaying import carrier_of
-from mesh.runtime.dialling import STAGGER_S, dial_cause, first, overlapping, resolved, who_answers
+from mesh.runtime.dialling import (
+    STAGGER_S,
+    dial_cause,
+    first,
+    overlapping,
+    pause_between_dials,
+    resolved,
+    who_answers,
+)
 from mesh.runtime.hardening.yamux import hurry
 from mesh.runtime.host import Host, open_host
 from mesh.runtime.inbox import Inbox
@@ -134,6 +142,7 @@ class Libp2pNetwork:
         self._links: dict[PeerId, _Link] = {}
         self._trust = host.pubsub.trust
         self._asking: dict[PeerId, None] = {}  # carriers, for a way to these
+        self._dial_turn = trio.Lock()
         self._joins = 0
         self._topics: dict[str, None] = {}
         self.addresses = self._dialable()
@@ -356,6 +365,14 @@ class Libp2pNetwork:
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         """Try the direct addresses in their order until one connects, and after a while carriers beside them."""
+        self._nursery.start_soon(self._dial_in_turn, peer, addresses)
+
+    async def _dial_in_turn(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
+        async with self._dial_turn:
+            self._begin_dial(peer, addresses)
+            await pause_between_dials()
+
+    def _begin_dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         direct = [address for address in addresses if carrier_of(address) is None]
         ways = [address for address in addresses if address not in direct]
         self._nursery.start_soon(self._try, peer, direct)

@@ -221,3 +221,8 @@ def answered_lately(context: Context, swarm: SwarmId, now: Instant) -> bool:
         return True
     link = context.links.of_swarm(swarm)
     return link is not None and now - link.answered <= context.config.profile.contact_window
+
+
+def is_large(context: Context) -> bool:
+    """Return True from the size on at which links rest, and what all members say to all has to be rationed."""
+    return context.population() - 1 > context.config.probed_links

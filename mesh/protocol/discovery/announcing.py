@@ -29,6 +29,7 @@ from mesh.protocol.core.notices import (
     Refuted,
     SigningChanged,
 )
+from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.service import Gossip, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Publish
 from mesh.protocol.events import AddressesChanged
@@ -85,6 +86,7 @@ class Announcing(Service):
         self._news: tuple[int, ...] = ()  # what the latest HEARTBEAT told of this swarm,
         self._head: bytes | None = None  # and of the chain
         self._repeat_at: Instant = context.started
+        self._heard_at: Instant = context.started  # of the latest HEARTBEAT of another
         self._own: bytes | None = None
         self._booked: dict[bytes, None] = {}  # the bytes of `announcements`: most that come are known already
         self._held: dict[SwarmId, bytes] = {}
@@ -156,7 +158,7 @@ class Announcing(Service):
         self._next_heartbeat = self._after(context.config.profile.heartbeat, now)
         self._set_timers()
         news = (body.term, body.incarnation, body.seq, body.load_permille)
-        if news == self._news and self._told(body) and now < self._repeat_at:
+        if news == self._news and self._told(body, now) and now < self._repeat_at:
             return
         refuted = bool(self._news) and body.incarnation != self._news[1]
         self._news, self._head, self._repeat_at = news, body.chain_head, now + self._repeat_period()
@@ -167,11 +169,15 @@ class Announcing(Service):
 
     def _repeat_period(self) -> int:
         """When to say the same again. In a large federation all members together repeat once per `announce`."""
-        config, members = self._context.config, self._context.population()
-        return config.profile.announce * (members if members - 1 > config.probed_links else 1)
+        return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
-    def _told(self, body: Heartbeat) -> bool:
-        """The latest block was told, by us or by another: a block is news of all, and one of them is enough."""
+    def _told(self, body: Heartbeat, now: Instant) -> bool:
+        """The latest block was told, by us or by another: a block is news of all, and one of them is enough.
+
+        In a large federation all members together tell of one block a period.
+        """
+        if is_large(self._context) and now < self._heard_at + self._context.config.profile.heartbeat:
+            return True
         return body.chain_head in {self._head, *(beat.chain_head for beat in self.heartbeats.values())}
 
     def _publish(self, kind: MessageType, raw: bytes, out: Outbox) -> None:
@@ -247,6 +253,7 @@ class Announcing(Service):
         if known and _age(known) >= _age(body):
             return
         self.heartbeats[SwarmId(body.swarm)] = body
+        self._heard_at = now
         out.notify(HeartbeatReceived(body, raw))
 
     def verify(self, kind: MessageType, raw: bytes) -> bool:

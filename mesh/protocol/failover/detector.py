@@ -40,6 +40,7 @@ from mesh.protocol.core.notices import (
     HeartbeatReceived,
     Refuted,
 )
+from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
 from mesh.protocol.failover.failure_evidence import Case, FailureEvidence, proof
@@ -245,7 +246,7 @@ class Detector(Service):
             return
         silent_ms = self._probes.silence(swarm, now) // 1_000
         out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
-        case.accused_at = now
+        repeated, case.accused_at = case.accused_at is not None, now
         accused = voters.validator(swarm)
         assert accused is not None, "only voters are looked at"
         head = context.replica.head(Author(swarm, accused.term))
@@ -262,6 +263,15 @@ class Detector(Service):
         )
         raw = seal_accusation(body, context.me.queen_key)
         case.said[me.swarm] = body, raw
+        self._spread(raw, swarm, out, repeated=repeated)
+
+    def _spread(self, raw: bytes, swarm: SwarmId, out: Outbox, *, repeated: bool) -> None:
+        """Where many accuse and all are neighbours, gossip is kept for the repetition: it costs six times as much."""
+        context = self._context
+        if is_large(context) and context.population() <= context.config.full_mesh and not repeated:
+            for link in context.links.members():
+                out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, raw)
+            return
         out.add(Publish(topic=state_topic(context.federation), message=pack(MessageType.ACCUSE, raw)))
         self._driver.tell(Channel.PRIORITY, MessageType.ACCUSE, raw, out)
         for link in context.links.members():

@@ -96,13 +96,12 @@ class Probes(Service):
 
     def watched(self, swarm: SwarmId, now: Instant) -> bool:
         """It has missed a probe."""
-        return self.silence(swarm, now) >= self._context.config.profile.probe
+        return self.silence(swarm, now) >= self._context.links.timeout
 
     @property
     def patience(self) -> int:
         """For so long an honest node in good health may be silent, microseconds."""
-        profile = self._context.config.profile
-        return profile.probe * profile.missed_probes + self.lag
+        return self._context.links.timeout * self._context.config.profile.missed_probes + self.lag
 
     def suspected(self, swarm: SwarmId, now: Instant) -> bool:
         """It is silent for longer than an honest node in good health ever is."""
@@ -155,7 +154,7 @@ class Probes(Service):
     def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
         config = self._context.config
         asked = self._asked_at.get(swarm)
-        if asked is not None and now < asked + config.profile.probe:
+        if asked is not None and now < asked + self._context.links.timeout:
             return
         self._asked_at[swarm] = now
         able = [link for link in self._context.links.members() if link.swarm != swarm and link.ping_sent is None]

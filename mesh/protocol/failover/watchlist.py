@@ -88,7 +88,11 @@ class Watchlist(Service):
         context = self._context
         if not self._ring or link.peer in self._ring or Feature.RESTING_LINKS not in link.features:
             return True
-        if now < link.watched_until or link.swarm == context.me.swarm or _clock_in_doubt(link):
+        if now < link.watched_until or link.swarm == context.me.swarm:
+            return True
+        if context.links.timeout > context.config.profile.probe and not self._fenced:
+            return False  # the rest can wait while answers are slow
+        if _clock_in_doubt(link):
             return True
         if link.swarm is None or not (self._fenced or link.quorate is False):
             return False
@@ -139,7 +143,7 @@ class Watchlist(Service):
         silent = links.of_swarm(SwarmId(alarm.swarm))
         if silent is None or silent is link or not link.queen:
             return
-        if silent.resting and now - silent.last_heard >= self._context.config.profile.probe:
+        if silent.resting and now - silent.last_heard >= links.timeout:
             silent.missed_elsewhere = True
             links.ask(silent.peer, now)
 

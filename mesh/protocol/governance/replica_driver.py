@@ -240,7 +240,7 @@ class ReplicaDriver(Service):
 
     def _urge(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
         """Send it to who can order it, and to all the next time."""
-        self._retry_at(submitted, now + self._context.config.submit_retry)
+        self._retry_at(submitted, now + self._context.links.stretched(self._context.config.submit_retry))
         if submitted.reach is Reach.ALL:
             swarms = self._voters()
         else:

@@ -28,6 +28,7 @@ from mesh.protocol.commands import (
     not_now,
 )
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import is_large, quorate
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.members.authority import Authority
@@ -39,6 +40,7 @@ from wire.errors import RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
 
+_LINKING = 60 * SECOND  # after its start, in which a node of a large federation makes its links
 _RETURNING = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)
 
 
@@ -171,6 +173,8 @@ class Terms(Service):
             head = context.replica.head(Author(me.swarm, member.term))
             close = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
             return term_bump_tx(chain.federation_id, me.certificate, me.queen_key, close[0], close[1])
+        if is_large(context) and now < context.started + _LINKING and not quorate(context, now):
+            return None  # the voters that have no link to it yet would accuse it
         if member.not_after_ms > context.chain_ms(now):
             return promote_tx(chain.federation_id, me.swarm, chain.height, chain.head_hash, me.queen_key)
         return None

@@ -18,7 +18,8 @@ pings late counts no miss: the answer may have been here for long, unread. And a
 that said anything in this period lives, on however busy a line.
 
 In a large federation most links rest: they get a ping only when a service asks for one
-(`mesh.protocol.failover.watchlist`).
+(`mesh.protocol.failover.watchlist`). There the `timeout` of a ping also follows the round trips, as TCP's does. If
+most peers answer slowly, machines are overloaded, and alarms, accusations and new links would keep them so.
 
 A link's standing changes through `Links` alone, so that nobody has to look through all links to find the few that
 are in question: those established, those that are not, and a heap of pings by the time at which they are due.
@@ -45,6 +46,9 @@ _LONGEST_TURN = 3  # periods between two pings of ours, however often the other 
 _REPEATED = (0, 1, 3)  # misses in a row at which the ping is sent again: 0 where the period was not the peer's
 _PATIENCE = 2  # times the misses that make a member suspected
 _LATE = 4  # a node that comes to a ping later than such a part of the period was away itself
+_SAMPLES = 5  # peers whose last round trips give the timeout: one or two slow ones change nothing
+_ROUND_TRIPS = 4  # in a timeout
+_LONGEST_TIMEOUT = 10  # periods
 _TOGETHER = 8  # pings due within such a part of a period are sent together: a node with many links wakes less often
 
 
@@ -93,6 +97,8 @@ class Link:
     missed_elsewhere: bool = False  # another's alarm woke it: it has missed one ping more than we saw
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
+    unanswered: tuple[int, Instant] = (0, 0)  # nonce and time of the first ping since the last answer
+    judged: Instant = 0  # when its timeout last began
 
     @property
     def established(self) -> bool:
@@ -130,6 +136,8 @@ class Links:
         self._queens: dict[SwarmId, Link] = {}  # the established ones of them
         self._pings: list[tuple[Instant, int, Link]] = []  # a heap; each link that is probed stands in it once
         self._numbers = 0
+        self._round_trips: dict[PeerId, int] = {}  # the latest last
+        self.timeout: int = config.profile.probe  # after which a ping counts as missed
 
     def __len__(self) -> int:
         return len(self._links)
@@ -231,8 +239,12 @@ class Links:
 
     def overdue(self, now: Instant) -> list[Link]:
         """Links on which a HELLO of a member is missing for too long."""
-        patience = self._config.stranger_deadline
+        patience = self.stretched(self._config.stranger_deadline)
         return list(takewhile(lambda link: now >= link.since + patience, self._waiting.values()))
+
+    def stretched(self, duration: int) -> int:
+        """A time to wait for others, longer by as much as the timeout of a ping is."""
+        return duration * self.timeout // self._config.profile.probe
 
     # probing
 
@@ -250,8 +262,13 @@ class Links:
             link = heapq.heappop(self._pings)[2]
             link.next_ping = max(at, now) + self._config.profile.probe  # unless an answer comes
             self._plan(link)
-            if link.ping_sent is not None:
-                link.missed += now - at < period // _LATE and now - link.last_heard >= period
+            if link.ping_sent is None:
+                link.unanswered, link.judged = (link.ping_nonce + 1, now), now
+            elif now + self._config.profile.probe < link.judged + self.timeout:
+                continue
+            else:
+                link.judged = now
+                link.missed += now - at < period // _LATE and now - link.last_heard >= max(period, self.timeout)
                 if link.missed >= self._patience(link):
                     lost.append(link)
                     continue
@@ -293,7 +310,7 @@ class Links:
             return
         if link.resting:
             profile = self._config.profile
-            link.woken, link.presumed_until = now, now + (profile.missed_probes - 1) * profile.probe
+            link.woken, link.presumed_until = now, now + (profile.missed_probes - 1) * self.timeout
             self._unplan(link)
         elif link.next_ping <= now:
             return
@@ -324,14 +341,22 @@ class Links:
             link.clock_offsets_ms.clear()
 
     def pong(self, link: Link, pong: Ping, wall_ms: int, now: Instant) -> bool:
-        """Book a PONG; False when it answers no ping of ours."""
-        if link.ping_sent is None or pong.nonce != link.ping_nonce:
+        """Book a PONG; False when it answers no ping that is still out.
+
+        A slow peer answers a ping that was repeated meanwhile. That counts, as of the first of them.
+        """
+        first, first_sent = link.unanswered
+        if link.ping_sent is None or not first <= pong.nonce <= link.ping_nonce:
             return False
-        link.answered = link.acked = link.ping_sent
-        round_trip = now - link.ping_sent
-        link.rtt = round_trip if link.rtt is None else (link.rtt * 7 + round_trip) // 8
-        link.clock_offsets_ms.append(pong.wall_ms - (wall_ms - round_trip // 2_000))
-        del link.clock_offsets_ms[:-CLOCK_SAMPLES]
+        latest = pong.nonce == link.ping_nonce
+        link.acked = link.ping_sent if latest else first_sent
+        link.answered = max(link.answered, link.acked)
+        round_trip = now - link.acked
+        self._adapt_timeout(link, round_trip)
+        if latest:
+            link.rtt = round_trip if link.rtt is None else (link.rtt * 7 + round_trip) // 8
+            link.clock_offsets_ms.append(pong.wall_ms - (wall_ms - round_trip // 2_000))
+            del link.clock_offsets_ms[:-CLOCK_SAMPLES]
         link.ping_sent, link.missed = None, 0
         link.alarmed = link.missed_elsewhere = False
         period = self.ping_period()
@@ -339,12 +364,23 @@ class Links:
         self._set_timer()
         return True
 
+    def _adapt_timeout(self, link: Link, round_trip: int) -> None:
+        samples, probe = self._round_trips, self._config.profile.probe
+        samples.pop(link.peer, None)
+        samples[link.peer] = round_trip
+        if len(samples) > _SAMPLES:
+            del samples[next(iter(samples))]
+        usual = (
+            sorted(samples.values())[(len(samples) - 1) // 2] if len(self._links) > self._config.probed_links else 0
+        )
+        self.timeout = min(max(probe, _ROUND_TRIPS * usual, self.timeout * 7 // 8), _LONGEST_TIMEOUT * probe)
+
     def next_deadline(self) -> Instant | None:
         """When the next ping or the end of a stranger's patience is due."""
         ping = self._next_ping()
         if not self._waiting:
             return ping
-        patience = next(iter(self._waiting.values())).since + self._config.stranger_deadline
+        patience = next(iter(self._waiting.values())).since + self.stretched(self._config.stranger_deadline)
         return patience if ping is None else min(ping, patience)
 
     def _set_timer(self) -> None:

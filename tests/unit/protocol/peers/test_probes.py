@@ -160,13 +160,42 @@ def test_a_pong_ends_the_row_of_misses() -> None:
     assert link.missed == 0
 
 
-def test_an_answer_to_an_older_ping_counts_for_nothing() -> None:
+def test_a_slow_answer_counts_as_of_the_first_ping() -> None:
+    links = Links(CONFIG)
+    link = established(links)
+    links.due_pings(7)
+    links.due_pings(PERIOD + 7)
+    assert links.pong(link, Ping(link.ping_nonce - 1, 0, 0, bytes(32)), 0, PERIOD + 1_000)
+    assert (link.ping_sent, link.missed, link.acked, link.clock_offset_ms) == (None, 0, 7, None)
+
+
+@pytest.mark.parametrize("offset", [-1, 1])
+def test_an_answer_to_no_open_ping_counts_for_nothing(offset: int) -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
-    links.due_pings(PERIOD)
-    assert not links.pong(link, Ping(link.ping_nonce - 1, 0, 0, bytes(32)), 0, PERIOD + 1_000)
-    assert link.ping_sent == PERIOD
+    pong(links, link, 1_000)
+    links.due_pings(2 * PERIOD)
+    assert not links.pong(link, Ping(link.ping_nonce + offset, 0, 0, bytes(32)), 0, 2 * PERIOD + 1_000)
+    assert link.ping_sent == 2 * PERIOD
+
+
+@pytest.mark.parametrize(
+    ("held", "slow", "round_trip", "timeout"),
+    [
+        pytest.param(12, 3, PERIOD // 2, 2 * PERIOD, id="most are slow"),
+        pytest.param(12, 2, PERIOD // 2, PERIOD, id="two are slow"),
+        pytest.param(12, 5, 60 * PERIOD, 10 * PERIOD, id="bounded"),
+        pytest.param(8, 5, PERIOD // 2, PERIOD, id="a small federation"),
+    ],
+)
+def test_the_timeout_follows_the_round_trips(held: int, slow: int, round_trip: int, timeout: int) -> None:
+    links = Links(CONFIG)
+    every = [established(links, chr(ord("a") + number)) for number in range(held)]
+    links.due_pings(0)
+    for number, link in enumerate(every):
+        pong(links, link, round_trip if number >= held - slow else 1_000)
+    assert links.timeout == timeout
 
 
 @pytest.mark.parametrize(
