@@ -42,6 +42,7 @@ class Offers:
         self._availability = availability
         self._told: dict[PeerId, tuple[Instant, AgentOffers]] = {}
         self._waiting: dict[PeerId, dict[str, int]] = {}  # the priority of its request for each type
+        self._invited: dict[str, dict[PeerId, None]] = {}  # by type: who waited, and was told since the last grant
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
 
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
@@ -63,8 +64,9 @@ class Offers:
         self._waiting.setdefault(peer, {})[request.type] = min(request.priority, len(PRIORITIES) - 1)
 
     def served(self, peer: PeerId, type_: str) -> None:
-        """Note a grant."""
-        self._passed_over.update((other, type_) for other in self._waiters(type_))
+        """Note a grant. Requests that may be on their way count too, or the nearest borrower would always win."""
+        others = self._invited.pop(type_, {}) | dict.fromkeys(self._waiters(type_))
+        self._passed_over.update((other, type_) for other in others)
         self._passed_over.pop((peer, type_), None)
 
     def others_wait(self, peer: PeerId, type_: str) -> bool:
@@ -118,7 +120,8 @@ class Offers:
             self._context.timers.set(("offers", peer), at + OFFERS_PAUSE, again)
         elif self._direct.send(peer, MessageType.AGENT_OFFERS, offers, now, out):
             self._told[peer] = now, offers
-            self._waiting.pop(peer, None)
+            for type_ in self._waiting.pop(peer, ()):
+                self._invited.setdefault(type_, {})[peer] = None
 
 
 def _terms(offers: AgentOffers) -> list[Offer]:
