@@ -108,6 +108,18 @@ class Loan:
     adopted: bool = False  # after a restart or a move: its terms are not known
     in_series: bool = False  # it was requested right after another task had ended
     state: LoanState | None = None
+    ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender
+    spent: bool = False  # it gets no more tasks
+
+    @property
+    def runs(self) -> list[str]:
+        return [self.run, *self.ahead] if self.run else []
+
+    def drop(self, run: str) -> None:
+        if run == self.run:
+            self.run = self.ahead.pop(0) if self.ahead else ""
+        else:
+            self.ahead.remove(run)
 
     def step(self, state: LoanState, out: Outbox, **fields: str) -> None:
         self.state = LOANS.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)
@@ -129,7 +141,7 @@ class User(Protocol):
         ...
 
     def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
-        """The agent is gone, with the run that it had."""
+        """The agent is gone, with the runs that it had."""
         ...
 
     def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
@@ -367,7 +379,10 @@ class Borrowing(Service):
         return {request.want.name for request in self._requests.values()}
 
     def start(self, loan: Loan, run: str, out: Outbox) -> None:
-        """The agent gets a run."""
+        """The agent gets a run, after those that it has."""
+        if loan.run:
+            loan.ahead.append(run)
+            return
         loan.run = run
         self._unspare(loan)
         loan.step(LoanState.BUSY, out, task=task_of(run))
@@ -379,16 +394,17 @@ class Borrowing(Service):
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
             loan = self._loans[lease] = Loan(unknown, lender, type_, now, now, now)
             loan.step(LoanState.IDLE, out)
-        if not loan.run:
+        if run not in loan.runs:
             self.start(loan, run, out)
-        elif loan.run != run:  # the lender has used the id of this lease again
+        if loan.ahead and loan.lender != lender:  # a lease moves with one run, or its id was used again
+            loan.drop(run)
             self._lose(loan, "its lease belongs to another task", now, out)
             self.adopt(lease, lender, type_, run, now, out)
             return
         if loan.lender != lender:
             self._relocate(loan, lender, now, out)
         loan.adopted, loan.renewed = True, now
-        self._renew(loan, now, out)
+        self._renew(loan, now, out, only=run)
 
     def _relocate(self, loan: Loan, lender: PeerId, now: Instant, out: Outbox) -> None:
         loan.lender = lender
@@ -400,11 +416,13 @@ class Borrowing(Service):
         if not self._direct.reaches(lender):
             self._await_link(lender, now)
 
-    def done(self, loan: Loan, reuse: bool, now: Instant, out: Outbox) -> bool:
-        """The agent has ended its run. Return True if it may have another one without a new request."""
-        loan.run = ""
-        loan.step(LoanState.IDLE, out)
-        return loan.held is not None or (reuse and not loan.adopted and now - loan.granted <= REUSE)
+    def done(self, loan: Loan, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
+        """A run has ended, by default the oldest. Return True if the agent may have another without a new request."""
+        loan.drop(run or loan.run)
+        if not loan.run:
+            loan.step(LoanState.IDLE, out)
+        loan.spent |= not reuse or loan.adopted or now - loan.granted > REUSE
+        return loan.held is not None or not loan.spent
 
     def linger(self, loan: Loan, now: Instant, out: Outbox) -> None:
         """Give back an agent that has done the last task. In a series, first wait a moment for the next one."""
@@ -558,22 +576,23 @@ class Borrowing(Service):
         at = max(now + 1, min(now + RENEW_EVERY, loan.renewed + LEASE_LOST))
         self._context.timers.set(("renew", loan.lease.id), at, lambda then, out: self._renew(loan, then, out))
 
-    def _renew(self, loan: Loan, now: Instant, out: Outbox) -> None:
-        """Ask for more time; or see that there is none."""
+    def _renew(self, loan: Loan, now: Instant, out: Outbox, only: str = "") -> None:
+        """Ask for more time, and about each run; or see that there is none."""
         if loan.lease.id not in self._loans:
             return
         if not self.just_woke(now) and now - loan.renewed >= LEASE_LOST:
             self._lose(loan, "its node was silent for too long", now, out)
             return
         loan.asked = now
-        renewal = LeaseRenew(lease=loan.lease.id, run=loan.run)
-        self._direct.send(loan.lender, MessageType.LEASE_RENEW, renewal, now, out)
+        for run in [only] if only else [loan.run, *loan.ahead]:
+            self._direct.send(loan.lender, MessageType.LEASE_RENEW, LeaseRenew(loan.lease.id, run), now, out)
         self._plan_renewal(loan, now)
 
     def _on_lease_state(self, peer: PeerId, state: LeaseState, now: Instant, out: Outbox) -> None:
         loan = self._loans[state.lease]
         if state.moved_to not in ("", peer) and not state.alive and loan.run:
-            self._user.moved(loan, PeerId(state.moved_to), now, out)
+            if not loan.ahead:  # else TASK_MOVED says which run it is
+                self._user.moved(loan, PeerId(state.moved_to), now, out)
         elif state.alive:
             loan.renewed = max(loan.renewed, loan.asked)
         else:

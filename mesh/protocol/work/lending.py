@@ -357,7 +357,8 @@ class Lending(Service):
         )
         if agent.run is not None:
             self._runs.start(agent.run, now, out)
-        self._offers.publish(now, out)
+        if agent.free:
+            self._offers.publish(now, out)
 
     def _agent_gone(self, notice: AgentGone, now: Instant, out: Outbox) -> None:
         agent = self._roster.agents.get(notice.agent)

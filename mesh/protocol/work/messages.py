@@ -29,6 +29,8 @@ MAX_LEASES = 1000  # agents in one request
 MAX_PERMIT = 2048  # bytes
 MAX_LINE = 8192  # characters in one line of live output; a longer line is split
 MAX_LINES = 10_000  # in one TASK_OUTPUT
+MAX_AHEAD = 32  # tasks that wait on one lease
+MAX_AHEAD_INPUT = 16 * 1024  # bytes of each
 MAX_TOKENS = 1 << 53
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after its last turn
 
@@ -173,6 +175,12 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     max_tokens: Tokens | None = None  # for this run
     calls: bool = False  # the agent gets a task socket
     token: RunToken = b""
+    ahead: bool = False  # it waits for the runs that were sent on this lease before it
+
+    def may_wait(self) -> bool:
+        """Return True if it is small and plain enough to be sent ahead."""
+        extras = self.files or self.input_files or self.want_files or self.conversation or self.calls
+        return not extras and self.max_tokens is None and len(self.input) <= MAX_AHEAD_INPUT
 
     def needs(self) -> list[Feature]:
         """The features without which a lender would do something else than this order says."""
@@ -212,6 +220,8 @@ class TaskResult(Struct, frozen=True, array_like=True):
     retry_after_s: Delay = 0
     trouble: bool = False  # with `lost`: the cause is the lender's, and does not count against the task
     conversation_s: Delay = 0  # the lender keeps the conversation so long; 0: the agent left no state
+    room: Annotated[int, Meta(ge=0, le=255)] = 0  # so many tasks may wait on this lease, beside the one that runs
+    unstarted: bool = False  # with `lost`: it was sent ahead, and no agent has seen it
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

@@ -28,7 +28,7 @@ from mesh.protocol.work.borrowing import Borrowing, Loan
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lending import Lending
-from mesh.protocol.work.messages import LeaseRefusal, TaskCancel, TaskResult
+from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, TaskCancel, TaskResult
 from mesh.protocol.work.permits import with_permit
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
@@ -240,18 +240,18 @@ class Tasks(Service):
             self._enqueue(task, now, 50 * MILLISECOND)  # two lenders may point at each other
 
     def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
-        task = self._running_on(loan)
-        if task is not None and not self._store.live(task).fetching:
-            self.give_up(task, why, now, out)
+        for task in filter(None, map(self._running, loan.runs)):
+            if not self._store.live(task).fetching:
+                self.give_up(task, why, now, out)
 
     def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
-        task = self._running_on(loan)
+        task = self._running(loan.run)
         if task is not None:
             self.follow(task, to, task.agent, now, out)
 
-    def _running_on(self, loan: Loan) -> Task | None:
-        task = self._store.active(task_of(loan.run))
-        return task if task is not None and task.state is TaskState.RUNNING and task.run == loan.run else None
+    def _running(self, run: str) -> Task | None:
+        task = self._store.active(task_of(run))
+        return task if task is not None and task.state is TaskState.RUNNING and task.run == run else None
 
     # running
 
@@ -279,9 +279,8 @@ class Tasks(Service):
         self._store.save(task, now)
         if task.keeper or task.max_tokens:  # a forgotten attempt would repeat a turn, or spend tokens twice
             self._store.commit(now, out)
-        order = with_permit(
-            context, task.order(wall_ms), task.type, self._allowed_names(task), task.budget_milli, now
-        )
+        order = task.order(wall_ms, ahead=task.run != loan.run)
+        order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
         self._direct.send(loan.lender, MessageType.TASK, order, now, out)
         self.changed(task, now, out)
 
@@ -327,10 +326,11 @@ class Tasks(Service):
         if (loan := self._loan_of(task)) is not None:
             self.borrowing.release(loan, now, out)
             self.give_up(task, task.warning, now, out)
+            self.lost(loan, "its lease has moved", now, out)
 
     def _loan_of(self, task: Task) -> Loan | None:
         loan = self.borrowing.loan(task.on)
-        return loan if loan is not None and loan.run == task.run else None
+        return loan if loan is not None and task.run in loan.runs else None
 
     # the end of an attempt
 
@@ -352,11 +352,13 @@ class Tasks(Service):
             return
         elif not result.trouble:
             self._offers.failed(PeerId(stay.lender), task.type, now)
-        loan = self._loan_of(task)
+        loan, run = self._loan_of(task), task.run
         task.log = result.log or (task.log if result.lost else "")
         if not current:
             self._overtake(task, stay, now, out)
-        if result.lost:
+        if result.lost and result.unstarted and task.attempt == 1 and loan is not None and run in loan.ahead:
+            self._take_back(task, now, out)
+        elif result.lost:
             task.lost += 0 if result.trouble else AGENT_LOST
             # A lender in trouble pauses its own offer, so its `retry_after_s` need not keep the task from others.
             delay = self._backoff(task, 0 if result.trouble else result.retry_after_s)
@@ -369,8 +371,9 @@ class Tasks(Service):
             task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
             self._end(task, TaskState.DONE if good else TaskState.FAILED, result.error, now, out)
         if loan is not None:
-            self._free(loan, now, out, reuse=current and not result.lost, others_wait=result.others_wait, good=good)
-        self.may_begin(now, out)
+            self._free(loan, run, result if current else None, now, out)
+        if loan is None or not loan.ahead or not task.ended:  # else no agent is free, and no other task waits
+            self.may_begin(now, out)
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
         """An earlier attempt has answered first."""
@@ -385,13 +388,40 @@ class Tasks(Service):
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
-    def _free(
-        self, loan: Loan, now: Instant, out: Outbox, *, reuse: bool, others_wait: bool, good: bool = False
-    ) -> None:
-        if not self.borrowing.done(loan, reuse and not others_wait, now, out):
-            self.borrowing.release(loan, now, out, others_wait)
-        elif not self._run_next(loan, None, now, out) and loan.held is None:
-            (self.borrowing.linger if good else self.borrowing.release)(loan, now, out)
+    def _free(self, loan: Loan, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
+        """Give the agent more work, or give it back. Without a `result` it is still stopping the run."""
+        others_wait = result is None or result.others_wait
+        reuse = result is not None and not (result.lost or others_wait)
+        if not self.borrowing.done(loan, reuse, now, out, run):
+            if not loan.run:
+                self.borrowing.release(loan, now, out, others_wait)
+            return
+        if not loan.run:
+            self._run_next(loan, None, now, out)
+        if result is None or loan.held is not None:
+            return
+        if not loan.run:
+            (self.borrowing.release if result.error else self.borrowing.linger)(loan, now, out)
+        elif not result.error:
+            self._send_ahead(loan, min(result.room, MAX_AHEAD), now, out)
+
+    def _send_ahead(self, loan: Loan, room: int, now: Instant, out: Outbox) -> None:
+        """Fill the lender's backlog, and overtake no task that has to wait here (`lender/backlog.py`)."""
+        while len(loan.ahead) < room:
+            groups = (group for group in self.queue.groups() if self.borrowing.fits(loan, group.want))
+            task = next((group.tasks[0] for group in groups), None)
+            if task is None or task.attempt or not task.order(task.submitted_ms).may_wait():
+                return
+            self._run(task, loan, now, out)
+
+    def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
+        """A task that was sent ahead has not started. That was no attempt."""
+        self._step(task, TaskState.QUEUED, out, why="given back unstarted")
+        task.attempt, task.attempts, task.on = 0, (), None
+        task.run = task.lender = task.at = task.agent = ""
+        self._enqueue(task, now)
+        self._store.save(task, now)
+        self.changed(task, now, out)
 
     def _again(self, task: Task, cause: str, delay: int, now: Instant, out: Outbox, *, cut_off: bool = False) -> None:
         """Queue the task for another attempt, or fail it if that is useless."""
@@ -431,7 +461,7 @@ class Tasks(Service):
         if loan is not None:
             self._store.commit(now, out)
             self._direct.send(loan.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-            self._free(loan, now, out, reuse=False, others_wait=True)
+            self._free(loan, task.run, None, now, out)
             self.may_begin(now, out)
 
     def _end(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:

@@ -191,7 +191,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 
-    def order(self, wall_ms: int) -> TaskOrder:
+    def order(self, wall_ms: int, *, ahead: bool = False) -> TaskOrder:
         """The TASK message of the current run, without its permit."""
         left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
         return TaskOrder(
@@ -210,6 +210,7 @@ class Task(Struct, array_like=True, kw_only=True):
             resumes=bool(self.keeper),
             max_tokens=self.tokens_left,
             calls=self.calls,
+            ahead=ahead,
         )
 
 

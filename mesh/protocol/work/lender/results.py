@@ -16,7 +16,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.lender.roster import Run, run_name
+from mesh.protocol.work.lender.roster import run_name
 from mesh.protocol.work.messages import TaskAck, TaskMoved, TaskResult
 from wire import cbor
 from wire.ids import PeerId
@@ -24,6 +24,7 @@ from wire.time import Instant, seconds
 from wire.types import MessageType
 
 WRITE_AFTER = seconds(0.1)  # a result that is not acknowledged by then
+GATHER = seconds(0.01)
 LOOK_FOR_OLD = seconds(3600)
 KEEP_MS = 7 * 24 * 3600 * 1000
 MAX_RESULTS = 1000  # of one borrower
@@ -50,6 +51,7 @@ class Results:
         self._direct = direct
         self._files = files
         self._kept: dict[str, KeptResult] = {}
+        self._unsent: list[str] = []
         files.keep_found("results", self._needed)
 
     def restore(self, body: bytes) -> None:
@@ -79,13 +81,16 @@ class Results:
         """The results of one borrower, the oldest first."""
         return {name: kept for name, kept in self._kept.items() if kept.peer == peer}
 
-    def keep(self, run: Run, result: TaskResult, now: Instant, out: Outbox) -> None:
-        """Keep a result and send it."""
-        kept = self._kept[run.name] = KeptResult(run.borrower, self._context.wall_ms(now), result, run.moved)
-        for name in list(self.of(run.borrower))[:-MAX_RESULTS]:
-            self._forget(name)
+    def keep(
+        self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox, moved: TaskMoved | None = None
+    ) -> None:
+        """Keep a result. It is sent by the next `flush`."""
+        name = run_name(peer, result.run)
+        kept = self._kept[name] = KeptResult(peer, self._context.wall_ms(now), result, moved)
+        for oldest in list(self.of(peer))[:-MAX_RESULTS] if len(self._kept) > MAX_RESULTS else ():
+            self._forget(oldest)
         for root in kept.roots:
-            self._files.offer(root, run.borrower)
+            self._files.offer(root, peer)
 
         def write(then: Instant, late: Outbox) -> None:
             late.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
@@ -93,8 +98,20 @@ class Results:
         if result.conversation_s:  # the history has this turn now: it must not run again after a crash
             write(now, out)
         else:
-            self._context.timers.set(("write", run.name), now + WRITE_AFTER, write)
-        self.repeat(run.name, now, out)
+            self._context.timers.set(("write", name), now + WRITE_AFTER, write)
+        self._unsent.append(name)
+
+    def flush_soon(self, now: Instant) -> None:
+        """More results are about to follow: let them share a frame."""
+        if self._context.timers.when("results") is None:
+            self._context.timers.set("results", now + GATHER, self.flush)
+
+    def flush(self, now: Instant, out: Outbox) -> None:
+        """Send the new results."""
+        self._context.timers.cancel("results")
+        names, self._unsent = self._unsent, []
+        for name in names:
+            self.repeat(name, now, out)
 
     def repeat(self, name: str, now: Instant, out: Outbox) -> bool:
         """Send one result once more; False when there is none."""

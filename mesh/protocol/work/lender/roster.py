@@ -90,6 +90,8 @@ class Loan:
     run: Run | None = None
     decision: bytes | None = None  # of the queens, that the borrower gets it
     budget_milli: int | None = None  # of the request: an old borrower sends no permit
+    backlog: dict[str, TaskOrder] = field(default_factory=dict)  # by the name of the run, the oldest first
+    room: int = 0  # for it, as the last result said
 
     def left_s(self, now: Instant) -> int:
         """Seconds until it ends, at least one."""
@@ -114,6 +116,7 @@ class Run:
     permille: int = 0
     note: str = ""
     row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs
+    admitted: Instant = 0
 
     @property
     def borrower(self) -> PeerId:

@@ -35,6 +35,7 @@ from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.work.lender.backlog import Backlogs, unstarted
 from mesh.protocol.work.lender.output import LiveOutput
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.questions import Questions
@@ -74,6 +75,7 @@ class Runs(Service):
         self._parts = parts
         self._roster = parts.roster
         self._results = Results(context, direct, parts.files)
+        self._backlogs = Backlogs(context, parts.roster, self._results)
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
@@ -91,7 +93,7 @@ class Runs(Service):
             MessageType.OUTPUT_ACK: Heard(OutputAck, self._output.on_ack),
         }
         parties = {Sender.LEASE_BORROWER: self._has_lease, Sender.RUN_BORROWER: self._has_run}
-        return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._without_lease}))
+        return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._turn_away}))
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {
@@ -137,8 +139,11 @@ class Runs(Service):
         return [dict(row) for row in self._recent]
 
     def knows(self, name: str) -> bool:
-        """Return True while a run works here, stops, or has a result that is not acknowledged."""
-        return name in self._roster.runs or self._results.has(name) or self._parts.metering.has(name)
+        """Return True while a run waits or works here, stops, or has a result that is not acknowledged."""
+        return self._under_way(name) or self._results.has(name) or self._parts.metering.has(name)
+
+    def _under_way(self, name: str) -> bool:
+        return name in self._roster.runs or self._backlogs.has(name)
 
     def unfetched(self) -> int:
         """How many results wait for their borrowers."""
@@ -151,12 +156,13 @@ class Runs(Service):
     def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
         """Repeat the result of a run, or say that the run is lost. Nothing is said while it works."""
         name = run_name(peer, run)
-        if not self._results.repeat(name, now, out) and name not in self._roster.runs:
+        if not self._results.repeat(name, now, out) and not self._under_way(name):
             self._direct.send(peer, MessageType.TASK_RESULT, TaskResult(run, None, why_unknown, lost=True), now, out)
 
     def admit(self, run: Run, now: Instant, out: Outbox) -> None:
         """Put a run on its lease, and start it as soon as possible."""
         self._roster.occupy(run, out)
+        run.admitted = now
         run.row = {
             "agent": run.loan.agent.name,
             "type": run.pool.type,
@@ -211,6 +217,7 @@ class Runs(Service):
         if run.started:
             out.add(Instruct(order=StopRun(run=run.name)))
         self._parts.conversations.turn_ended(run, None, now, out)
+        self._backlogs.give_back(run.loan, now, out)
         self._over(run, "stopped", now, out)
 
     def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
@@ -219,6 +226,7 @@ class Runs(Service):
             arrived.left()
         self._parts.metering.close(run.name, now, out)
         self._parts.conversations.turn_moved(run, to, now, out)
+        self._backlogs.give_back(run.loan, now, out)
         self._over(run, "moved", now, out)
 
     # what borrowers say
@@ -230,14 +238,23 @@ class Runs(Service):
         name = run_name(peer, body.run)
         return self.knows(name) or self._output.has(name)
 
-    def _without_lease(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
-        self.report(peer, order.run, LEASE_ENDED, now, out)
+    def _turn_away(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        if order.ahead and not self.knows(run_name(peer, order.run)):
+            self._direct.send(peer, MessageType.TASK_RESULT, unstarted(order), now, out)
+        else:
+            self.report(peer, order.run, LEASE_ENDED, now, out)
 
     def _on_task(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
         loan = self._roster.loans[order.lease]
-        if self.knows(run_name(peer, order.run)) or loan.run is not None or now >= loan.ends:
-            self.report(peer, order.run, LEASE_ENDED, now, out)
-            return
+        if self.knows(run_name(peer, order.run)) or now >= loan.ends:
+            self._turn_away(peer, order, now, out)
+        elif loan.run is None:
+            self._begin(loan, order, now, out)
+        elif not (order.ahead and self._backlogs.add(loan, order, now, out)):
+            self._turn_away(peer, order, now, out)
+
+    def _begin(self, loan: Loan, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        peer = loan.borrower
         if (refusal := self._refusal(loan, order, now)) is not None:
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
@@ -279,7 +296,8 @@ class Runs(Service):
             self.start(run, now, out)
 
     def _on_cancel(self, peer: PeerId, cancel: TaskCancel, now: Instant, out: Outbox) -> None:
-        run = self._roster.runs.get(run_name(peer, cancel.run))
+        self._backlogs.cancel(name := run_name(peer, cancel.run))
+        run = self._roster.runs.get(name)
         if run is not None and run.started:
             out.add(Instruct(order=StopRun(run=run.name)))
         elif run is not None:
@@ -330,15 +348,24 @@ class Runs(Service):
     # the end of a run
 
     def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
-        """Keep the result until the borrower has it."""
-        result = _fitting(self._result(run, ended, now))
+        """Keep the result until the borrower has it, and begin the next task that waits."""
+        loan, result = run.loan, _fitting(self._result(run, ended, now))
         outcome = "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
         if self._parts.conversations.turn_ended(run, None if result.lost else ended.state, now, out):
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out)
-        self._results.keep(run, result, now, out)
+        loan.room = result.room
+        if result.lost or result.others_wait:
+            self._backlogs.give_back(loan, now, out)
+        self._results.keep(run.borrower, result, now, out, run.moved)
+        while loan.backlog and loan.run is None:
+            self._on_task(run.borrower, self._backlogs.take(loan), now, out)
+        if loan.backlog:
+            self._results.flush_soon(now)
+        else:
+            self._results.flush(now, out)
 
     def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:
         availability = self._parts.availability
@@ -364,6 +391,7 @@ class Runs(Service):
             exit_status=ended.exit_status,
             output=ended.output,
             output_files=ended.output_files,
+            room=self._backlogs.room_after(run, now),
         )
 
     def _wanted_back(self, loan: Loan, now: Instant) -> bool:

@@ -1,0 +1,80 @@
+"""Tasks that wait at the lender, so that a quick agent does not wait a round trip for each.
+
+Each result says how many tasks its borrower may send ahead on that lease: about `WORK_AHEAD` of work, and at most one
+more than the result before allowed. So an agent that takes longer for a task never has a backlog.
+
+A backlog goes back to its borrower unstarted when it stands still, when the agent is wanted for something else, and
+when the lease ends or moves. It is never written to disk: the borrower has the tasks.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.results import Results
+from mesh.protocol.work.lender.roster import Loan, Roster, Run, run_name
+from mesh.protocol.work.messages import MAX_AHEAD, TaskOrder, TaskResult
+from wire.time import Instant, seconds
+
+WORK_AHEAD = seconds(0.1)
+STALLED = seconds(0.5)  # of one run: then the tasks behind it are better off with another agent
+IN_ALL = 256  # tasks that all leases share
+
+
+class Backlogs:
+    """The `Loan.backlog` of every lease."""
+
+    def __init__(self, context: Context, roster: Roster, results: Results) -> None:
+        self._timers = context.timers
+        self._roster = roster
+        self._results = results
+        self._loan_of: dict[str, Loan] = {}  # by the name of a waiting run
+
+    def has(self, name: str) -> bool:
+        """Return True if this run waits."""
+        return name in self._loan_of
+
+    def room_after(self, run: Run, now: Instant) -> int:
+        """How many tasks may wait on the lease of a run that has just ended."""
+        quick = WORK_AHEAD // max(1, now - run.admitted)
+        return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.loans))
+
+    def add(self, loan: Loan, order: TaskOrder, now: Instant, out: Outbox) -> bool:
+        """Let a task wait for the run on its lease. Return False if it may not."""
+        if len(loan.backlog) >= MAX_AHEAD or not order.may_wait():
+            return False
+        name = run_name(loan.borrower, order.run)
+        loan.backlog[name], self._loan_of[name] = order, loan
+        if self._timers.when(("backlog", loan.lease.id)) is None:
+            self._watch(loan, now, out)
+        return True
+
+    def take(self, loan: Loan) -> TaskOrder:
+        """Remove the oldest task, and return it."""
+        name = next(iter(loan.backlog))
+        return self._loan_of.pop(name).backlog.pop(name)
+
+    def cancel(self, name: str) -> None:
+        """Drop a task if it waits."""
+        if name in self._loan_of:
+            del self._loan_of.pop(name).backlog[name]
+
+    def give_back(self, loan: Loan, now: Instant, out: Outbox) -> None:
+        """Return all waiting tasks to the borrower."""
+        self._timers.cancel(("backlog", loan.lease.id))
+        while loan.backlog:
+            self._results.keep(loan.borrower, unstarted(self.take(loan)), now, out)
+        self._results.flush(now, out)
+
+    def _watch(self, loan: Loan, now: Instant, out: Outbox) -> None:
+        if loan.run is not None and now < loan.run.admitted + STALLED:
+            self._timers.set(("backlog", loan.lease.id), loan.run.admitted + STALLED, partial(self._watch, loan))
+        else:
+            self.give_back(loan, now, out)
+
+
+def unstarted(order: TaskOrder) -> TaskResult:
+    """The answer that gives a task back."""
+    return TaskResult(order.run, None, "its agent had other work", lost=True, trouble=True, unstarted=True)

@@ -1,0 +1,161 @@
+"""Quick tasks of a batch wait at the lender. Priorities, fairness, cancelling and recovery work as without that."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+from msgspec import Raw
+
+from mesh.protocol.outbox import pack
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.commands import Drain, GetLeases, TaskItem, TaskStop, TaskSubmit, TaskSubmitMany
+from mesh.protocol.work.messages import MAX_AHEAD, MAX_AHEAD_INPUT, TaskOrder, TaskResult
+from mesh.protocol.work.tasks import Tasks
+from tests.support.lenders import Tap, ask, ended, lenders, pool, shown
+from wire.time import MILLISECOND, SECOND
+from wire.types import Channel, MessageType
+
+
+def quick(slow=(), **pools):
+    """Agents that return their input after 2 ms, and after 20 s for an input in `slow`."""
+    town, agents = lenders(**(pools or {"beta": pool()}))
+    plan = agents.plan
+
+    def by_input(run):
+        plan(run)
+        run.takes = 20 * SECOND if int(run.order.input) in slow else 2 * MILLISECOND
+
+    agents.plan, agents.work = by_input, lambda run: run.order.input
+    return town, agents
+
+
+def batch(town, count, name="alpha", width=1):
+    items = tuple(TaskItem(input=Raw(b"%*d" % (width, number))) for number in range(count))
+    return ask(town, name, TaskSubmitMany(type="indexer", items=items))["tasks"]
+
+
+def active(town):
+    return town.node("alpha").services.find(TaskStore).all_active()
+
+
+def finished(town):
+    town.world.run_until(lambda: not active(town), 300 * SECOND)
+    return town.node("alpha").services.find(Tasks).all()
+
+
+def until_runs(town, agents, count):
+    for _ in range(5000):
+        if len(agents.runs) < count:
+            town.world.run(MILLISECOND)
+    assert len(agents.runs) >= count
+
+
+def inputs(agents):
+    return [int(run.order.input) for run in agents.runs]
+
+
+def test_quick_tasks_follow_each_other_without_a_round_trip():
+    town, agents = quick()
+    batch(town, 150)
+    assert [(task.value, task.attempt) for task in finished(town)] == [(b"%d" % n, 1) for n in range(150)]
+    assert inputs(agents) == list(range(150))
+    assert {agents.runs[n + 1].began - agents.runs[n].ended for n in range(100, 149)} == {500}
+    town.world.run(SECOND)
+    assert ask(town, "beta", GetLeases())["lent"] == []
+
+
+@pytest.mark.parametrize(("slow", "width"), [(range(4), 1), ((), MAX_AHEAD_INPUT + 1)], ids=["slow", "large"])
+def test_other_tasks_wait_at_the_borrower(slow, width):
+    town, _ = quick(slow)
+    tap = Tap(town)
+    batch(town, 4, width=width)
+    finished(town)
+    assert [order.ahead for order in tap.to("beta", MessageType.TASK, TaskOrder)] == [False] * 4
+
+
+def test_tasks_behind_a_slow_one_go_to_another_agent_and_lose_no_attempt():
+    town, agents = quick([60], beta=pool(count=2))
+    tap = Tap(town)
+    batch(town, 120)
+    town.world.run(2 * SECOND)
+    assert [task.input for task in active(town)] == [b"60"]
+    assert any(result.unstarted for result in tap.to("alpha", MessageType.TASK_RESULT, TaskResult))
+    assert {(task.attempt, len(task.attempts)) for task in finished(town)} == {(1, 1)}
+    assert sorted(inputs(agents)) == list(range(120))
+
+
+@pytest.mark.parametrize(("name", "priority"), [("alpha", "high"), ("gamma", "normal")])
+def test_an_urgent_task_and_another_borrower_wait_for_one_backlog_at_most(name, priority):
+    town, agents = quick()
+    batch(town, 300)
+    until_runs(town, agents, 60)
+    ended(town, ask(town, name, TaskSubmit(type="indexer", input=b"-1", priority=priority)), name)
+    assert inputs(agents).index(-1) <= 61 + MAX_AHEAD
+    finished(town)
+    assert sorted(inputs(agents)) == list(range(-1, 300))
+
+
+@pytest.mark.parametrize("number", [60, 63], ids=["at work", "waiting"])
+def test_a_cancel_ends_one_task_and_repeats_no_other(number):
+    town, agents = quick([60])
+    tasks = batch(town, 100)
+    until_runs(town, agents, 61)
+    assert shown(town, tasks[63])["swarm"] == "beta"
+    ask(town, "alpha", TaskStop(task=tasks[number]["id"]))
+    assert [n for n, task in enumerate(finished(town)) if task.state != "DONE"] == [number]
+    assert sorted(inputs(agents)) == [n for n in range(100) if n == 60 or n != number]
+
+
+def test_a_drain_moves_the_run_and_gives_the_backlog_back():
+    town, agents = quick([60], beta=pool(), gamma=pool(count=2))
+    ask(town, "gamma", Drain())
+    batch(town, 62 + 8)
+    until_runs(town, agents, 61)
+    ask(town, "gamma", Drain(undo=True))
+    ask(town, "beta", Drain(wait=True))
+    assert [(task.at, task.attempt) for task in finished(town)[60:]] == [("gamma", 1)] * 10
+
+
+def test_a_borrower_cannot_fill_the_lender():
+    town, agents = quick([0])
+    tap = Tap(town)
+    batch(town, 1)
+    until_runs(town, agents, 1)
+    (first,) = tap.to("beta", MessageType.TASK, TaskOrder)
+    large = TaskOrder(first.lease, "large", "t", "k", bytes(MAX_AHEAD_INPUT + 1), 9, ahead=True)
+    for number in range(-1, MAX_AHEAD + 1):
+        order = large if number < 0 else TaskOrder(first.lease, f"r{number}", "t", "k", b"1", 9, ahead=True)
+        town.world.hear(town["beta"], town["alpha"], Channel.MESH, pack(MessageType.TASK, order))
+    refused = [result.run for result in tap.to("alpha", MessageType.TASK_RESULT, TaskResult)]
+    assert refused == ["large", f"r{MAX_AHEAD}"]
+
+
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 120))])
+def test_a_batch_survives_crashes_and_cuts(seed):
+    rng = random.Random(seed)
+    town, agents = quick(rng.sample(range(300), 1), beta=pool(count=2), gamma=pool())
+    agents.effects = ("once",) * (seed % 2)
+    world = town.world
+    batch(town, 300)
+    for _ in range(4):
+        world.run(rng.randrange(150 * MILLISECOND))
+        name, away = rng.choice(["alpha", "beta", "gamma"]), rng.choice([MILLISECOND, SECOND, 8 * SECOND])
+        match rng.randrange(3):
+            case 0:
+                world.crash(town[name])
+                world.run(away)
+                world.start(town[name])
+            case 1:
+                world.partition([town[name]], [host for host in town.hosts.values() if host.name != name])
+                world.run(away)
+                world.heal()
+            case _:
+                ask(town, name, Drain())
+                world.run(away)
+                ask(town, name, Drain(undo=True))
+        world.run(rng.randrange(SECOND // 2))
+    assert [task.value for task in finished(town)] == [b"%d" % number for number in range(300)]
+    granted = Counter(run.order.task for run in agents.runs for _, yes, _ in run.granted if yes)
+    assert max(granted.values(), default=0) == seed % 2
