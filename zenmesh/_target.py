@@ -33,7 +33,7 @@ def open_transport(target: StrPath | None, credentials: StrPath | None) -> Trans
     if credentials:
         raise UsageError(f"credentials need a URL that begins with https://, not {named}")
     home = Path(os.path.expanduser(named)).resolve()
-    return SocketTransport(lambda: _control_socket(home))
+    return SocketTransport(lambda: _control_socket(home), keep_alive=True)
 
 
 def _named(target: StrPath | None) -> str:

@@ -1,13 +1,15 @@
-"""How a request reaches a node: the interface, and HTTP on a Unix socket with one connection for each request."""
+"""How a request reaches a node: the interface, and HTTP on a Unix socket."""
 
 from __future__ import annotations
 
+import os
 import socket
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from zenmesh import _sockets
 from zenmesh._waiting import Deadline, pause
@@ -15,8 +17,10 @@ from zenmesh.errors import Busy, NotRunning
 
 TIMEOUT_S = 75.0  # longer than the server waits for the node
 MAX_ANSWER = 256 * 1024 * 1024
+_MAX_HEAD = 64 * 1024
 _LOOK_S = 1.0  # of silence, before we check that the node is not suspended
 _FULL_PAUSE_S = 0.05
+_REUSE_S = 1.0  # far less than the node lets a connection be idle, so it never closes one under a request
 
 
 class Transport(Protocol):
@@ -33,15 +37,40 @@ class _Full(Exception):
     """The node had no room for the connection, and did not read the request."""
 
 
-class SocketTransport:
-    """Speaks to the socket that `locate` names. It asks each time, because a restart may move the socket."""
+class _Idle(NamedTuple):
+    """A connection between two requests. A forked process must not use its parent's."""
 
-    def __init__(self, locate: Callable[[], Path], timeout_s: float = TIMEOUT_S) -> None:
+    sock: socket.socket
+    since: float
+    pid: int
+
+    def usable(self) -> bool:
+        if self.pid != os.getpid() or not 0 <= time.time() - self.since < _REUSE_S:
+            return False
+        self.sock.setblocking(False)
+        try:
+            self.sock.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False  # the node has closed it
+
+
+class SocketTransport:
+    """Speaks to the socket that `locate` names. It asks for each connection, because a restart may move the socket.
+
+    With `keep_alive`, one connection stays open for the next request.
+    """
+
+    def __init__(self, locate: Callable[[], Path], timeout_s: float = TIMEOUT_S, *, keep_alive: bool = False) -> None:
         self._locate = locate
         self._timeout_s = timeout_s
+        self._keep_alive = keep_alive
+        self._idle: list[_Idle] = []
+        weakref.finalize(self, _close_all, self._idle)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\nConnection: close\r\n"
+        head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\n"
+        head += "" if self._keep_alive else "Connection: close\r\n"
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         deadline, pause_s = Deadline(self._timeout_s), _FULL_PAUSE_S
         while True:
@@ -53,19 +82,37 @@ class SocketTransport:
             pause_s = min(2 * pause_s, _LOOK_S)
 
     def close(self) -> None:
-        """Do nothing: no connection outlives its request."""
+        _close_all(self._idle)
 
     def _exchange(self, request: bytes) -> tuple[int, bytes]:
-        with self._connect() as sock:
-            try:
-                with suppress(BrokenPipeError, ConnectionResetError):  # refused early: the answer says why
-                    sock.sendall(request)
-                self._await_answer(sock)
-                return _parse(_read_to_end(sock))
-            except TimeoutError as error:
-                raise Busy(f"the node runs, but did not answer within {self._timeout_s:.0f} s", 5.0) from error
-            except (OSError, ValueError) as error:
-                raise NotRunning(f"the node ended the conversation without an answer ({error})") from error
+        sock, keep = self._reuse() or self._connect(), False
+        try:
+            with suppress(BrokenPipeError, ConnectionResetError):  # refused early: the answer says why
+                sock.sendall(request)
+            self._await_answer(sock)
+            status, body = _read_answer(sock)
+            keep = self._keep_alive and status == 200 and not self._idle
+            return status, body
+        except TimeoutError as error:
+            raise Busy(f"the node runs, but did not answer within {self._timeout_s:.0f} s", 5.0) from error
+        except (OSError, ValueError) as error:
+            raise NotRunning(f"the node ended the conversation without an answer ({error})") from error
+        finally:
+            if keep:
+                self._idle.append(_Idle(sock, time.time(), os.getpid()))
+            else:
+                sock.close()
+
+    def _reuse(self) -> socket.socket | None:
+        try:
+            idle = self._idle.pop()
+        except IndexError:
+            return None
+        if not idle.usable():
+            idle.sock.close()
+            return None
+        idle.sock.settimeout(self._timeout_s)
+        return idle.sock
 
     def _connect(self) -> socket.socket:
         path = self._locate()
@@ -94,18 +141,24 @@ class SocketTransport:
         raise TimeoutError
 
 
-def _read_to_end(sock: socket.socket) -> bytes:
-    answer = bytearray()
+def _close_all(idle: list[_Idle]) -> None:
+    with suppress(IndexError):
+        while True:
+            idle.pop().sock.close()
+
+
+def _read_until(sock: socket.socket, data: bytearray, enough: Callable[[], bool]) -> None:
     with suppress(ConnectionResetError):  # follows the answer if the node closed without reading the request
-        while part := sock.recv(1 << 18):
-            answer += part
-            if len(answer) > MAX_ANSWER:
+        while not enough() and (part := sock.recv(1 << 16)):
+            data += part
+            if len(data) > MAX_ANSWER:
                 raise ValueError(f"an answer of over {MAX_ANSWER} bytes")
-    return bytes(answer)
 
 
-def _parse(raw: bytes) -> tuple[int, bytes]:
+def _read_answer(sock: socket.socket) -> tuple[int, bytes]:
     """Return status and body. Raises ValueError when the answer is not whole."""
+    raw = bytearray()
+    _read_until(sock, raw, lambda: b"\r\n\r\n" in raw or len(raw) > _MAX_HEAD)
     if not raw:
         raise ValueError("it stopped, and its log says why")
     head, found, body = raw.partition(b"\r\n\r\n")
@@ -115,8 +168,10 @@ def _parse(raw: bytes) -> tuple[int, bytes]:
         raise ValueError("not an HTTP answer")
     status = int(rest.partition(" ")[0])
     headers = {name.strip(): value for name, _, value in (line.partition(":") for line in lines)}
-    if int(headers.get("content-length", len(body))) != len(body):
+    length = int(headers["content-length"]) if "content-length" in headers else None
+    _read_until(sock, body, lambda: length is not None and len(body) >= length)
+    if length not in (None, len(body)):
         raise ValueError("the answer was cut off")
     if status == 503 and "retry-after" in headers:
         raise _Full
-    return status, body
+    return status, bytes(body)

@@ -1,0 +1,75 @@
+"""A client keeps one connection for its next request, and never uses one that may be gone."""
+
+from __future__ import annotations
+
+import os
+import socketserver
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler
+from itertools import count
+
+import pytest
+
+from zenmesh import _sockets, _transport
+from zenmesh._transport import SocketTransport
+
+
+class Numbered(BaseHTTPRequestHandler):
+    """Answers with the number of the connection and the path."""
+
+    protocol_version = "HTTP/1.1"
+
+    def setup(self):
+        super().setup()
+        self.number = next(self.server.numbers)
+
+    def do_POST(self):
+        body = f"{self.number} {self.path}".encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+        self.close_connection = self.path == "/last"
+
+
+class Server(socketserver.ThreadingUnixStreamServer):
+    daemon_threads = True
+
+    def close_request(self, request):
+        super().close_request(request)
+        self.closed.set()
+
+
+@pytest.fixture
+def server(tmp_path):
+    with _sockets.address_of(tmp_path / "s") as address, Server(address, Numbered) as server:
+        server.numbers, server.closed = count(), threading.Event()
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def ask(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(_transport, "_REUSE_S", 60)
+    transport = SocketTransport(lambda: tmp_path / "s", keep_alive=True)
+    yield lambda path: transport.request("POST", path)[1].decode()
+    transport.close()
+
+
+def test_requests_share_a_connection_until_the_node_closes_it(ask, server):
+    assert [ask("/a"), ask("/last")] == ["0 /a", "0 /last"]
+    assert server.closed.wait(30)
+    assert ask("/b") == "1 /b"
+
+
+@pytest.mark.parametrize("change", [(os, "getpid", lambda: 1), (_transport, "_REUSE_S", 0)], ids=["fork", "old"])
+def test_a_connection_of_the_parent_or_an_old_one_is_not_used(ask, change):
+    ask("/a")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(*change)
+        assert ask("/b") == "1 /b"
+
+
+def test_each_thread_gets_its_own_answer(ask):
+    paths = [f"/{number}" for number in range(200)]
+    with ThreadPoolExecutor(4) as threads:
+        assert [answer.split()[1] for answer in threads.map(ask, paths)] == paths
