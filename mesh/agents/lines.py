@@ -26,6 +26,7 @@ from zenmesh import files
 
 LOAD_S = 30.0  # an agent that is not ready by then may be none
 PROVED_S = 10.0  # so long it was ready: then its end is no sign that it cannot live
+QUICK_S = 0.01  # a task that ends so soon costs less than to set up its limits and live output
 DRAIN_S = 2.0
 MOVE_DRAIN_S = 10.0  # for an agent that goes on elsewhere to end its step
 ANSWER_S = 5.0  # for the borrower to answer an effect before a move
@@ -223,13 +224,17 @@ class LinesAgent:
         if value is None or not await run.open():
             return
         dialogue.give(run, value)
+        if run.socket is not None or not await self._within(QUICK_S, lambda: run.outcome):
+            await self._attend(run, dialogue)
+        if dialogue.fault:
+            run.fail(dialogue.fault)
+
+    async def _attend(self, run: Run, dialogue: Dialogue) -> None:
         async with run.attended(dialogue.process, dialogue.cancel):
             while not (run.outcome or dialogue.ended):
                 await self._until(lambda: run.outcome or dialogue.ended or self._move is not Move.NONE)
                 if not (run.outcome or dialogue.ended):
                     await self._drain_for_move(run, dialogue)
-        if dialogue.fault:
-            run.fail(dialogue.fault)
 
     async def _input(self, run: Run) -> bytes | None:
         """Return the input as JSON text; or None, with the outcome set."""

@@ -103,12 +103,12 @@ class Reader:
         if not self._ahead:
             await self._more(stream)
         self._within_frame = True
-        with trio.fail_after(BULK_FRAME_S if self._channel is Channel.BULK else FRAME_S) as scope:
-            size = body_size(await self._exactly(LENGTH_SIZE, stream), self._limit())
-            if self._trusted():
-                scope.deadline += size / SLOW_LINE
-            self._charge(size, bucket)
-            body = await self._exactly(size, stream)
+        deadline = trio.current_time() + (BULK_FRAME_S if self._channel is Channel.BULK else FRAME_S)
+        size = body_size(await self._exactly(LENGTH_SIZE, stream, deadline), self._limit())
+        if self._trusted():
+            deadline += size / SLOW_LINE
+        self._charge(size, bucket)
+        body = await self._exactly(size, stream, deadline)
         self._within_frame = False
         self._stats["frames_received"] += 1
         self._stats["bytes_received"] += size
@@ -129,10 +129,11 @@ class Reader:
             raise EOFError
         self._ahead += part
 
-    async def _exactly(self, size: int, stream: Any) -> bytes:
+    async def _exactly(self, size: int, stream: Any, deadline: float) -> bytes:
         """The next `size` bytes; raises EOFError when the stream ends before."""
         while len(self._ahead) < size:
-            await self._more(stream)
+            with trio.fail_at(deadline):
+                await self._more(stream)
         taken = bytes(memoryview(self._ahead)[:size])
         del self._ahead[:size]
         return taken

@@ -8,8 +8,10 @@ where it was emitted.
 from __future__ import annotations
 
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable
+from functools import lru_cache
 from typing import IO
 
 from mesh.protocol.trace import TraceKind, TraceRecord
@@ -85,6 +87,9 @@ class TextFormatter(logging.Formatter):
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)-7s %(name)s: %(message)s")
 
+    def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
+        return f"{_local_time(int(record.created))},{int(record.msecs):03d}"
+
     def formatMessage(self, record: logging.LogRecord) -> str:
         return clean(super().formatMessage(record), escape)
 
@@ -99,6 +104,11 @@ class TextFormatter(logging.Formatter):
     @staticmethod
     def _indented(lines: str) -> str:
         return "\n".join(f"    {clean(line, escape)}" for line in lines.splitlines())
+
+
+@lru_cache(maxsize=1)
+def _local_time(second: int) -> str:
+    return time.strftime(logging.Formatter.default_time_format, time.localtime(second))
 
 
 def configure_logging(log_format: str, level: int = logging.INFO) -> None:
@@ -131,7 +141,9 @@ class Reporting:
         level = logging.DEBUG if _repeats_a_task(record) else LEVELS[record.kind]
         if LOGGER.isEnabledFor(level):
             text = " ".join(f"{name}={value}" for name, value in record.fields.items())
-            LOGGER.log(level, "%s %s", record.kind.value, text, extra={"trace": record})
+            entry = logging.LogRecord(LOGGER.name, level, "", 0, f"{record.kind.value} {text}", None, None)
+            entry.trace = record
+            LOGGER.handle(entry)  # `log` would search the stack for its caller
         if self._trace_file is not None:
             line = {"at_us": now, "wall_ms": clock.wall_ms(), "kind": record.kind.value, **record.fields}
             self._trace_file.write(dump_json(line, ascii_only=True) + "\n")

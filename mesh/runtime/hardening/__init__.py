@@ -8,5 +8,7 @@
 | `pubsub` | end gossip with one malformed message; make this node dial addresses of its choice |
 | `peerstore` | make this node dial addresses of its choice, whenever a connection breaks |
 
+`locks` only saves time.
+
 The patched names are private to py-libp2p, so its version is pinned and the tests of this package attack each trap.
 """

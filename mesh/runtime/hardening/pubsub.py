@@ -6,7 +6,7 @@ simulations: a heartbeat of two minutes, ten messages a second, queues of 32. Al
 lets everybody listen who connects; here a peer's stream is read, and so its subscriptions count, once it is trusted.
 
 The library also puts a signed record of the sender's addresses into each RPC, and checks that signature up to twice.
-That is no part of GossipSub, and addresses come from elsewhere: here they are not read, and only subscriptions carry one.
+That is no part of GossipSub, and addresses come from elsewhere. Here none is read, and only subscriptions have one.
 """
 
 from __future__ import annotations

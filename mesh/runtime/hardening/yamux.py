@@ -146,6 +146,9 @@ async def _remember_reader(self: Any) -> None:
 async def _read_data_body_if_room(self: Any, length: int) -> Any:
     if sum(map(len, self.stream_buffers.values())) + length > MAX_UNREAD:
         raise trio.TooSlowError  # the one error here that ends the connection and not just the stream
+    session = self.secured_conn
+    if length <= session.high_watermark - session.low_watermark:  # it came with its header, and needs no timeout
+        return await session.read(length)
     return await _read_data_body(self, length)
 
 
