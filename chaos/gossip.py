@@ -22,7 +22,7 @@ from mesh.protocol.events import GossipReceived, StreamOffence
 from wire.errors import RemoteError
 from wire.ids import PeerId
 
-DEGREE, DEGREE_LOW, DEGREE_HIGH, LAZY = 6, 4, 12, 6
+DEGREE, DEGREE_LOW, DEGREE_HIGH, LAZY = 6, 4, 12, 2
 HEARTBEAT = 1_000_000
 WINDOW = 3  # heartbeats for which a message is told of
 MAX_SEEN = 4_096  # message ids remembered
