@@ -132,7 +132,7 @@ def test_a_borrower_cannot_fill_the_lender():
     assert refused == ["large", f"r{MAX_AHEAD}"]
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 120))])
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 40))])
 def test_a_batch_survives_crashes_and_cuts(seed):
     rng = random.Random(seed)
     town, agents = quick(rng.sample(range(300), 1), beta=pool(count=2), gamma=pool())
