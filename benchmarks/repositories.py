@@ -2,6 +2,8 @@
 
 A turn is everything: choose and send the files, make the lender's repository, run a program that edits one file,
 and apply its change. rsync only copies one way, into a directory that it keeps.
+
+After a turn the lender reads its tree again. A pause hides that, so the last figure is taken without one.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from statistics import median
 from unittest import mock
 
 from benchmarks.report import Figure
@@ -23,6 +26,7 @@ from tests.support.trees import repository, write
 from zenmesh import files
 
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
+EDITS = 3  # turns after the first; the median counts
 MEAN_SIZE = 6_000  # bytes of a file
 PAUSE_S = 3.0  # between turns, as a person reads the answer
 
@@ -60,17 +64,27 @@ def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
     def rsync() -> None:
         subprocess.run(["rsync", "-a", "--exclude=.git", f"{top}/", f"{top}.copy"], check=True)
 
-    for when, aim in zip(("the first time", "after one edit"), AIMS[count], strict=True):
-        base = _timed(rsync) if shutil.which("rsync") else None
-        took = _timed(turn)
-        yield Figure(
-            name=f"a turn on {count:,} files, {when}", value=f"{took:.2f} s", ratio=base and took / base, aim=aim
-        )
+    def measure() -> tuple[float, float]:
+        return _timed(rsync) if shutil.which("rsync") else 0, _timed(turn)
+
+    def figure(when: str, base: float, took: float, aim: str = "") -> Figure:
+        name = f"a turn on {count:,} files, {when}"
+        return Figure(name=name, value=f"{took:.2f} s", ratio=took / base if base else None, aim=aim)
+
+    yield figure("the first time", *measure(), AIMS[count][0])
+    base, took = map(median, zip(*(measure() for _ in range(EDITS)), strict=True))
+    at_once = _seconds(turn)
+    yield figure("after one edit", base, took, AIMS[count][1])
+    yield figure("at once after another", base, at_once)
 
 
 def _timed(work: Callable[[], None]) -> float:
     os.sync()
     time.sleep(PAUSE_S)
+    return _seconds(work)
+
+
+def _seconds(work: Callable[[], None]) -> float:
     start = time.perf_counter()
     work()
     return time.perf_counter() - start
