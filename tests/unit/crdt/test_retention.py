@@ -2,28 +2,15 @@
 
 from __future__ import annotations
 
-import gc
-import sys
-
 import pytest
 
 from crdt.owner_log import Limits
 from crdt.replica import Replica
 from tests.support.replicas import Scribe, deliver, put, receiver, scribe_of, verify
+from tests.support.sizes import memory_of
 from tests.support.sync_pair import FEDERATION, Ring
 
 LIMITS = Limits(retained_bytes=60_000)
-
-
-def memory_of(*roots: object) -> int:
-    seen: dict[int, int] = {}
-    waiting = list(roots)
-    while waiting:
-        each = waiting.pop()
-        if id(each) not in seen and not isinstance(each, type):
-            seen[id(each)] = sys.getsizeof(each)
-            waiting += gc.get_referents(each)
-    return sum(seen.values())
 
 
 @pytest.mark.parametrize(("writers", "ops", "size"), [(1, 1, 10), (20, 1, 10), (2, 20, 10), (2, 1, 2_000)])

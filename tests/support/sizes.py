@@ -1,0 +1,19 @@
+"""How much memory objects hold, with everything that they refer to."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from types import FunctionType, ModuleType
+
+
+def memory_of(*roots: object, without: tuple[type, ...] = ()) -> int:
+    """The bytes reachable from `roots`. Classes, modules and instances of `without` end the walk."""
+    seen: dict[int, int] = {}
+    waiting = list(roots)
+    while waiting:
+        each = waiting.pop()
+        if id(each) not in seen and not isinstance(each, (type, ModuleType, *without)):
+            seen[id(each)] = sys.getsizeof(each)
+            waiting += (each.__closure__ or ()) if isinstance(each, FunctionType) else gc.get_referents(each)
+    return sum(seen.values())
