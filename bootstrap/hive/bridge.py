@@ -78,6 +78,8 @@ class Bridge:
         for key, text in requests.items():
             with self._part():
                 self._requests.advance(key, text)
+        with self._part():
+            self._requests.prune(requests)
         for proposal in proposals:
             if self._votes and status["swarm"] not in proposal["ballots"]:
                 with self._part():

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 from zenmesh import Busy, StorageError
 
 Answer = dict[str, Any]
+
+KEEP_S = 90 * 24 * 3600  # after the hive has deleted a request. It may still cancel or continue its task
 
 
 class Journal:
@@ -23,6 +26,7 @@ class Journal:
             self._execute("PRAGMA locking_mode = EXCLUSIVE")
             self._execute("BEGIN EXCLUSIVE")
             self._execute("CREATE TABLE IF NOT EXISTS answers (id TEXT PRIMARY KEY, answer TEXT NOT NULL)")
+            self._execute("CREATE TABLE IF NOT EXISTS deleted (id TEXT PRIMARY KEY, since REAL NOT NULL)")
             self._execute("COMMIT")
         except BaseException:
             self.close()
@@ -37,11 +41,18 @@ class Journal:
         """Return once the answer is on disk."""
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
+    def prune(self, stored: Iterable[str], now: float) -> None:
+        """Forget the requests that have been missing from `stored` for KEEP_S. A stored one would run again."""
+        self._execute("INSERT OR IGNORE INTO deleted SELECT id, ? FROM answers", now)
+        self._execute("DELETE FROM deleted WHERE id IN (SELECT value FROM json_each(?))", json.dumps(list(stored)))
+        self._execute("DELETE FROM answers WHERE id IN (SELECT id FROM deleted WHERE since < ?)", now - KEEP_S)
+        self._execute("DELETE FROM deleted WHERE since < ?", now - KEEP_S)
+
     def close(self) -> None:
         """Let another bridge start."""
         self._db.close()
 
-    def _execute(self, statement: str, *values: str) -> list[Any]:
+    def _execute(self, statement: str, *values: str | float) -> list[Any]:
         try:
             return self._db.execute(statement, values).fetchall()
         except sqlite3.Error as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from zenmesh.results import Priority, Subject
 
 PENDING = ("BEGUN", "QUEUED", "RUNNING")
 MAX_RESULT = 16_000  # characters
+PRUNE_S = 3600  # between two prunings of the journal
 _UNKNOWN = "the bridge or the node stopped during this request: see federation:leases and federation:proposals"
 
 
@@ -84,6 +86,7 @@ class Requests:
     ) -> None:
         self._node, self._journal, self._directory = node, journal, directory
         self._may_propose, self._say = may_propose, say
+        self._pruned = 0.0
 
     def answers(self, requests: Mapping[str, str]) -> dict[str, Answer]:
         """Return what the journal knows about these requests, by key."""
@@ -108,6 +111,12 @@ class Requests:
             self._journal.put(id_, answer)
         if not known or answer["state"] != known["state"]:
             self._say(f"request {key}: {answer['state']} {answer.get('error') or answer.get('task', '')}".strip())
+
+    def prune(self, requests: Mapping[str, str]) -> None:
+        """Let the journal forget old requests. `requests` are all that the hive stores now."""
+        if abs((now := time.time()) - self._pruned) > PRUNE_S:
+            self._journal.prune((_id_of(key, text) for key, text in requests.items()), now)
+            self._pruned = now
 
     def _begin(self, id_: str, request: _Request, *, again: bool) -> Answer:
         if not again:

@@ -152,6 +152,15 @@ def test_a_hive_cancels_only_its_own_tasks(hive):
     assert "CANCELLED" in hive.read("federation:results", "waits")
 
 
+def test_the_journal_keeps_only_the_requests_that_the_hive_stores(hive, monkeypatch):
+    monkeypatch.setattr("bootstrap.hive.journal.KEEP_S", -1)
+    hive.journal.put("deleted", {"state": "DONE"})
+    hive.ask("stored", "no JSON")
+    hive.bridge.step()
+    assert hive.journal.get("deleted") is None
+    assert len(hive.said) == 1, "the stored request was carried out once"
+
+
 def test_a_bad_request_gets_its_error(hive):
     for request, error in {
         "do it": "A request looks like",
