@@ -27,6 +27,7 @@ from wire.text import saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError
 
 
+@shared.with_task_options
 def map_(
     type_: Annotated[str, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
     file: Annotated[str, typer.Argument(metavar="FILE", help="One input on each line; - is standard input.")] = "-",
@@ -34,18 +35,8 @@ def map_(
     key: Annotated[
         str | None, typer.Option("--key", metavar="K", help="Name the batch. Lines done under this name stay done.")
     ] = None,
-    repo: shared.RepoOption = None,
-    directory: shared.DirOption = None,
-    exclude: shared.ExcludeOption = None,
-    files: shared.FilesOption = False,
-    to: shared.ToOption = None,
-    priority: shared.PriorityOption = "normal",
-    budget: shared.BudgetOption = None,
-    max_tokens: shared.MaxTokensOption = None,
-    retries: shared.RetriesOption = 0,
-    deadline: shared.DeadlineOption = None,
-    memory_prefix: shared.MemoryOption = None,
-    subtask_depth: shared.DepthOption = None,
+    *,
+    options: TaskOptions,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -54,22 +45,8 @@ def map_(
 
     A failed task prints null, and the exit code is 6. After Ctrl-C, the same command goes on where it was.
     """
-    options = TaskOptions(
-        repo=repo,
-        dir=directory,
-        exclude=exclude or (),
-        want_files=files,
-        to=to or (),
-        priority=shared.priority_of(priority),
-        budget=budget,
-        max_tokens=max_tokens,
-        retries=retries,
-        deadline_s=shared.deadline_of(deadline),
-        memory_prefix=memory_prefix,
-        subtask_depth=subtask_depth,
-    )
     node, inputs = node_of(home, credentials), _read_inputs(file, text)
-    places = [os.path.abspath(place) for place in (repo, directory) if place]
+    places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
     rows, failed = [], 0
     with _batch_key(key, [home, type_, text, inputs, places, options]) as (key, resumed), Bar() as bar:
         bar.show(f"0 of {len(inputs):,}", 0, len(inputs))

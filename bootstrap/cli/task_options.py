@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import functools
+import inspect
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
 from bootstrap.cli.options import between
 from wire.errors import UsageError
+from zenmesh import TaskOptions
 
 if TYPE_CHECKING:
     from zenmesh.results import Priority
@@ -63,6 +67,52 @@ StateFilter = Annotated[
     str | None, typer.Option("--state", metavar="STATE", help=f"Only tasks in this state: {', '.join(STATES)}.")
 ]
 TypeFilter = Annotated[str | None, typer.Option("--type", metavar="TYPE", help="Only tasks of this type.")]
+
+
+def _task_options(
+    repo: RepoOption = None,
+    directory: DirOption = None,
+    exclude: ExcludeOption = None,
+    files: FilesOption = False,
+    to: ToOption = None,
+    priority: PriorityOption = "normal",
+    budget: BudgetOption = None,
+    max_tokens: MaxTokensOption = None,
+    retries: RetriesOption = 0,
+    deadline: DeadlineOption = None,
+    memory_prefix: MemoryOption = None,
+    subtask_depth: DepthOption = None,
+) -> TaskOptions:
+    return {
+        "repo": repo,
+        "dir": directory,
+        "exclude": exclude or (),
+        "want_files": files,
+        "to": to or (),
+        "priority": priority_of(priority),
+        "budget": budget,
+        "max_tokens": max_tokens,
+        "retries": retries,
+        "deadline_s": deadline_of(deadline),
+        "memory_prefix": memory_prefix,
+        "subtask_depth": subtask_depth,
+    }
+
+
+def with_task_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Replace a command's parameter `options` with those of `_task_options`. Typer has no groups of options."""
+    group = inspect.signature(_task_options, eval_str=True).parameters
+    own = inspect.signature(command, eval_str=True).parameters.values()
+    parameters = [new for old in own for new in (group.values() if old.name == "options" else [old])]
+
+    @functools.wraps(command)
+    def run(*arguments: Any, **named: Any) -> int:
+        options = _task_options(**{name: named.pop(name) for name in group if name in named})
+        return command(*arguments, options=options, **named)
+
+    vars(run)["__signature__"] = inspect.Signature([one.replace(kind=one.KEYWORD_ONLY) for one in parameters])
+    run.__annotations__ = {one.name: one.annotation for one in parameters}
+    return run
 
 
 def priority_of(text: str) -> Priority:

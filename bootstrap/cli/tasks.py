@@ -21,7 +21,7 @@ from bootstrap.cli.task_changes import apply_changes, show_changes
 from bootstrap.cli.task_options import PRIORITIES as PRIORITIES
 from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_event
 from mesh.protocol.commands import FailureKind
-from zenmesh import Client, Event, NotRunning, Task, UsageError
+from zenmesh import Client, Event, NotRunning, Task, TaskOptions, UsageError
 from zenmesh._session import given
 from zenmesh._submission import text_bytes
 
@@ -48,6 +48,7 @@ class _Delivery:
             check_out(self.out)
 
 
+@shared.with_task_options
 def submit(
     type_: Annotated[
         str | None, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")
@@ -64,9 +65,7 @@ def submit(
     continues: Annotated[
         str | None, typer.Option("--continue", metavar="ID", help="Go on with this task's conversation and files.")
     ] = None,
-    repo: shared.RepoOption = None,
-    directory: shared.DirOption = None,
-    exclude: shared.ExcludeOption = None,
+    *,
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait for the result: exit 0 if it is done, 6 if it failed.")
     ] = False,
@@ -74,21 +73,13 @@ def submit(
     raw: shared.RawOption = False,
     quiet: shared.QuietOption = False,
     out: shared.OutOption = None,
-    files: shared.FilesOption = False,
-    to: shared.ToOption = None,
+    options: TaskOptions,
     lease: Annotated[
         str | None, typer.Option("--lease", metavar="ID", help="Run it on an agent that you hold: `zenmesh leases`.")
     ] = None,
-    priority: shared.PriorityOption = "normal",
-    budget: shared.BudgetOption = None,
-    max_tokens: shared.MaxTokensOption = None,
-    retries: shared.RetriesOption = 0,
-    deadline: shared.DeadlineOption = None,
     key: Annotated[
         str | None, typer.Option("--key", metavar="K", help="The same key returns the same task, unless that failed.")
     ] = None,
-    memory_prefix: shared.MemoryOption = None,
-    subtask_depth: shared.DepthOption = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -102,33 +93,17 @@ def submit(
     if out is not None and not wait:
         raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
     delivery = _Delivery(out=out, apply=apply, raw=raw, quiet=quiet, as_json=as_json)
+    options.update({"lease": lease, "want_files": options["want_files"] or apply or out is not None})
+    sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
-        if apply and not (repo or directory or (continues and node.task(continues).info.get("sent_files"))):
+        if apply and not (sent or (continues and node.task(continues).info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
-        task = node.submit(
-            type_,
-            _json_input(input_),
-            data=_exact_input(text, input_file, opened),
-            key=key,
-            continues=continues,
-            repo=repo,
-            dir=directory,
-            exclude=exclude or (),
-            want_files=files or apply or out is not None,
-            to=to or (),
-            lease=lease,
-            priority=shared.priority_of(priority),
-            budget=budget,
-            max_tokens=max_tokens,
-            retries=retries,
-            deadline_s=shared.deadline_of(deadline),
-            memory_prefix=memory_prefix,
-            subtask_depth=subtask_depth,
-        )
+        value, data = _json_input(input_), _exact_input(text, input_file, opened)
+        task = node.submit(type_, value, data=data, key=key, continues=continues, **options)
         bar.hide()
         if wait:
-            return _deliver(task, delivery, bar, repo or directory)
+            return _deliver(task, delivery, bar, str(sent) if sent else None)
     hand_over(task.info, as_json, task_text.show_submitted)
     return 0
 
