@@ -19,6 +19,7 @@ from mesh.agents.place import Host, Place, Report, Shared
 from mesh.agents.pool import Agents
 from mesh.agents.processes import script_of
 from mesh.agents.ray.agent import RayAgent
+from mesh.agents.ray.cluster import ray_secrets
 from mesh.agents.sandbox import Sandbox, find_sandbox, wants_closed
 from mesh.api import sockets
 from mesh.api.server import serve_calls
@@ -96,9 +97,10 @@ def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> 
 
 def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
     """What hides `home`, its socket and the key files of all pools from agents, if this machine has it."""
-    keys = sorted(
-        Path(os.path.expanduser(pool.key_file)) for pool in (config.agents if config else ()) if pool.key_file
-    )
+    pools = config.agents if config else ()
+    keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
+    if any(pool.engine is Engine.RAY for pool in pools):  # a user of the cluster can run code as this node
+        keys += ray_secrets()
     return find_sandbox(*dict.fromkeys((home.path, socket_directory(home.path), *keys)))
 
 

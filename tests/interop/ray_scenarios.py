@@ -64,10 +64,11 @@ def model():
 
 @pytest.fixture(scope="module")
 def swarms(homes, cluster, model):
-    with Federation(homes) as federation:
+    with pytest.MonkeyPatch.context() as patch, Federation(homes) as federation:
+        patch.setenv("CUDA_VISIBLE_DEVICES", "7")  # of the node's machine; Ray's choice must win
         alice, _, carol = swarms = federation.form("alice", "bob", "carol")
         (homes / "key").write_text(KEY)
-        access = {"key_file": str(homes / "key"), "model_url": model.url}
+        access = {"key_file": str(homes / "key"), "model_url": model.url, "environment": ["CUDA_VISIBLE_DEVICES"]}
         alice.lend(**POOL, **access, engine="ray", address=ADDRESS, count=2, cpus=1, gpus=0.5)
         carol.lend(**POOL)
         for home in (alice, carol):
@@ -102,6 +103,7 @@ def test_an_agent_changes_a_repository_on_a_worker(bob, tmp_path):
     (shop / "data").write_bytes(data := random.Random(1).randbytes(9 << 20))
     work = """
 os.system("cd /task; sed -i s/max/sum/ cart.py; git rm -q old.py; tail -c +2 data > rest")
+assert open("/dev/nvidia0", "r+b", 0).read(1)
 answer = host, os.environ["CUDA_VISIBLE_DEVICES"], os.path.exists("/var")
 """
     task = bob.submit("helper", text=work, repo=shop, to="alice")
@@ -183,6 +185,16 @@ def test_a_plain_program_runs_through_ray_client(swarms, bob):
     assert bob.submit("count", text="one two three").result(PATIENCE_S) == 3
 
 
+def test_tasks_go_on_after_the_head_has_restarted(swarms, bob, cluster):
+    work = "print(answer := host); task.sleep(0 if host == 'new' else 600)"
+    task = bob.submit("helper", text=work, to="alice")
+    first_line(task)
+    cluster.kill_all()
+    cluster.start("new", "--num-cpus=2", "--num-gpus=1")
+    assert task.result(2 * PATIENCE_S) == "new"
+    wait_free(swarms[0], 3)
+
+
 def test_nothing_outlives_the_node(swarms, bob, cluster):
     alice = swarms[0]
     assert first_line(bob.submit("helper", text="print('busy'); os.system('sleep 600')", to="alice")) == "busy"
@@ -192,4 +204,5 @@ def test_nothing_outlives_the_node(swarms, bob, cluster):
     assert any(not cluster.processes(*OURS, "sleep 600") for _ in patiently(PATIENCE_S))
     assert not psutil.wait_procs(helpers, PATIENCE_S)[1]
     left = {path.name.partition("@")[0] for path in cluster.directory.glob("*/.cache/zenmesh-ray/workers/*")}
-    assert left == {"second"}, "only the machine that died could not remove its files"
+    assert "second" in left, "a machine that died could not remove its files"
+    assert "new" not in left

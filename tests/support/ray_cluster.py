@@ -21,7 +21,7 @@ _SMALL = {"RAY_enable_worker_prestart": "0", "RAY_prestart_worker_first_driver":
 
 
 class RayCluster(ExitStack):
-    """The first machine is the head. No machine sees the directories `hidden`."""
+    """The first machine is the head. No machine sees the directories `hidden`. Each has a mock of a GPU's device."""
 
     def __init__(self, directory: Path, hidden: Sequence[Path]) -> None:
         super().__init__()
@@ -38,6 +38,7 @@ class RayCluster(ExitStack):
         home.mkdir()
         machine = ["bwrap", "--dev-bind", "/", "/", "--die-with-parent", "--unshare-pid", "--proc", "/proc"]
         machine += ["--unshare-uts", "--hostname", name]
+        machine += ["--dev", "/dev", "--bind", "/dev/shm", "/dev/shm", "--dev-bind", "/dev/zero", "/dev/nvidia0"]
         machine += [word for path in self._hidden for word in ("--tmpfs", str(path))]
         machine += [word for path in without for word in ("--ro-bind", os.devnull, path)]
         head = ["--head", "--include-dashboard=false", f"--temp-dir={self._sockets}"]
@@ -48,7 +49,8 @@ class RayCluster(ExitStack):
         with log.open("wb") as file:
             process = subprocess.Popen([*machine, *ray, *options], env=environment, stdout=file, stderr=file)
         self._machines[name] = process
-        self.callback(self.kill, name)
+        self.callback(process.wait)
+        self.callback(process.kill)
         started = any(process.poll() is not None or "runtime started" in log.read_text() for _ in patiently(START_S))
         assert (started, process.poll()) == (True, None), log.read_text()
 
@@ -56,6 +58,14 @@ class RayCluster(ExitStack):
         """End all processes of a machine at once."""
         self._machines[name].kill()
         self._machines[name].wait()
+
+    def kill_all(self) -> None:
+        """End the cluster. The next machine is the head of a new one, at the same address."""
+        processes = self.processes("")
+        for name in self._machines:
+            self.kill(name)
+        self._machines.clear()
+        psutil.wait_procs(processes, START_S)
 
     def processes(self, *words: str) -> list[psutil.Process]:
         """The processes of the cluster that have one of these words in their command line."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import math
 import os
+from collections import deque
 from contextlib import suppress
-from pathlib import Path
 
 import msgspec
 import trio
@@ -31,6 +31,7 @@ from mesh.agents.ray.messages import (
     StartActor,
     StartAgent,
 )
+from mesh.agents.ray.programs import pack_programs, programs_of
 from mesh.agents.ray.run import RemoteRun
 from mesh.protocol.agent_io import (
     WAITS,
@@ -41,16 +42,19 @@ from mesh.protocol.agent_io import (
     CopyRun,
     DependenciesChecked,
     DropRun,
+    EffectAsked,
+    EffectDone,
     FreezeRun,
-    LocalTime,
     RunCopied,
     RunEnded,
+    RunOutput,
+    RunProgress,
     RunTask,
     ThawRun,
 )
 from wire.errors import ZenmeshError
-from zenmesh import files
 
+STUCK_S = 120.0  # for a worker to end a stopped run, and to send its files
 LOST = "its Ray worker was lost"
 NOT_COPIED = "its files cannot be copied from the Ray worker"
 
@@ -73,6 +77,7 @@ class RayAgent:
         self._failure = ""  # why the present actor ends
         self._programs = b""  # the root that the worker got
         self._move = Move.NONE
+        self._runs: deque[str] = deque(maxlen=2)  # the answer to a copy may follow the end of its run
         self._checks: dict[bytes, CheckDependencies] = {}  # without an answer
 
     # orders
@@ -80,6 +85,7 @@ class RayAgent:
     def begin(self, order: RunTask) -> None:
         """Take a task; it is free."""
         self.run, self.ready = RemoteRun(order, self.place, self._channel, self._nursery), None
+        self._runs.append(order.run)
         self._channel.send(order)
 
     def steer(self, order: AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun) -> None:
@@ -103,7 +109,8 @@ class RayAgent:
     async def retire_if_outdated(self) -> None:
         """Start again after the present run, if its program has changed, or if it lacks a worker or a sandbox."""
         with suppress(OSError, ZenmeshError):
-            if self.started and not self.sandbox_problem and await in_thread(self._pack_programs) == self._programs:
+            fit = self.started and not self.sandbox_problem
+            if fit and await in_thread(pack_programs, self.place) == self._programs:
                 return
         self._cluster.avoid_none()
         self.place.retire()
@@ -128,6 +135,7 @@ class RayAgent:
                 await place.pause(backoff.pause(proved=proved))
 
     async def _use_actor(self) -> None:
+        programs_of(self.place)  # a refusal here is no fault of a worker
         pool, avoided = self.place.pool, self._cluster.avoided()
         async with await self._cluster.connect() as stream, trio.open_nursery() as self._nursery:
             self._channel = Channel(stream, self.place.host.chunks)
@@ -135,18 +143,32 @@ class RayAgent:
             self._channel.send(StartActor(pool.cpus, pool.gpus, tuple(avoided)))
             self._nursery.start_soon(self._pass_reports, reports)
             self._nursery.start_soon(self._end_when_retired)
+            self._nursery.start_soon(self._end_when_stuck)
             if avoided:  # if no other has room, those get another try
                 self._nursery.cancel_scope.deadline = trio.current_time() + AVOID_S
             await self._channel.run(self._take, self._serve)
-            self._fail("its connection to Ray has ended")
+            if not self._failure:  # the bridge has ended, which is no fault of the worker
+                self._placed = None
+                self._fail(self._cluster.why_ended())
 
     async def _end_when_retired(self) -> None:
         await self.place.changes.until(lambda: self.place.retired and self.run is None)
         self._nursery.cancel_scope.cancel()
 
+    async def _end_when_stuck(self) -> None:
+        """Ray watches the actor, but not the worker process behind it."""
+        changes = self.place.changes
+        while True:
+            await changes.until(lambda: self.run and self.run.reason)
+            if not await changes.within(STUCK_S, lambda: not (self.run and self.run.reason)):
+                self._fail(f"its Ray worker did not stop a task within {STUCK_S:.0f} s")
+
     def _fail(self, reason: str) -> None:
-        self._failure = self._failure or escaped(f"{self._placed.host}: {reason}" if self._placed else reason)
+        self._failure = self._failure or self._with_host(reason)
         self._nursery.cancel_scope.cancel()
+
+    def _with_host(self, reason: str) -> str:
+        return escaped(f"{self._placed.host}: {reason}" if self._placed else reason)
 
     async def _after_actor(self) -> None:
         """Answer all that the worker has left open."""
@@ -177,7 +199,7 @@ class RayAgent:
     async def _start_agent(self) -> None:
         place = self.place
         try:
-            self._programs = await in_thread(self._pack_programs)
+            self._programs = await in_thread(pack_programs, place)
             names = map(os.fsencode, place.pool.environment)
             order = StartAgent(
                 name=place.name,
@@ -190,13 +212,6 @@ class RayAgent:
             self.sandbox_problem, self.started = await self._channel.ask(order), True
         except (OSError, ZenmeshError) as error:
             self._fail(str(error))
-
-    def _pack_programs(self) -> bytes:
-        """Return the root of what the command names in `agents/` of the home."""
-        host = self.place.host
-        paths = [path for path in map(Path, self.place.pool.readable) if path.parent == host.directory]
-        found = {path.name: path.resolve() for path in paths if path.exists()}
-        return files.snapshot(found, host.chunks, LOGGER.warning)
 
     # what the bridge and the worker say
 
@@ -220,10 +235,19 @@ class RayAgent:
                 self.place.log.write(message.text)
             case Disconnect() if self.run:
                 self.run.connections.close(message.connection)
-            case Disconnect() | LocalTime():
-                pass
-            case _:
+            case _ if self._is_its_own(message):
                 self._reports.send_nowait(message)
+
+    def _is_its_own(self, report: msgspec.Struct) -> bool:
+        """A worker reports on its agent and its run only. Tokens and calls never come from it."""
+        match report:
+            case AgentReady() | AgentGone():
+                return report.agent == self.place.name
+            case DependenciesChecked():
+                return report.check in self._checks
+            case RunProgress() | RunOutput() | EffectAsked() | EffectDone() | RunCopied() | RunEnded():
+                return report.run in self._runs
+        return False
 
     async def _serve(self, request: msgspec.Struct) -> object:
         if self.run is None and isinstance(request, Close):  # it was dropped before it had stopped
@@ -241,6 +265,7 @@ class RayAgent:
                 case AgentReady():
                     self.ready = report
                 case AgentGone():
+                    report = AgentGone(agent=report.agent, reason=self._with_host(report.reason))
                     LOGGER.warning("agent %s: %s", self.place.name, report.reason)
                     self.ready = None
                 case DependenciesChecked():

@@ -2,6 +2,7 @@
 
 The node sends one socket for each agent over standard input. The bridge starts an actor for it, and copies bytes in
 both directions until either side ends. It owns the actors, so Ray ends them even if this process is killed.
+If the cluster cannot be used, the bridge writes the reason back to standard input and exits.
 """
 
 from __future__ import annotations
@@ -11,10 +12,10 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
-from typing import Any
+from contextlib import contextmanager, suppress
+from typing import Any, NoReturn
 
 import ray
 
@@ -22,20 +23,43 @@ from mesh.agents.ray import actor
 from mesh.agents.ray.messages import READ_BYTES, Lost, Placed, Queued, StartActor, decode, encode, take_frames
 
 LEAVE_S = 2.0  # to end the actors, after the node has gone
+ANSWER_S = 60.0  # for the head. Ray's own processes wait as long for one that restarts with its state
+WATCH_S = 5.0  # between two questions to the head
 
 
 def main(address: str) -> None:
-    """Connect in the main thread, as Ray wants. That may take minutes, so another thread listens to the node."""
+    """Connect in the main thread, as Ray wants. Another thread listens to the node."""
     actors: Future[Any] = Future()
     control = socket.socket(fileno=0)
-    listener = _start(_listen, control, actors)
-    try:
+    _start(_listen, control, actors)
+    with _or_give_up(control):
         ray.init(address=address, log_to_driver=False, logging_level="ERROR")
         ray.cloudpickle.register_pickle_by_value(actor)
+        here = ray.get_runtime_context().get_node_id()
         actors.set_result(ray.remote(actor.ZenmeshAgent))
+    while True:  # Ray tells a driver nothing when its head was replaced: new actors would wait for ever
+        time.sleep(WATCH_S)
+        with _or_give_up(control):
+            if not any(node["NodeID"] == here and node["Alive"] for node in ray.nodes()):
+                _give_up(control, "the Ray node that zenmesh was connected to has died")
+
+
+@contextmanager
+def _or_give_up(control: socket.socket) -> Iterator[None]:
+    """Exit if the block fails or hangs. Ray's calls cannot be cancelled, and `init` tries for 14 minutes."""
+    timer = threading.Timer(ANSWER_S, _give_up, (control, f"it did not answer within {ANSWER_S:.0f} s"))
+    timer.start()
+    try:
+        yield
     except Exception as error:
-        actors.set_exception(error)
-    listener.join()
+        _give_up(control, _summary(error))
+    timer.cancel()
+
+
+def _give_up(control: socket.socket, reason: str) -> NoReturn:
+    with suppress(OSError):
+        control.sendall(f"{reason}\n".encode(errors="replace"))
+    os._exit(1)
 
 
 def _listen(control: socket.socket, actors: Future[Any]) -> None:
@@ -54,17 +78,24 @@ def _serve(node: socket.socket, control: socket.socket, actors: Future[Any]) -> 
     """Keep one actor for as long as the node keeps this socket."""
     with node, suppress(OSError):
         order = _first_message(node)
-        try:
+        with _or_give_up(control):
             handle = actors.result().options(**_options(order)).remote()
-        except Exception as error:
-            node.sendall(encode(Lost(f"the Ray cluster cannot be used: {_summary(error)}")))
-            control.shutdown(socket.SHUT_RD)  # this process ends, and the next one connects anew
-            return
         _start(_copy_to_node, handle, node.dup())
         with suppress(Exception):  # the other thread tells the node
             while data := node.recv(READ_BYTES):
-                ray.get(handle.write.remote(data))
-        ray.kill(handle)
+                written = handle.write.remote(data)
+                while not _is_done(written):
+                    node.send(b"")  # this fails once the node has given up on a worker that reads nothing
+        with _or_give_up(control):
+            ray.kill(handle)
+
+
+def _is_done(call: Any) -> bool:
+    try:
+        ray.get(call, timeout=LEAVE_S / 2)
+    except ray.exceptions.GetTimeoutError:
+        return False
+    return True
 
 
 def _first_message(node: socket.socket) -> StartActor:
@@ -107,7 +138,7 @@ def _copy_to_node(handle: Any, node: socket.socket) -> None:
 def _summary(error: Exception) -> str:
     """Ray's errors have many lines. Those that begin with a tab are ids."""
     lines = [line.strip() for line in str(error).splitlines() if not line.startswith("\t")]
-    return " ".join(lines)[:400] or type(error).__name__
+    return " ".join(lines)[:500] or type(error).__name__
 
 
 def _start(work: Callable[..., None], *arguments: object) -> threading.Thread:

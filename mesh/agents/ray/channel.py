@@ -1,7 +1,7 @@
 """Messages, requests and chunks over one stream, the same on the node and on the worker.
 
 Messages arrive in order. Each request is served by a task of its own. All that is large travels in a request or an
-answer, so a sender waits for its receiver and no queue grows.
+answer, so a sender waits for its receiver. Live output and the log cannot wait: their sender looks at `congested`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from wire.errors import ZenmeshError
 from wire.manifest import CHUNK
 
 BATCH = (4 << 20) // CHUNK  # chunks in one answer
+BACKLOG_BYTES = 4 << 20  # not sent yet, in a congested channel
 
 Serve = Callable[[msgspec.Struct], Awaitable[object]]
 
@@ -33,8 +34,14 @@ class Channel:
         self._stream = stream
         self._chunks = chunks
         self._frames, self._unsent = trio.open_memory_channel[bytes](math.inf)
+        self._backlog = 0
         self._numbers = itertools.count(1)
         self._waiting: dict[int, trio.MemorySendChannel[Answer]] = {}
+
+    @property
+    def congested(self) -> bool:
+        """Whether the stream is too slow for what is sent."""
+        return self._backlog > BACKLOG_BYTES
 
     async def run(self, take: Callable[[msgspec.Struct], None], serve: Serve) -> None:
         """Hand messages to `take` and requests to `serve`, until the stream ends."""
@@ -55,7 +62,8 @@ class Channel:
 
     def send(self, message: msgspec.Struct, number: int = 0) -> None:
         """Send a message; it never waits."""
-        self._frames.send_nowait(encode(message, number))
+        self._frames.send_nowait(frame := encode(message, number))
+        self._backlog += len(frame)
 
     async def ask(self, request: msgspec.Struct) -> Any:
         """Send a request and return its answer. Raises RemoteError."""
@@ -86,7 +94,7 @@ class Channel:
     async def _answer(self, serve: Serve, request: msgspec.Struct, number: int) -> None:
         try:
             if isinstance(request, GetChunks):
-                answer = Answer(await in_thread(list, map(self._chunks.get, request.names)))
+                answer = Answer(await in_thread(list, map(self._chunks.get, request.names[:BATCH])))
             else:
                 answer = Answer(await serve(request))
         except (OSError, ZenmeshError) as error:
@@ -96,4 +104,5 @@ class Channel:
     async def _write(self) -> None:
         with suppress(trio.BrokenResourceError):
             async for frame in self._unsent:
+                self._backlog -= len(frame)
                 await self._stream.send_all(frame)

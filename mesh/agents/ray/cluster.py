@@ -3,22 +3,36 @@
 from __future__ import annotations
 
 import importlib.util
+import math
+import os
 import socket
 import subprocess
 import sys
 from array import array
+from contextlib import suppress
+from pathlib import Path
 
 import trio
 
-from mesh.agents.ray.messages import RemoteError
+from mesh.agents.ray.messages import READ_BYTES, RemoteError
 
 AVOID_S = 60.0  # then a Ray node that refused is tried again
 END_S = 3.0
+RESTART_S = 10.0  # between two starts of the bridge, at least
+_CRASHED = "the process that talks to it has ended; see the node's log"
+# Below `uv run`, Ray would upload the node's working directory to the cluster, with any keys in it.
+_NO_UPLOAD = {"RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0"}
 
 
 def ray_problem() -> str:
     """Say why this machine cannot use Ray; empty if it can."""
     return "" if importlib.util.find_spec("ray") else "Ray is not installed: install zenmesh with the extra `ray`"
+
+
+def ray_secrets() -> list[Path]:
+    """The files of this machine that open the cluster. No agent may see them."""
+    named = map(os.environ.get, ("RAY_AUTH_TOKEN_PATH", "RAY_TLS_SERVER_KEY"))
+    return [Path(os.path.abspath(os.path.expanduser(path))) for path in ("~/.ray", *named) if path]
 
 
 class Cluster:
@@ -27,6 +41,8 @@ class Cluster:
     def __init__(self, address: str) -> None:
         self._address = address
         self._bridge: tuple[trio.Process, trio.socket.SocketType] | None = None
+        self._started = -math.inf
+        self._said = b""  # by the bridge, when it gave up
         self._lock = trio.Lock()
         self._refusals: dict[str, tuple[float, str]] = {}  # by Ray node: until when, and why
 
@@ -42,14 +58,24 @@ class Cluster:
         if problem := ray_problem():
             raise RemoteError(problem)
         async with self._lock:
-            if self._bridge is None or self._bridge[0].poll() is not None:
+            if self._bridge is None or self._said or self._bridge[1].is_readable():  # it speaks only when it ends
+                await trio.sleep_until(self._started + RESTART_S)
                 await self._end_bridge()
+                self._started, self._said = trio.current_time(), b""
                 self._bridge = await self._start_bridge()
             mine, its = socket.socketpair()
             with mine, its:
                 attached = (socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", [its.fileno()]).tobytes())
                 await self._bridge[1].sendmsg([b"+"], [attached])
                 return trio.SocketStream(trio.socket.from_stdlib_socket(mine.dup()))
+
+    def why_ended(self) -> str:
+        """Say why a stream has ended without a word."""
+        if self._bridge is not None and self._bridge[1].is_readable():
+            with suppress(OSError):
+                self._said += os.read(self._bridge[1].fileno(), READ_BYTES)
+        reason = self._said.decode(errors="replace").partition("\n")[0]
+        return f"the Ray cluster at {self._address} cannot be used: {reason or _CRASHED}"
 
     def avoid(self, node: str, reason: str) -> None:
         """Place no agent on this Ray node for a while."""
@@ -68,9 +94,10 @@ class Cluster:
         mine, its = socket.socketpair()
         with mine, its:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-P", "-m", "mesh.agents.ray.bridge", self._address],
+                [sys.executable, "-P", "-Wignore", "-m", "mesh.agents.ray.bridge", self._address],
                 stdin=its,
                 stdout=subprocess.DEVNULL,
+                env=os.environ | _NO_UPLOAD,
                 start_new_session=True,
             )
             return process, trio.socket.from_stdlib_socket(mine.dup())

@@ -20,20 +20,26 @@ from mesh.agents.place import LOGGER, SPARE_DISK, in_thread
 from mesh.agents.pool import Agents
 from mesh.agents.processes import obstacle
 from mesh.agents.ray.channel import Channel
+from mesh.agents.ray.cluster import ray_secrets
 from mesh.agents.ray.messages import SCHEMA, Hello, Logged, RemoteError, StartAgent
 from mesh.agents.ray.proxies import GatewayProxy, SharedProxy
 from mesh.agents.ray.scratch import scratch_directory
 from mesh.agents.ray.tunnel import Forwarder, listen
 from mesh.agents.sandbox import find_sandbox, is_below, wants_closed
-from mesh.protocol.agent_io import Engine, Pool, ReportAgents, RunEnded, RunTask, StopRun
+from mesh.protocol.agent_io import Engine, Pool, ReportAgents, RunEnded, RunOutput, RunTask, StopRun
 from mesh.storage.chunks import ChunkStore, chunks_of_all
 from wire.errors import ZenmeshError
 from zenmesh import files
 
 LOG_S = 1.0  # between two parts of the log
 CACHE_S = 3600.0  # a chunk stays so long after its last use
-RAY_TOKEN = Path(os.path.expanduser(os.environ.get("RAY_AUTH_TOKEN_PATH") or "~/.ray"))  # it opens the whole cluster
-RAY_VARIABLES = ("OMP_NUM_THREADS", "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
+TOO_FAST = "[zenmesh] lines came too fast for the link to the Ray worker, and are not shown"
+# Ray names the GPUs of an actor in these.
+_DEVICES = (
+    "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "ONEAPI_DEVICE_SELECTOR",
+    "ZE_AFFINITY_MASK",
+)  # fmt: skip
+_DRIVERS = ("CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # containers name the driver's libraries in the second
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +64,7 @@ class Worker:
         self._gateway: GatewayProxy | None = None
         self._orders, self._due = trio.open_memory_channel[msgspec.Struct](math.inf)
         self._fetching: dict[str, trio.CancelScope] = {}  # by run
+        self._left_out = False  # the last live output
         self._roots: list[bytes] = []  # of the last run, which may need them for longer than CACHE_S
 
     async def run(self) -> None:
@@ -67,13 +74,13 @@ class Worker:
 
     async def _start(self, order: msgspec.Struct) -> str:
         assert isinstance(order, StartAgent), "the node's only request, but for chunks"
-        sandbox = await in_thread(find_sandbox, self._directory.parent, RAY_TOKEN, *map(Path, order.hidden))
+        sandbox = await in_thread(find_sandbox, self._directory.parent, *ray_secrets(), *map(Path, order.hidden))
         if sandbox.problem and wants_closed(order.pool):
             raise RemoteError(f"it needs the closed sandbox, and {sandbox.problem}")
         await self._channel.fetch(order.programs)
         self._agents_directory.mkdir()
         await in_thread(files.restore, order.programs, self._chunks, self._agents_directory)
-        os.environb.update(order.environment)
+        os.environb.update(item for item in order.environment.items() if os.fsdecode(item[0]) not in _DEVICES)
         pool = _pool_here(order, self._agents_directory)
         if problem := obstacle(*pool.command):
             raise RemoteError(problem.replace(str(self._agents_directory), order.directory))
@@ -81,12 +88,22 @@ class Worker:
         self._gateway = GatewayProxy(pool, self._channel, forwarder, self._nursery)
         calls = CallServer(listen, lambda listener, _: forwarder.serve(listener, "task"))
         shared = partial(SharedProxy, channel=self._channel, gateway=self._gateway)
-        agents = Agents([pool], self._agents_directory, self._channel.send, self._chunks, sandbox, calls, shared)
+        agents = Agents([pool], self._agents_directory, self._report, self._chunks, sandbox, calls, shared)
         self._nursery.start_soon(agents.run)
         self._nursery.start_soon(self._follow_orders, agents)
         self._nursery.start_soon(self._send_log, self._agents_directory / f"{order.name}.log")
         self._nursery.start_soon(self._drop_chunks)
         return sandbox.problem
+
+    def _report(self, report: msgspec.Struct) -> None:
+        """Leave out live output that the link cannot carry: the result would wait behind it."""
+        if isinstance(report, RunOutput):
+            told, self._left_out = self._left_out, self._channel.congested
+            if self._left_out and told:
+                return
+            if self._left_out:
+                report = RunOutput(run=report.run, lines=(("stderr", TOO_FAST),))
+        self._channel.send(report)
 
     def _take(self, message: msgspec.Struct) -> None:
         match message:
@@ -124,7 +141,7 @@ class Worker:
         """The file's limit bounds what an agent can send in a second."""
         while True:
             await trio.sleep(LOG_S)
-            if text := _take_contents(path):
+            if not self._channel.congested and (text := _take_contents(path)):
                 self._channel.send(Logged(text))
 
     async def _drop_chunks(self) -> None:
@@ -155,7 +172,7 @@ def _pool_here(order: StartAgent, directory: Path) -> Pool:
         engine=Engine.LOCAL,
         command=tuple(map(moved, pool.command)),
         readable=tuple(map(moved, (*pool.readable, *shown))),
-        environment=(*pool.environment, *RAY_VARIABLES),
+        environment=(*pool.environment, "OMP_NUM_THREADS", *_DEVICES, *(_DRIVERS if pool.gpus else ())),
     )
     return _Share(**asdict(pool), agent=order.name)
 

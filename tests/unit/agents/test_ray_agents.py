@@ -9,9 +9,10 @@ from dataclasses import replace
 
 import pytest
 import trio
+import trio.testing
 
 from bootstrap.home.config import load_config
-from mesh.agents.ray import cluster, worker
+from mesh.agents.ray import agent, channel, cluster, worker
 from mesh.agents.ray.messages import READ_BYTES, Placed, decode, encode
 from mesh.agents.ray.scratch import scratch_directory
 from mesh.agents.sandbox import Sandbox
@@ -24,8 +25,10 @@ from mesh.protocol.agent_io import (
     DropRun,
     Engine,
     Pool,
+    PoolsChanged,
     RunCall,
     RunEnded,
+    RunOutput,
     RunProgress,
     RunUsage,
     ThawRun,
@@ -63,14 +66,15 @@ def on_workers(tmp_path, monkeypatch):
                     await worker.serve(stream, directory)
 
     @asynccontextmanager
-    async def start(pool):
+    async def start(pool, sandbox=None):
         async def connect(_):
             mine, its = map(trio.SocketStream, trio.socket.socketpair())
             nursery.start_soon(actor, its)
             return mine
 
         monkeypatch.setattr(cluster.Cluster, "connect", connect)
-        async with trio.open_nursery() as nursery, working(tmp_path, replace(pool, engine=Engine.RAY)) as desk:
+        pool = replace(pool, engine=Engine.RAY)
+        async with trio.open_nursery() as nursery, working(tmp_path, pool, sandbox=sandbox) as desk:
             desk.actors = actors
             yield desk
         assert not list(tmp_path.glob("ray/workers/*"))
@@ -182,6 +186,62 @@ async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch)
     monkeypatch.setitem(sys.modules, "ray", None)
     async with working(tmp_path, shell(engine=Engine.RAY)) as desk:
         await desk.heard(AgentGone, reason="Ray is not installed: install zenmesh with the extra `ray`")
+
+
+async def test_all_agents_hear_why_the_bridge_gave_up_and_it_uploads_nothing(tmp_path, monkeypatch):
+    (tmp_path / "ray.py").write_text("""import os
+def init(**_):
+    raise ConnectionError("no head: uploads=" + os.environ["RAY_ENABLE_UV_RUN_RUNTIME_ENV"])
+""")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    async with working(tmp_path, shell(engine=Engine.RAY, address="auto", count=3)) as desk:
+        reason = "the Ray cluster at auto cannot be used: no head: uploads=0"
+        assert len({(await desk.heard(AgentGone, reason=reason)).agent for _ in range(3)}) == 3
+
+
+async def test_a_key_in_the_directory_of_the_program_does_not_travel(on_workers, tmp_path):
+    (project := tmp_path / "project").mkdir()
+    (key := project / ".env").write_text(KEY)
+    (program := tmp_path / "agents" / "bot").parent.mkdir()
+    program.symlink_to(project)
+    async with on_workers(shell(readable=(str(program),)), Sandbox(hidden=(key,))) as desk:
+        await desk.heard(AgentGone, reason=f"agents/bot would go to the Ray workers with {key} in it: move that out")
+        assert (desk.actors, len(desk.chunks)) == ([], 0)
+
+
+async def test_a_worker_reports_only_on_its_own_agent(on_workers, monkeypatch):
+    others = [PoolsChanged(pools=()), RunEnded(run="other"), AgentGone(agent="other-1", reason="")]
+    others.append(RunUsage(run="r1", input_tokens=0, output_tokens=0))
+    monkeypatch.setattr(worker.Worker, "_report", lambda self, own: [*map(self._channel.send, [*others, own])])
+    async with on_workers(shell()) as desk:
+        assert await desk.printed("echo done") == "done"
+        assert not [report for report in desk.history if report in others or "other" in str(report)]
+
+
+async def test_a_worker_that_does_not_stop_a_task_is_replaced(on_workers, monkeypatch):
+    monkeypatch.setattr(agent, "STUCK_S", 0)
+    monkeypatch.setattr(worker.Worker, "_take", lambda *_: None)
+    async with on_workers(shell()) as desk:
+        desk.stop(run := await desk.start("test-1"))
+        assert (await desk.ended(run)).error == "it was stopped"
+        await desk.heard(AgentReady)
+        assert len(desk.actors) == 2
+
+
+async def test_live_output_does_not_pile_up_behind_a_slow_link(tmp_path, nursery):
+    mine, its = trio.testing.lockstep_stream_pair()
+    far, heard = worker.Worker(its, tmp_path, nursery), []
+    output = RunOutput(run="r", lines=(("stdout", "x" * (channel.BACKLOG_BYTES // 2)),))
+    for report in [output] * 9 + [RunProgress(run="r", permille=1)]:
+        far._report(report)
+    nursery.start_soon(far.run)
+    nursery.start_soon(channel.Channel(mine, None).run, heard.append, None)
+    await eventually(lambda: RunProgress in map(type, heard))
+    assert [report.lines for report in heard[:3]] == [output.lines, output.lines, (("stderr", worker.TOO_FAST),)]
+    assert isinstance(heard[3], RunProgress)
+    far._report(output)
+    await eventually(lambda: heard[-1] == output)
 
 
 def test_a_worker_removes_the_files_of_dead_workers_only(tmp_path, monkeypatch):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.daemon.pools import pools_of
+from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
 from mesh.agents.sandbox import Sandbox
@@ -86,3 +86,10 @@ def test_no_pool_gets_the_variable_with_a_gateways_key(home: Home) -> None:
     config = check_config({"swarm": "alpha", "project": "demo", "agents": [ask, other]})
     with pytest.raises(ConfigError, match="it holds the key of a gateway"):
         pools_of(home, config, Sandbox())
+
+
+def test_local_agents_do_not_see_what_opens_the_ray_cluster_of_another_pool(home, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAY_AUTH_TOKEN_PATH", str(tmp_path / "token"))
+    table = {"type": "test", "command": ["true"], "engine": "ray", "address": "auto"}
+    config = check_config({"swarm": "alpha", "project": "demo", "agents": [table]})
+    assert {tmp_path / "token", Path.home() / ".ray"} <= set(sandbox_of(home, config).hidden)

@@ -1,0 +1,27 @@
+"""The files that go to a Ray worker with an agent: what its command names in `agents/` of the node's home."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from mesh.agents.place import LOGGER, Place
+from mesh.agents.ray.messages import RemoteError
+from mesh.agents.sandbox import is_below
+from zenmesh import files
+
+
+def programs_of(place: Place) -> dict[str, Path]:
+    """Return them by name. Raises RemoteError if one holds a secret, which a local sandbox would only cover."""
+    paths = [path for path in map(Path, place.pool.readable) if path.parent == place.host.directory]
+    found = {path.name: path.resolve() for path in paths if path.exists()}
+    for name, path in found.items():
+        for secret in place.setup.sandbox.hidden:
+            if is_below(Path(os.path.realpath(secret)), [path]):
+                raise RemoteError(f"agents/{name} would go to the Ray workers with {secret} in it: move that out")
+    return found
+
+
+def pack_programs(place: Place) -> bytes:
+    """Store them, and return their root. This blocks. Raises OSError and ZenmeshError."""
+    return files.snapshot(programs_of(place), place.host.chunks, LOGGER.warning)
