@@ -40,6 +40,7 @@ def main(address: str) -> None:
     while True:  # Ray tells a driver nothing when its head was replaced: new actors would wait for ever
         time.sleep(WATCH_S)
         with _or_give_up(control):
+            ray.util.list_named_actors()  # with a new head this raises, where `nodes` aborts the process
             if not any(node["NodeID"] == here and node["Alive"] for node in ray.nodes()):
                 _give_up(control, "the Ray node that zenmesh was connected to has died")
 
@@ -138,6 +139,8 @@ def _copy_to_node(handle: Any, node: socket.socket) -> None:
 def _summary(error: Exception) -> str:
     """Ray's errors have many lines. Those that begin with a tab are ids."""
     lines = [line.strip() for line in str(error).splitlines() if not line.startswith("\t")]
+    if "Traceback (most recent call last):" in lines:  # of Ray Client's server
+        lines = list(filter(None, lines))[-1:]
     return " ".join(lines)[:500] or type(error).__name__
 
 

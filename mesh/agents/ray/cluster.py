@@ -20,8 +20,12 @@ AVOID_S = 60.0  # then a Ray node that refused is tried again
 END_S = 3.0
 RESTART_S = 10.0  # between two starts of the bridge, at least
 _CRASHED = "the process that talks to it has ended; see the node's log"
-# Below `uv run`, Ray would upload the node's working directory to the cluster, with any keys in it.
-_NO_UPLOAD = {"RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0"}
+_SETTINGS = {
+    # Below `uv run`, Ray would upload the node's working directory to the cluster, with any keys in it.
+    "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",
+    # After Ray Client has lost its connection, the next call would start a new cluster on this machine.
+    "RAY_ENABLE_AUTO_CONNECT": "0",
+}
 
 
 def ray_problem() -> str:
@@ -97,7 +101,7 @@ class Cluster:
                 [sys.executable, "-P", "-Wignore", "-m", "mesh.agents.ray.bridge", self._address],
                 stdin=its,
                 stdout=subprocess.DEVNULL,
-                env=os.environ | _NO_UPLOAD,
+                env=os.environ | _SETTINGS,
                 start_new_session=True,
             )
             return process, trio.socket.from_stdlib_socket(mine.dup())

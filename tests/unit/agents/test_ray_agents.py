@@ -188,15 +188,16 @@ async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch)
         await desk.heard(AgentGone, reason="Ray is not installed: install zenmesh with the extra `ray`")
 
 
-async def test_all_agents_hear_why_the_bridge_gave_up_and_it_uploads_nothing(tmp_path, monkeypatch):
+async def test_all_agents_hear_why_the_bridge_gave_up_and_ray_does_nothing_unasked(tmp_path, monkeypatch):
     (tmp_path / "ray.py").write_text("""import os
 def init(**_):
-    raise ConnectionError("no head: uploads=" + os.environ["RAY_ENABLE_UV_RUN_RUNTIME_ENV"])
+    said = "uploads={RAY_ENABLE_UV_RUN_RUNTIME_ENV} starts={RAY_ENABLE_AUTO_CONNECT}".format_map(os.environ)
+    raise ConnectionError(os.linesep.join(["Traceback (most recent call last):", "  File", said, ""]))
 """)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     async with working(tmp_path, shell(engine=Engine.RAY, address="auto", count=3)) as desk:
-        reason = "the Ray cluster at auto cannot be used: no head: uploads=0"
+        reason = "the Ray cluster at auto cannot be used: uploads=0 starts=0"
         assert len({(await desk.heard(AgentGone, reason=reason)).agent for _ in range(3)}) == 3
 
 
