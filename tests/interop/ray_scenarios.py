@@ -193,6 +193,7 @@ def test_tasks_go_on_after_the_head_has_restarted(swarms, bob, cluster):
     cluster.start("new", "--num-cpus=2", "--num-gpus=1")
     assert task.result(2 * PATIENCE_S) == "new"
     wait_free(swarms[0], 3)
+    assert len(cluster.processes(OURS[0])) == 3, "no agent runs on a cluster that Ray started by itself"
 
 
 def test_nothing_outlives_the_node(swarms, bob, cluster):
