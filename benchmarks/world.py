@@ -3,8 +3,8 @@
 Every node is the real one, so that the figures say two things: how long a scenario takes, and what the protocol costs
 a node. The links of a full mesh grow with the square of the members, and all are made in the first moment.
 
-All times are of the CPU, since one core is what a world takes and others may be at work beside it. Each world has a
-budget of them and ends when it is used up; the figures say how much virtual time that was.
+All times are of the CPU, since one core is what a world takes and others may be at work beside it. Each world but the
+first has a budget, and ends when it is used up; the figures say how much virtual time that was.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from chaos.actions import Remove, Write
 from chaos.checkers import ALL, Broken, Panel
 from chaos.faults import perform
 from chaos.generator import generate, users
+from chaos.named import named
 from chaos.runner import rare_collections
+from chaos.runner import run as run_scenario
 from chaos.scenario import Scenario
 from chaos.world import SECOND, World
 from mesh.protocol.commands import MemoryPut
@@ -30,16 +32,30 @@ from wire.rng import Rng
 
 LIVES = ((10, 60, 60), (100, 60, 60), (1_000, 60, 600))  # swarms, virtual seconds, CPU seconds at most
 TORTURED, TORTURED_S, AIM_S, LIMIT_S = 100, 600, 30, 120
+PARTITIONED, PARTITIONED_S = 40, 300
 _STEP = SECOND // 50  # how often the budget is looked at
 
 
 def run() -> Iterator[Figure]:
     """All figures of this module."""
     with rare_collections():
+        yield _partition()
+        gc.collect()
         yield _torture()
         for swarms, seconds, budget in LIVES:
             gc.collect()  # a world is full of cycles, and slows the next one down while it lies about
             yield from _life(swarms, seconds, budget)
+
+
+def _partition() -> Figure:
+    """What `zenmesh chaos run partition` does: writes, tasks and decisions, with all checkers."""
+    began = time.process_time()
+    report = run_scenario(named("partition", swarms=PARTITIONED, faults_s=PARTITIONED_S))
+    return Figure(
+        name=f"partition of {PARTITIONED} swarms, {PARTITIONED_S} virtual s",
+        value=f"{time.process_time() - began:.1f} s, {report.events:,} events",
+        broken=str(report.violation or ""),
+    )
 
 
 def _life(swarms: int, seconds: int, budget: int) -> Iterator[Figure]:
