@@ -88,7 +88,8 @@ class Panel:
 
     def persisted(self, world: World, process: Running, record: Persist) -> None:
         for checker in self._persisted:
-            self._judge(world, process.host.name, checker, checker.persisted(world, process, record))
+            for what in checker.persisted(world, process, record):
+                self._broken(world, process.host.name, checker.name, what)
 
     def releasing(self, world: World, process: Running, effect: Effect) -> None:
         if isinstance(effect, Send):  # most are probes, of which no checker has to know

@@ -28,15 +28,15 @@ def commits(effects: Sequence[Effect]) -> Iterator[Commit]:
     """`effects` cut before each compaction."""
     if _RECORDS.isdisjoint(map(type, effects)):  # as a rule
         if effects:
-            yield Commit(compact=None, records=(), rest=tuple(effects))
+            yield Commit(None, (), tuple(effects))
         return
-    cuts = [index for index, effect in enumerate(effects) if isinstance(effect, Compact)]
+    cuts = [index for index, effect in enumerate(effects) if type(effect) is Compact]
     for start, end in zip([0, *cuts], [*cuts, len(effects)], strict=True):
         part = effects[start:end]
         if part:  # nothing stands before a compaction that comes first
             first = part[0]
             yield Commit(
                 compact=first if isinstance(first, Compact) else None,
-                records=tuple(effect for effect in part if isinstance(effect, Persist)),
-                rest=tuple(effect for effect in part if not isinstance(effect, Compact | Persist)),
+                records=tuple([effect for effect in part if type(effect) is Persist]),
+                rest=tuple([effect for effect in part if type(effect) not in _RECORDS]),
             )

@@ -111,6 +111,7 @@ class Context:
     _population: int = 0
     _backup: Backup | None = None
     _epoch: int | None = None  # of what follows from it
+    _member: bool = False
 
     def wall_ms(self, now: Instant) -> int:
         return self.wall.now(now)
@@ -200,7 +201,8 @@ class Context:
 
     def admitted(self) -> bool:
         """The chain held here reaches the block that admitted this swarm."""
-        return self.chain.member(self.me.swarm) is not None and self.chain.anchored
+        self._follow()
+        return self._member and self.chain.anchored
 
     def has_left(self) -> bool:
         """The chain held here says that this swarm has left."""
@@ -208,12 +210,13 @@ class Context:
 
     def _follow(self) -> None:
         """Work out anew what follows from the chain, once it has grown: it is asked for after every event."""
-        if self._epoch != self.chain.epoch:
+        if self._epoch != self.chain.state.epoch:
             self._epoch = self.chain.epoch
             self._neighbours = neighbours(self.me.swarm, self.others(), self.config)
             voters = {member.swarm for member in self.chain.members() if member.certified_weight}
             self._voters_near = [swarm for swarm in self._neighbours if swarm in voters]
             mine = self.chain.member(self.me.swarm)
+            self._member = mine is not None
             self._population = len(self.chain.members()) + (mine is None)
             part = self.me.queen_key.public, self.me.peer
             backups = mine.backups if mine is not None else ()

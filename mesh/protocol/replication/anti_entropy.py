@@ -86,6 +86,7 @@ class AntiEntropy(Service):
         self._pause_until: dict[PeerId, Instant] = {}
         self.scheduler = SyncScheduler(context.config)
         self._finished: dict[PeerId, None] = {}
+        self._cut_in: int | None = None  # the epoch in which logs were cut last
         self._next_round: Instant = context.started + context.config.profile.sync_round
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -112,7 +113,10 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Cut the logs of terms that have ended."""
+        """Cut the logs of terms that have ended. A term ends only with an epoch."""
+        if self._cut_in == self._context.chain.epoch:
+            return
+        self._cut_in = self._context.chain.epoch
         for author in list(self._context.replica.logs):
             self._context.replica.enforce_cut(author)
 
