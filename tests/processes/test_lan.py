@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.live.netns import Lan, command
+from tests.support.forking import forked
 from tests.support.processes import Federation, Home, agree
 
 pytestmark = [pytest.mark.netns, pytest.mark.processes]
@@ -26,7 +27,10 @@ ANY = {4: "/ip4/0.0.0.0/tcp/0", 6: "/ip6/::/tcp/0"}
 def federation_on(lan: Lan, tmp_path: Path, version: int) -> Iterator[list[Home]]:
     """Three members, each in its namespace, admitted over the LAN by ticket."""
     with Federation(tmp_path) as federation:
-        homes = [federation.home(name, launch(lan, number)).init() for number, name in enumerate(("a", "b", "c"))]
+        homes = [
+            federation.home(name, functools.partial(forked, netns=netns)).init()
+            for name, netns in zip("abc", lan.names, strict=True)
+        ]
         homes[0].create_federation()
         start(homes[0], version)
         homes[0].wait_ready()
@@ -39,6 +43,7 @@ def federation_on(lan: Lan, tmp_path: Path, version: int) -> Iterator[list[Home]
 
 
 def launch(lan: Lan, number: int) -> functools.partial[subprocess.Popen[bytes]]:
+    """The real command: a fork would not see in /sys which interfaces are bridges."""
     return functools.partial(lan.exec, number)
 
 

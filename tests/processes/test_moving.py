@@ -21,7 +21,7 @@ from bootstrap.live.ways import CLEAR, CUT, Network, Way
 from mesh.api.client import Client
 from mesh.protocol.work.migration_source import Step
 from tests.support import indexing_agent
-from tests.support.processes import SOCKET_NAME, Federation, Home, Launch, agree, patiently
+from tests.support.processes import QUICK, SOCKET_NAME, Federation, Home, Launch, Process, agree, patiently
 
 pytestmark = pytest.mark.processes
 
@@ -91,8 +91,9 @@ class Scene:
         self.source, self.destination = sorted(self.homes[1:], key=lambda home: home.name != at)
 
     def _launch(self, number: int) -> Launch:
-        def start(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-            process = subprocess.Popen([self.pythons[number], *command[1:]], **options)
+        def start(command: Sequence[str], **options: Any) -> Process:
+            launch = QUICK if self.pythons[number] == sys.executable else subprocess.Popen
+            process = launch([self.pythons[number], *command[1:]], **options)
             self.lines.pids[number] = process.pid
             return process
 

@@ -1,11 +1,10 @@
 """Four nodes are upgraded one by one while all are written to: nothing is lost, and every stage can decide.
 
-Each version is the real command, with an interpreter of its own.
+The earlier version is the real command, installed from its wheel.
 """
 
 from __future__ import annotations
 
-import subprocess
 import tomllib
 from pathlib import Path
 
@@ -14,7 +13,7 @@ import pytest
 from bootstrap.live.swarm import Swarm
 from bootstrap.live.writers import Writer
 from tests.support.earlier import Earlier, build
-from tests.support.processes import Federation, Home, Status, agree, all_vote
+from tests.support.processes import QUICK, Federation, Home, Status, agree, all_vote
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
@@ -74,7 +73,7 @@ def test_four_nodes_are_upgraded_one_by_one_under_writes(tmp_path: Path) -> None
             assert home.stop() == 0
             while_away = homes[(number + 1) % len(homes)]
             decisions.append(decide(while_away, f"while {home.name} is away"))
-            home.launch = subprocess.Popen
+            home.launch = QUICK
             home.run(listen=listen)
             home.wait_until(takes_part, f"{home.name} to vote again, upgraded", 40.0)
             decisions.append(decide(home, f"{home.name} is upgraded"))

@@ -108,10 +108,12 @@ def forked(
     stdout: int | IO[bytes],
     stderr: int | IO[bytes],
     env: Mapping[str, str] | None = None,
+    netns: str = "",
 ) -> Forked | subprocess.Popen[bytes]:
-    """As `Popen`, for `python -m MODULE ARGUMENTS`."""
+    """As `Popen`, for `python -m MODULE ARGUMENTS`. A fork in the namespace `netns` still sees the host's /sys."""
     environment = dict(os.environ if env is None else env)
     if _for_python(environment) != _SETTINGS:
+        command = ["ip", "netns", "exec", netns, *command] if netns else command
         return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment)
     with _starting:
         server = started()
@@ -119,7 +121,7 @@ def forked(
     with theirs, open(os.devnull, "r+b") as nothing:
         streams = [nothing if stream == subprocess.DEVNULL else stream for stream in (stdin, stdout, stderr)]
         files = [stream if isinstance(stream, int) else stream.fileno() for stream in streams]
-        request = json.dumps([command, environment, os.getcwd()]).encode()
+        request = json.dumps([command, environment, os.getcwd(), netns]).encode()
         socket.send_fds(server, [request], [*files, theirs.fileno()])
     return Forked(command, ours)
 
@@ -166,13 +168,16 @@ def serve(control: socket.socket) -> None:
             selector.register(os.pidfd_open(pid), selectors.EVENT_READ, (pid, report))
 
 
-def _be(request: tuple[list[str], dict[str, str], str], files: list[int]) -> NoReturn:
+def _be(request: tuple[list[str], dict[str, str], str, str], files: list[int]) -> NoReturn:
     """Turn this fork into the process that was asked for."""
-    command, environment, directory = request
+    command, environment, directory, netns = request
     ctypes.CDLL(None).prctl(_PARENT_DEATH, signal.SIGKILL, 0, 0, 0)
     signal.signal(signal.SIGINT, _ON_INTERRUPT)
     for number, file in enumerate(files[:3]):
         os.dup2(file, number)
+    if netns and ctypes.CDLL(None).setns(os.open(f"/run/netns/{netns}", os.O_RDONLY), 0):
+        os.write(2, f"cannot enter the network namespace {netns}\n".encode())
+        os._exit(1)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
     os.chdir(directory)
     os.environ.clear()
