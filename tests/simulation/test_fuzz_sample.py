@@ -6,7 +6,7 @@ import pytest
 
 from chaos.campaign import Plan, campaign, judge
 
-SAMPLE = {3: range(5, 13), 5: range(101, 105), 7: range(201, 203)}  # beside those of GOVERNED_SAMPLE
+SAMPLE = {3: range(5, 9), 5: range(101, 103), 7: range(201, 202)}  # beside those of GOVERNED_SAMPLE
 FULL = dict.fromkeys((3, 4, 5, 7, 10), range(1, 1_001))
 GOVERNED_SAMPLE = {3: range(1, 5), 4: range(1, 5), 5: range(1, 3), 7: range(1, 2), 10: range(1, 2)}
 GOVERNED = {3: range(1, 1_001), 4: range(1, 1_001), 5: range(1, 1_001), 7: range(1, 501), 10: range(1, 301)}
