@@ -6,7 +6,8 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-dep
 INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
 JOBS ?= 2
-FAST := tests/unit tests/laws tests/golden tests/code
+# Without the unit tests that start processes or simulate whole federations.
+FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli protocol)
 # To trace branches doubles the time of a test: only laws that take some of their own are here.
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
@@ -24,7 +25,7 @@ help:
 	@echo "make run      the main job on this machine: three swarms find each other, share state, survive a crash"
 	@echo "make check    lint, types, import contract, and the fast tests with few examples"
 	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
-	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript"
+	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, old nodes"
 	@echo "make bench    every performance claim, as ratios against baselines of the same run"
 	@echo "make soak     the tests with their full counts"
 	@echo "make mutants  small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
@@ -52,13 +53,14 @@ lint: $(READY)
 check: lint
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --hypothesis-profile quick $(FAST)
 
-# Real nodes wait more than they work, so the last line takes one process more than there are cores.
+# Real nodes wait more than they work, so the last line takes two processes for each core.
+# The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
 test: lint
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
-	$(BIN)/pytest -q -n $$(($(JOBS) + 1)) --dist loadfile tests $(addprefix --ignore=,$(CORE) tests/interop)
+	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder tests $(addprefix --ignore=,$(CORE) tests/interop)
 
 interop: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop

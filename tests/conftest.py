@@ -14,6 +14,7 @@ would compile everything anew.
 from __future__ import annotations
 
 import functools
+import gc
 import os
 import shutil
 import sys
@@ -94,7 +95,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what cannot run here, and note on each such test what it lacks (the note travels with xdist's reports)."""
+    """Skip what cannot run here, and note on each such test what it lacks (the note travels with xdist's reports).
+
+    Files with real processes go first: they take minutes, and short files fill the gaps at the end.
+    """
+    slow = {item.path for item in items if item.get_closest_marker("processes")}
+    items.sort(key=lambda item: item.path not in slow)
     for item in items:
         if "autojump_clock" in getattr(item, "fixturenames", ()):
             item.add_marker(pytest.mark.trio(run=_in_virtual_time), append=False)
@@ -104,6 +110,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if lack is not None:
                 item.user_properties.append((_MISSING, f"{marker}: {lack}"))
                 item.add_marker(pytest.mark.skip(reason=f"{need.what}: {lack}"))
+
+
+def pytest_sessionstart() -> None:
+    """Tests make many objects and few cycles, so look for cycles less often."""
+    gc.set_threshold(20_000)
+
+
+def pytest_collection_finish() -> None:
+    """Modules and tests live to the end: the garbage collector need not look at them again."""
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
