@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Cut, Left, Task
+from chaos.actions import Cut, Lag, Left, Task
 from chaos.faults import perform
 from chaos.host import Host
 from chaos.scenario import Scenario
@@ -145,3 +145,20 @@ def test_borrower_and_lender_watch_each_other_while_they_work() -> None:
     world.run(world.now + SECOND)
     assert not within(world, 10, lambda: any(link.resting for link in ends))
     assert within(world, 90, lambda: all(link.resting for link in ends))
+
+
+def test_overloaded_nodes_calm_down_and_then_notice_a_failure_as_soon_as_before() -> None:
+    world, hosts = at_rest()
+    before = received(hosts)
+    world.run(world.now + 20 * SECOND)
+    idle = received(hosts) - before
+    for host in hosts:
+        perform(world, Lag(at_ms=0, host=host.name, ms=1_200, for_ms=40_000))
+    world.run(world.now + 20 * SECOND)
+    before = received(hosts)
+    world.run(world.now + 20 * SECOND)
+    assert received(hosts) - before <= idle
+    assert received(hosts, "accuse") == 0
+    world.run(world.now + 15 * SECOND)
+    cut(world, hosts[:1], hosts[1:])
+    assert within(world, 6, lambda: {health(world, host, hosts[0]) for host in hosts[1:]} == {Health.FAILED})
