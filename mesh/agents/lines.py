@@ -224,7 +224,9 @@ class LinesAgent:
         if value is None or not await run.open():
             return
         dialogue.give(run, value)
-        if run.socket is not None or not await self._within(QUICK_S, lambda: run.outcome):
+        if run.socket is None:
+            await self._within(QUICK_S, lambda: run.outcome or run.reason or self._move is not Move.NONE)
+        if run.outcome is None:
             await self._attend(run, dialogue)
         if dialogue.fault:
             run.fail(dialogue.fault)
