@@ -27,10 +27,11 @@ from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import PeerId, sha256
 from wire.rng import Rng
-from wire.time import Instant
+from wire.time import SECOND, Instant
 
 BOOK_FILE = "book"
 MDNS = "mdns"  # the source of what anybody on the LAN may say
+DIALS_PER_SECOND = 8  # in the long run, however many members are away
 _TOGETHER = 8  # who is due within such a part of its pause is dialled with others: a node wakes less often
 
 
@@ -280,7 +281,7 @@ class Dialer:
     def _rest(self, peer: PeerId, failures: int, now: Instant) -> None:
         """Leave a contact alone for a while, by how often it failed, or for longer while its link is carried."""
         contact = self._book[peer]
-        longest = self._config.profile.redial_cap
+        longest = max(self._config.profile.redial_cap, len(self._missing) * SECOND // DIALS_PER_SECOND)
         if contact.refusal:
             longest = max(longest, self._config.refused_cap)
         pause = min(self._config.dial_base << min(failures, 16), longest)

@@ -248,3 +248,15 @@ def test_whom_nobody_wants_is_left_alone_for_longer_and_longer() -> None:
     machine.failed(B, "refused", 0)
     assert (list(machine.unwanted(None)), list(machine.unwanted(0))) == ([B], [])
     assert list(machine.unwanted(100 * SECOND)) == [B]
+
+
+def test_many_missing_members_cost_eight_dials_a_second() -> None:
+    machine, peers, late = dialer(), [PeerId(f"p{number}") for number in range(64)], 0
+    machine.want(peers, 0)
+    for peer in peers:
+        machine.learn(peer, ["x"], "book", 0)
+    for now in range(0, 120 * SECOND, SECOND // 10):
+        for dial in dials(machine, now):
+            machine.failed(dial.peer, "connection refused", now)
+            late += now >= 20 * SECOND
+    assert 700 <= late <= 950
