@@ -206,11 +206,8 @@ class Reports(Service):
         self._tasks.finish(task, stay, result, now, out)
         self._check_lease(task, "its lease has ended", now, out)
         self._limit_tokens(task, now, out)
-        peer = PeerId(stay.lender)
-        if task.batch:  # many results share one sync, and the agent does not wait for it
-            self._store.save(task, now, partial(self._acknowledge, peer, result))
-        else:
-            self._acknowledge(peer, result, now, out)
+        # Many results share one sync, and the acknowledgement shares a frame with the next task.
+        self._store.commit_soon(now, partial(self._acknowledge, PeerId(stay.lender), result))
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         """`Tasks` ignores the loss of a lease while the files of a result arrive."""

@@ -260,19 +260,20 @@ class TaskStore(Service):
         self._enter(task)
         self.save(task, now)
 
-    def save(self, task: Task, now: Instant, then: Call | None = None) -> None:
-        """Write a whole task with the next commit, and call `then` after it."""
+    def save(self, task: Task, now: Instant) -> None:
+        """Write a whole task with the next commit."""
         self._tasks[task.id] = self._unsaved[task.id] = task
         self._note(task, now)
-        self._commit_soon(now, then)
+        self.commit_soon(now, None)
 
     def save_output(self, task: Task, output: TaskOutput, now: Instant, then: Call) -> None:
-        """The same for lines of live output."""
+        """The same for lines of live output. Calls `then` after the commit."""
         self._unsaved_lines.setdefault(task.id, self.live(task).seq)
         self.live(task).take(output)
-        self._commit_soon(now, then)
+        self.commit_soon(now, then)
 
-    def _commit_soon(self, now: Instant, then: Call | None) -> None:
+    def commit_soon(self, now: Instant, then: Call | None) -> None:
+        """Have a commit within `SAVE_WITHIN`, and call `then` after it."""
         if self._context.timers.when("save tasks") is None:
             self._context.timers.set("save tasks", now + SAVE_WITHIN, self.commit)
         if then is not None:
