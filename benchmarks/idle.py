@@ -4,6 +4,7 @@
 
 One federation grows from 5 members to 50, all with a vote. It stops growing when `GROW_S` is used up, and the figures
 name the size that it reached. Nodes are forks, which start faster. The first one is not, and gives the memory.
+Then one node hangs, and at last all are killed and start at once.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from benchmarks.federations import MAX_CPU, MAX_RSS, cpu_seconds
@@ -24,12 +26,14 @@ from chaos.scenario import Scenario
 from chaos.world import SECOND, World
 from tests.support.forking import forked
 from tests.support.processes import Federation, Home, Status, all_vote, zenmesh
+from wire.errors import NotRunning
 
 SMALL = 5
 NODES = int(os.environ.get("ZENMESH_BENCH_NODES", "50"))
 SIMULATED = int(os.environ.get("ZENMESH_BENCH_SIMULATED", "100"))
-GROW_S = 110
-SETTLE_S = 8
+GROW_S = 600
+RESTART_S = 300
+SETTLE_S = 15
 IDLE_S = 15
 TOGETHER = 2  # nodes that join at once: new links are costly, and all nodes share this machine
 
@@ -62,7 +66,7 @@ def _real(federation: Federation) -> Iterator[Figure]:
             name=f"nodes that settled, {took:.0f} s to join",
             value=f"{well} of {count}",
             aim=str(size),
-            broken="NOT ALL" if well < count else "",
+            broken="NOT ALL" if well < size else "",
         )
         yield Figure(
             name=f"CPU of an idle node among {count}",
@@ -75,6 +79,38 @@ def _real(federation: Federation) -> Iterator[Figure]:
             yield Figure(name=f"its {what} a second", value=f"{rates[what]:.1f}", ratio=rates[what] / small[what])
         rss = first.status()["rss_bytes"]
         yield Figure(name="its memory", value=f"{rss / 1e6:.0f} MB", broken="OVER 100 MB" if rss > MAX_RSS else "")
+    yield _hang(federation.homes)
+    yield _restart(federation.homes)
+
+
+def _hang(homes: list[Home]) -> Figure:
+    """A process that hangs keeps its connections open, so only the few that probe it can notice."""
+    first, victim, began = homes[0], homes[-1], time.monotonic()
+    victim.pause()
+    while time.monotonic() < began + RESTART_S:
+        if any(row["health"]["state"] == "failed" for row in first.status()["members"]):
+            break
+        time.sleep(0.25)
+    victim.resume()
+    return Figure(name=f"one of {len(homes)} hangs: a majority says so", value=f"{time.monotonic() - began:.1f} s")
+
+
+def _restart(homes: list[Home]) -> Figure:
+    addresses = [home.status()["addresses"][0].partition("/p2p/")[0] for home in homes]
+    for home in homes:
+        home.kill()
+    began = time.monotonic()
+    waiting = [home.run(listen=[address]) for home, address in zip(homes, addresses, strict=True)]
+    while waiting and time.monotonic() < began + RESTART_S:
+        time.sleep(1)
+        with suppress(NotRunning):
+            while waiting and _settled(waiting[-1].status(), len(homes)):
+                waiting.pop()
+    return Figure(
+        name=f"all {len(homes)} start at once, and settle",
+        value=f"{time.monotonic() - began:.0f} s",
+        broken="NOT ALL" if waiting else "",
+    )
 
 
 def _grow(federation: Federation, size: int, deadline: float) -> None:
