@@ -162,3 +162,12 @@ def test_overloaded_nodes_calm_down_and_then_notice_a_failure_as_soon_as_before(
     world.run(world.now + 15 * SECOND)
     cut(world, hosts[:1], hosts[1:])
     assert within(world, 6, lambda: {health(world, host, hosts[0]) for host in hosts[1:]} == {Health.FAILED})
+
+
+def test_a_long_partition_is_not_probed_every_period() -> None:
+    world, hosts = at_rest(20)
+    cut(world, hosts[:10], hosts[10:])
+    world.run(world.now + 36 * SECOND)
+    before = received(hosts, "probe_request")
+    world.run(world.now + 16 * SECOND)
+    assert 0 < received(hosts, "probe_request") - before <= 20 * 10

@@ -30,6 +30,7 @@ from wire.time import Instant
 from wire.types import Channel, MessageType
 
 LOOKS = 4  # at all others, in a probe period
+LONGEST_PAUSE = 16  # periods between two indirect probes of one member
 MAX_ASKERS = 64  # of one member, that wait for its answer
 
 
@@ -119,8 +120,9 @@ class Probes(Service):
             since = self._since(swarm, before.get(swarm), now)
             if since is not None:
                 self._silent_since[swarm] = since
-                if self.watched(swarm, now) and self._context.backup() is None:
-                    self._ask_others(swarm, now, out)
+        silent = self.silent(now) if self._context.backup() is None else []
+        for swarm in silent:
+            self._ask_others(swarm, now, out, many=len(silent) > self._context.config.probed_links)
         self._asked_at = {swarm: at for swarm, at in self._asked_at.items() if swarm in self._silent_since}
 
     def heed(self, swarm: SwarmId, now: Instant) -> None:
@@ -151,14 +153,16 @@ class Probes(Service):
 
     # probing through others
 
-    def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        config = self._context.config
+    def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox, *, many: bool) -> None:
+        """If `many` are silent, the network is split or all are starting: ask one, and more rarely while in vain."""
+        config, timeout = self._context.config, self._context.links.timeout
         asked = self._asked_at.get(swarm)
-        if asked is not None and now < asked + self._context.links.timeout:
+        pause = min(self.silence(swarm, now) // 2, LONGEST_PAUSE * timeout) if many else 0
+        if asked is not None and now < asked + max(timeout, pause):
             return
         self._asked_at[swarm] = now
         able = [link for link in self._context.links.members() if link.swarm != swarm and link.ping_sent is None]
-        for link in self._context.rng.sample(able, config.indirect_probes):
+        for link in self._context.rng.sample(able, 1 if many else config.indirect_probes):
             out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_REQUEST, ProbeRequest(swarm=swarm))
 
     def on_request(self, link: Link, request: ProbeRequest, now: Instant) -> None:

@@ -262,6 +262,17 @@ def test_while_nothing_is_decided_what_was_said_is_said_again() -> None:
     assert leader.tick(0.2) == []
 
 
+def test_among_many_voters_a_vote_is_seldom_repeated_to_all() -> None:
+    follower = Chamber(size=7, at=1, config=ReplicaConfig(repeat=seconds(0.1), repeat_to_all=6))
+    follower.hear(PRE_PREPARE, follower.pre_prepare(follower.block()), follower.leader())
+    receivers = []
+    for _ in range(5):
+        follower.tick(0.1)
+        receivers += [said.to for said in follower.of(Say)]
+    leader = follower.replica.leader().swarm
+    assert receivers == [leader, leader, leader, None, leader]
+
+
 def test_what_waits_is_handed_to_the_leader_the_oldest_first() -> None:
     config = ReplicaConfig(repeat=seconds(0.1), submit_again=2)
     follower, leader = Chamber(at=1, config=config), Chamber(at=0, config=config)
