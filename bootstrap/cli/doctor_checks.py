@@ -29,7 +29,7 @@ from mesh.agents.gateway.control import key_problem
 from mesh.agents.processes import obstacle
 from mesh.agents.ray.cluster import ray_problem
 from mesh.api.client import CallFailed, Client
-from mesh.protocol.agent_io import Engine
+from mesh.protocol.agent_io import WAITS, Engine, Pool
 from mesh.runtime.interfaces import Scope, interface_addresses
 from wire.errors import ConfigError, NotRunning, ZenmeshError
 
@@ -101,8 +101,12 @@ def _carefully(examination: Callable[[_Patient], Iterator[Check]], patient: _Pat
 
 def _status(home: Home) -> dict[str, Any] | None:
     with contextlib.suppress(NotRunning, ConfigError):
-        return Client(find_socket(home.path), timeout_s=5.0).call("status")
+        return _ask(home, "status")
     return None
+
+
+def _ask(home: Home, operation: str) -> dict[str, Any]:
+    return Client(find_socket(home.path), timeout_s=5.0).call(operation)
 
 
 def _config(patient: _Patient) -> Iterator[Check]:
@@ -185,12 +189,13 @@ def _agents(patient: _Patient) -> Iterator[Check]:
     for pool in pools:
         missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
         missing = missing or (key_problem(pool) if pool.key_file else "")  # variables are the node's
-        yield Check(
-            name="agents",
-            state=State.FAILED if missing else State.OK,
-            found=missing or f"{pool.count} of type {pool.type}",
-            advice="mend that, or name another in config.toml" if missing else "",
-        )
+        if missing:
+            advice = "mend that, or name another in config.toml"
+            yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
+        elif pool.engine is Engine.RAY:
+            yield _ray_pool(patient, pool)
+        else:
+            yield Check(name="agents", state=State.OK, found=f"{pool.count} of type {pool.type}")
     running = (patient.status or {}).get("pools")  # under a service manager the node may have less than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
@@ -200,6 +205,26 @@ def _agents(patient: _Patient) -> Iterator[Check]:
             )
         else:
             yield Check(name="sandbox", state=State.OK, found=found)
+
+
+def _ray_pool(patient: _Patient, pool: Pool) -> Check:
+    """Only the running node knows whether the cluster answers and has room."""
+    found = f"{pool.count} of type {pool.type}"
+    rows = _ask(patient.home, "agents")["agents"] if patient.status else []
+    rows = [row for row in rows if row["type"] == pool.type]
+    if pool.count and not rows:
+        found += f"; the Ray cluster at {pool.address} is not checked until the node runs this pool"
+        return Check(name="agents", state=State.WARNING, found=found)
+    problems = [row["problem"] for row in rows if row.get("problem")]
+    if not problems:
+        return Check(name="agents", state=State.OK, found=found)
+    failures = [problem for problem in problems if not problem.startswith(WAITS)]
+    return Check(
+        name="agents",
+        state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
+        found=f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
+        advice="`zenmesh agents` shows each agent, and `ray status` the cluster",
+    )
 
 
 def _clock(patient: _Patient) -> Iterator[Check]:

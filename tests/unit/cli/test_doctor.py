@@ -100,3 +100,26 @@ def test_a_node_that_does_not_answer_is_not_called_stopped(home: Path, monkeypat
 def test_one_cause_is_told_once(home: Path) -> None:
     (home / "config.toml").write_text("swarm = alpha\n")
     assert [check.name for check in examine(home) if "config.toml" in check.found] == ["config"]
+
+
+@pytest.mark.parametrize(
+    ("problems", "state", "says"),
+    [
+        ([None, None], State.OK, "2 of type far"),
+        (["it waits for the Ray cluster", "no answer"], State.FAILED, "2 not ready: no answer"),
+        (["it waits for the Ray cluster"] * 2, State.WARNING, "2 not ready: it waits"),
+        ([None, "its Ray worker was lost"], State.WARNING, "1 not ready: its Ray worker"),
+        ([], State.WARNING, "not checked"),
+    ],
+)
+def test_a_ray_pool_is_ok_only_if_its_agents_are(
+    problems: list[str | None], state: State, says: str, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (home / "config.toml").open("a") as config:
+        config.write('\n[[agents]]\ntype = "far"\ncommand = ["cat"]\ncount = 2\nengine = "ray"\n')
+        config.write('mode = "once"\naddress = "127.0.0.1:1"\n')
+    rows = [{"type": "other", "problem": "it ended"}, *({"type": "far", "problem": one} for one in problems)]
+    monkeypatch.setattr(doctor_checks, "ray_problem", lambda: "")
+    monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": rows})
+    check = found(home, "agents", monkeypatch)
+    assert (check.state, says in check.found) == (state, True)
