@@ -50,9 +50,13 @@ def write_note(place: Path, data: bytes) -> None:
     """Replace a file, and remove old ones beside it. A failure is ignored."""
     with suppress(OSError):
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with tempfile.NamedTemporaryFile(dir=place.parent, delete=False) as file:
-            file.write(data)
-        os.replace(file.name, place)
+        handle, temporary = tempfile.mkstemp(dir=place.parent)
+        try:
+            with open(handle, "wb") as file:
+                file.write(data)
+            os.replace(temporary, place)
+        finally:
+            Path(temporary).unlink(missing_ok=True)
         for other in place.parent.iterdir():
             if other.stat().st_mtime < time.time() - KEPT_S:
                 other.unlink()

@@ -65,6 +65,14 @@ def test_a_damaged_cache_is_not_used(source, chunks):
     assert send(source, chunks) == 30
 
 
+def test_a_cache_that_cannot_be_written_leaves_nothing(source, chunks):
+    file = origins.state_directory() / "stat-cache" / origins.name_of(source.resolve()).hex()
+    file.mkdir(parents=True)
+    before = set(file.parent.iterdir())
+    assert [send(source, chunks), send(source, chunks)] == [30, 30]
+    assert set(file.parent.iterdir()) == before
+
+
 def test_what_is_left_out_is_named_each_time(source, chunks):
     sh(source, "rm part1/4; mkfifo part1/4")
     told = []
