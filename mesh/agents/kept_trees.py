@@ -1,7 +1,8 @@
 """The repositories of a pool's ended tasks. The same borrower's next task takes the unchanged files from there.
 
     NAME/tree/       the task's directory
-    NAME/inventory   what is untouched in it
+    NAME/unchecked   its inventory from before the task
+    NAME/inventory   the same after the check, which marks what is untouched
 
 Only this object knows which directories count. So none is used after a crash, and the next start removes them.
 """
@@ -21,6 +22,7 @@ import trio
 
 from mesh.agents.threads import in_thread
 from mesh.agents.trash import Trash
+from mesh.agents.workspace import Workspace
 from mesh.protocol.agent_io import Pool
 from wire.errors import ZenmeshError
 from zenmesh.files.inventory import Inventory, prune
@@ -33,7 +35,6 @@ LOOK_S = 5.0  # between two looks at the clock and the disk
 MAX_TREES = 8
 MAX_SIZE = 4 << 30  # bytes of all trees
 FREE_SHARE = 10  # they take at most one part in so many of the free disk
-_BLOCK = 4096  # bytes that a name may take beyond its contents
 
 Key = tuple[str, bytes]  # the borrower's swarm, and `Root.origin`
 
@@ -44,7 +45,7 @@ class _Tree:
     path: Path
     size: int
     expires: float
-    unchecked: Inventory | None
+    needs_check: bool = True
     lock: trio.Lock = field(default_factory=trio.Lock)
 
 
@@ -58,17 +59,13 @@ class KeptTrees:
         self._trees: list[_Tree] = []  # the oldest first
         self._added = trio.Event()
 
-    async def keep(self, task: Path, key: Key, inventory: Inventory) -> None:
+    async def keep(self, space: Workspace, key: Key, size: int) -> None:
         """Take away the directory of a task. All processes that could reach it must have ended."""
         path = self._directory / os.urandom(8).hex()
-        try:
-            size = await in_thread(self._move_in, task, inventory, path)
-        except OSError:
-            size = None
-        if size is None:
+        if not await in_thread(self._move_in, space, size, path):
             await self._discard(path)
             return
-        self._trees.append(_Tree(key, path, size, trio.current_time() + KEPT_S, inventory))
+        self._trees.append(_Tree(key, path, size, trio.current_time() + KEPT_S))
         self._added.set()
         await self._evict()
 
@@ -96,14 +93,14 @@ class KeptTrees:
             for tree in list(self._trees):
                 await self._check(tree)
 
-    def _move_in(self, task: Path, inventory: Inventory, path: Path) -> int | None:
-        """Return the size of the tree with its git packs, or None if it is too large to keep."""
-        size = sum(2 * item.entry.size + _BLOCK for items in inventory.pages.values() for item in items)
-        path.mkdir(mode=0o700, parents=True)
-        if size > self._room():
-            return None
-        task.rename(path / "tree")
-        return size
+    def _move_in(self, space: Workspace, size: int, path: Path) -> bool:
+        with suppress(OSError):
+            path.mkdir(mode=0o700, parents=True)
+            if size <= self._room():
+                space.inventory.rename(path / "unchecked")
+                space.task.rename(path / "tree")
+                return True
+        return False
 
     def _room(self) -> int:
         with suppress(OSError):
@@ -114,22 +111,23 @@ class KeptTrees:
         trees, room, now = self._trees, self._room(), trio.current_time()
         while trees and (len(trees) > MAX_TREES or sum(tree.size for tree in trees) > room or trees[0].expires < now):
             oldest = trees.pop(0)
-            oldest.unchecked = None
+            oldest.needs_check = False
             await self._discard(oldest.path)
 
     async def _check(self, tree: _Tree) -> None:
         async with tree.lock:
-            inventory, tree.unchecked = tree.unchecked, None
-            if inventory is not None:
+            if tree.needs_check:
+                tree.needs_check = False
                 try:
-                    await in_thread(self._prune, tree.path, inventory)
-                except (OSError, ZenmeshError) as error:
+                    await in_thread(self._prune, tree.path)
+                except (OSError, ZenmeshError, msgspec.DecodeError) as error:
                     _LOGGER.debug("the repository of an ended task is not kept: %s", error)
                     await self._discard(tree.path)
 
-    def _prune(self, path: Path, inventory: Inventory) -> None:
+    def _prune(self, path: Path) -> None:
+        inventory = Inventory.load(path / "unchecked")
         prune(path / "tree", inventory, self._trash.take)
-        (path / "inventory").write_bytes(msgspec.msgpack.encode(inventory))
+        inventory.save(path / "inventory")
 
     async def _discard(self, path: Path) -> None:
         with suppress(OSError, ZenmeshError):
@@ -138,5 +136,5 @@ class KeptTrees:
 
 def _load(path: Path) -> UsedTree | None:
     with suppress(OSError, msgspec.DecodeError):
-        return UsedTree(path / "tree", msgspec.msgpack.decode((path / "inventory").read_bytes(), type=Inventory))
+        return UsedTree(path / "tree", Inventory.load(path / "inventory"))
     return None

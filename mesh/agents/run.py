@@ -27,7 +27,6 @@ from mesh.protocol.agent_io import Mode, RunEnded, RunTask, RunUsage
 from wire.errors import ZenmeshError
 from wire.manifest import read_root
 from zenmesh import files
-from zenmesh.files.inventory import Inventory
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # and so many times as long as the last one took
@@ -53,7 +52,7 @@ class Run:
         self._place = place
         self._max_tokens = order.max_tokens
         self._spent = (0, 0)
-        self._tree: tuple[Key, Inventory] | None = None  # of a repository that is kept afterwards
+        self._tree: tuple[Key, int] | None = None  # the key and size of a repository that is kept afterwards
         self._trouble: Trouble | None = None
 
     @property
@@ -182,7 +181,7 @@ class Run:
             self._place.workspace.end_attempt()
         tree, self._tree = self._tree, None
         if tree is not None and not ended.lost:
-            await self._place.shared.trees.keep(self._place.workspace.task, *tree)
+            await self._place.shared.trees.keep(self._place.workspace, *tree)
         self._place.report(replace(ended, log=self._place.log.tail()))
 
     def note(self, sentences: list[str]) -> None:
@@ -197,8 +196,8 @@ class Run:
         if sent is not None and order.repo and order.borrower and not keeps_process(place.pool):
             key = order.borrower, read_root(await in_thread(place.host.chunks.get, sent)).origin
             async with place.shared.trees.take(key) as used:
-                inventory = await in_thread(place.workspace.receive_to_keep, sent, used)
-            self._tree, sent = (key, inventory) if inventory else None, None
+                size = await in_thread(place.workspace.receive_to_keep, sent, used)
+            self._tree, sent = (key, size) if size else None, None
         await in_thread(partial(place.workspace.receive, sent, order.state, repo=order.repo))
 
     async def _begin_attempt(self) -> None:

@@ -6,6 +6,7 @@
     top/state/       what the task keeps for a move, and for the next turn of its conversation
     side/scratch-…/  for one process: its /tmp and /dev/shm in a closed sandbox, and the sockets that it may use
     side/attempt     names the running task, if its next attempt should get `state` and `out` (`interrupted.py`)
+    side/inventory   what was written to `task`, if that is kept afterwards (`kept_trees.py`)
     side/host/       the agent's own `work`, while an agent that moved here uses that place
 
 All below `top`, `tmp` and `shm` is hostile input, and so is a checkpoint. While a process lives, only `zenmesh.files`
@@ -26,7 +27,7 @@ from mesh.agents.interrupted import Interrupted, move_contents
 from mesh.agents.trash import Trash
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
-from zenmesh.files.inventory import Inventory, await_tick
+from zenmesh.files.inventory import await_tick
 from zenmesh.files.lending import receive_repository
 from zenmesh.files.repository import UsedTree
 
@@ -51,6 +52,7 @@ class Workspace:
         self.top, self.side = top, side
         self.work, self.task, self.out, self.state = (top / name for name in ("work", "task", "out", "state"))
         self._use(side / "scratch")
+        self.inventory = side / "inventory"
         self.has_guest = False  # `work` came with a run that moved here
         self._of_task = (self.task, self.out, self.state)
         self._host = side / "host"
@@ -80,7 +82,7 @@ class Workspace:
         if self._host.exists():
             self._trash.take(self.work)
             self._host.rename(self.work)
-        for path in (self._attempt, *self._discarded, self._arriving, self._baseline_file):
+        for path in (self._attempt, *self._discarded, self._arriving, self._baseline_file, self.inventory):
             self._trash.take(path)
         self._baseline, self.has_guest = files.Baseline(), False
         self.mend()
@@ -202,10 +204,14 @@ class Workspace:
             self._trash.take_contents(self.state)  # it is the HOME of a process that has loaded
             files.restore(state, self._store, self.state)
 
-    def receive_to_keep(self, sent: bytes, used: UsedTree | None) -> Inventory | None:
-        """Fill `task` with a repository. Return its inventory, unless this disk could hide what the agent changes."""
+    def receive_to_keep(self, sent: bytes, used: UsedTree | None) -> int | None:
+        """Fill `task` with a repository, and write `inventory`. Return its size, or None if it cannot be kept."""
         self._baseline, inventory = receive_repository(sent, self._store, self.task, used=used)
-        return inventory if await_tick(self.side) else None
+        with suppress(OSError):
+            inventory.save(self.inventory)
+            if await_tick(self.side):  # else this disk could hide what the agent changes
+                return inventory.size
+        return None
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
         """Return the root and size of all that the run needs to go on elsewhere."""

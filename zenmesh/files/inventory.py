@@ -24,6 +24,7 @@ from zenmesh.files.git_writer import PACKS, index_stamp
 from zenmesh.files.paths import parents
 
 _TICK_MS = 25  # the longest wait for the clock of a file system
+_BLOCK = 4096  # bytes that a name may take beyond its contents
 
 
 class Item(msgspec.Struct, array_like=True, gc=False):
@@ -45,6 +46,20 @@ class Inventory(msgspec.Struct):
 
     pages: dict[bytes, list[Item]] = {}
     packs: dict[bytes, list[Item]] = {}  # the pack with the blobs of each page, and its index
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the tree takes on the disk, with its git packs."""
+        return sum(2 * item.entry.size + _BLOCK for items in self.pages.values() for item in items)
+
+    def save(self, file: Path) -> None:
+        """Write it to a file. In memory it takes about 450 bytes for each item. Raises OSError."""
+        file.write_bytes(msgspec.msgpack.encode(self))
+
+    @staticmethod
+    def load(file: Path) -> Inventory:
+        """Read what `save` wrote. Raises OSError and msgspec.DecodeError."""
+        return msgspec.msgpack.decode(file.read_bytes(), type=Inventory)
 
 
 def await_tick(directory: Path) -> bool:

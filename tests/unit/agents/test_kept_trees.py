@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import gc
 import glob
 import os
 from pathlib import Path
@@ -12,6 +14,7 @@ from mesh.agents import kept_trees
 from mesh.protocol.agent_io import Mode
 from tests.support.agents import bubblewrap, eventually, shell, working
 from zenmesh import files
+from zenmesh.files.inventory import Inventory
 
 
 def kept(home):
@@ -67,4 +70,35 @@ async def test_a_start_and_time_remove_trees(tmp_path, monkeypatch):
     monkeypatch.setattr(kept_trees, "LOOK_S", 0.01)
     async with working(tmp_path, shell()) as desk:
         await turn(desk)
+        await eventually(lambda: not kept(tmp_path))
+
+
+async def test_a_task_holds_no_inventory_in_memory(tmp_path, monkeypatch):
+    def count():
+        return sum(type(one) is Inventory for one in gc.get_objects())
+
+    async def counting(*arguments):
+        counts.append(count())
+        await keep(*arguments)
+
+    gc.collect()
+    counts, keep = [count()], kept_trees.KeptTrees.keep
+    monkeypatch.setattr(kept_trees.KeptTrees, "keep", counting)
+    async with working(tmp_path, shell()) as desk:
+        await turn(desk)
+    before, at_its_end = counts
+    assert at_its_end <= before
+
+
+@pytest.mark.parametrize("fault", ["full", "damaged"])
+async def test_tasks_do_without_an_inventory(tmp_path, monkeypatch, fault):
+    def save(_, file):
+        file.write_bytes(b"\x82")
+        if fault == "full":
+            raise OSError(errno.ENOSPC, "full")
+
+    monkeypatch.setattr(Inventory, "save", save)
+    async with working(tmp_path, shell()) as desk:
+        for _ in range(2):
+            assert await turn(desk, "cat *; echo more | tee left >> a") == "sent"
         await eventually(lambda: not kept(tmp_path))
