@@ -4,43 +4,58 @@ from __future__ import annotations
 
 import importlib
 import sys
+import traceback
 
 MODULES = (
-    "commands",
+    "world",
+    "council",
+    "false_alarms",
+    "long_run",
+    "ageing",
     "full_sync",
     "newcomers",
     "transfers",
     "federations",
-    "idle",
     "meeting",
     "healing",
     "under_attack",
-    "consensus",
-    "council",
-    "ageing",
     "detection",
-    "false_alarms",
-    "lending",
+    "idle",
     "ended_tasks",
+    "consensus",
+    "lending",
     "task_queues",
-    "long_run",
     "repositories",
     "moves",
     "coding",
     "web_page",
-    "world",
+    "commands",
 )
 
 
 def main(names: list[str]) -> int:
     """Print the figures as they come."""
-    broken = 0
-    for name in names or MODULES:
-        print(name)
+    if unknown := [name for name in names if name not in MODULES]:
+        print(f"no benchmark {unknown[0]}; there are: {', '.join(MODULES)}", file=sys.stderr)
+        return 2
+    failed = [name for name in names or MODULES if not _holds(name)]
+    if failed:
+        print(f"failed, or over a limit: {', '.join(failed)}")
+    return 1 if failed else 0
+
+
+def _holds(name: str) -> bool:
+    """Run one benchmark. If it fails, the others still run."""
+    print(name, flush=True)
+    holds = True
+    try:
         for figure in importlib.import_module(f"benchmarks.{name}").run():
             print(figure, flush=True)
-            broken += bool(figure.broken)
-    return 1 if broken else 0
+            holds &= not figure.broken
+    except Exception:
+        traceback.print_exc()
+        return False
+    return holds
 
 
 if __name__ == "__main__":
