@@ -109,6 +109,7 @@ class Loan:
     in_series: bool = False  # it was requested right after another task had ended
     state: LoanState | None = None
     ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender
+    returnable: set[str] = field(default_factory=set)  # runs that were ahead: the lender may give them back
     spent: bool = False  # it gets no more tasks
 
     @property
@@ -116,6 +117,7 @@ class Loan:
         return [self.run, *self.ahead] if self.run else []
 
     def drop(self, run: str) -> None:
+        self.returnable.discard(run)
         if run == self.run:
             self.run = self.ahead.pop(0) if self.ahead else ""
         else:
@@ -382,6 +384,7 @@ class Borrowing(Service):
         """The agent gets a run, after those that it has."""
         if loan.run:
             loan.ahead.append(run)
+            loan.returnable.add(run)
             return
         loan.run = run
         self._unspare(loan)

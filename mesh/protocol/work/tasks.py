@@ -82,6 +82,9 @@ class Tasks(Service):
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Ask a lender that is back about its runs, before they start anew."""
         for task in list(self._cut_off.values()):
+            loan = self.borrowing.loan(task.on)
+            if loan is not None and loan.lender != task.lender:
+                continue  # it was sent ahead, and the lease has moved with another run
             if task.lender == link.peer:
                 self._resume(task, now, out)
             elif self._context.links.established == 1:  # this node was offline: more links follow
@@ -356,7 +359,7 @@ class Tasks(Service):
         task.log = result.log or (task.log if result.lost else "")
         if not current:
             self._overtake(task, stay, now, out)
-        if result.lost and result.unstarted and task.attempt == 1 and loan is not None and run in loan.ahead:
+        if result.lost and result.unstarted and task.attempt == 1 and loan is not None and run in loan.returnable:
             self._take_back(task, now, out)
         elif result.lost:
             task.lost += 0 if result.trouble else AGENT_LOST

@@ -43,7 +43,8 @@ class Backlogs:
 
     def add(self, loan: Loan, order: TaskOrder, now: Instant, out: Outbox) -> bool:
         """Let a task wait for the run on its lease. Return False if it may not."""
-        if len(loan.backlog) >= MAX_AHEAD or not order.may_wait():
+        full = len(loan.backlog) >= MAX_AHEAD or len(self._loan_of) >= IN_ALL
+        if full or now >= _stalls_at(loan) or not order.may_wait():
             return False
         name = run_name(loan.borrower, order.run)
         loan.backlog[name], self._loan_of[name] = order, loan
@@ -69,10 +70,14 @@ class Backlogs:
         self._results.flush(now, out)
 
     def _watch(self, loan: Loan, now: Instant, out: Outbox) -> None:
-        if loan.run is not None and now < loan.run.admitted + STALLED:
-            self._timers.set(("backlog", loan.lease.id), loan.run.admitted + STALLED, partial(self._watch, loan))
+        if now < _stalls_at(loan):
+            self._timers.set(("backlog", loan.lease.id), _stalls_at(loan), partial(self._watch, loan))
         else:
             self.give_back(loan, now, out)
+
+
+def _stalls_at(loan: Loan) -> Instant:
+    return 0 if loan.run is None else loan.run.admitted + STALLED
 
 
 def unstarted(order: TaskOrder) -> TaskResult:

@@ -11,6 +11,7 @@ from msgspec import Raw
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import Drain, GetLeases, TaskItem, TaskStop, TaskSubmit, TaskSubmitMany
+from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.messages import MAX_AHEAD, MAX_AHEAD_INPUT, TaskOrder, TaskResult
 from mesh.protocol.work.tasks import Tasks
 from tests.support.lenders import Tap, ask, ended, lenders, pool, shown
@@ -118,6 +119,33 @@ def test_a_drain_moves_the_run_and_gives_the_backlog_back():
     assert [(task.at, task.attempt) for task in finished(town)[60:]] == [("gamma", 1)] * 10
 
 
+def test_a_backlog_that_comes_back_after_a_cancel_loses_no_attempt():
+    town, agents = quick([60])
+    tasks = batch(town, 100)
+    until_runs(town, agents, 61)
+    ask(town, "gamma", TaskSubmit(type="indexer", input=b"-1"))
+    town.world.run(50 * MILLISECOND)
+    ask(town, "alpha", TaskStop(task=tasks[60]["id"]))
+    assert {task.attempt for task in finished(town)} == {1}
+
+
+def test_a_run_that_moved_while_its_borrower_was_away_is_not_lost_for_its_backlog():
+    town, agents = quick([60], beta=pool(), gamma=pool())
+    world = town.world
+    ask(town, "gamma", Drain())
+    batch(town, 70)
+    until_runs(town, agents, 61)
+    world.partition([town["alpha"]], [town["beta"], town["gamma"]])
+    ask(town, "gamma", Drain(undo=True))
+    ask(town, "beta", Drain(wait=True))
+    world.run(8 * SECOND)
+    world.heal()
+    world.partition([town["alpha"]], [town["beta"]])
+    world.run_until(lambda: active(town)[0].at == "gamma")
+    world.heal()
+    assert [(stay.swarm, stay.cause) for stay in finished(town)[60].attempts[1:]] == [("gamma", "done")]
+
+
 def test_a_borrower_cannot_fill_the_lender():
     town, agents = quick([0])
     tap = Tap(town)
@@ -130,6 +158,9 @@ def test_a_borrower_cannot_fill_the_lender():
         town.world.hear(town["beta"], town["alpha"], Channel.MESH, pack(MessageType.TASK, order))
     refused = [result.run for result in tap.to("alpha", MessageType.TASK_RESULT, TaskResult)]
     assert refused == ["large", f"r{MAX_AHEAD}"]
+    town.world.run(SECOND)
+    town.world.hear(town["beta"], town["alpha"], Channel.MESH, pack(MessageType.TASK, order))
+    assert town.node("beta").services.find(Runs).unfetched() == 0
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 40))])
