@@ -346,10 +346,11 @@ class Links:
         A slow peer answers a ping that was repeated meanwhile. That counts, as of the first of them.
         """
         first, first_sent = link.unanswered
-        if link.ping_sent is None or not first <= pong.nonce <= link.ping_nonce:
-            return False
         latest = pong.nonce == link.ping_nonce
-        link.acked = link.ping_sent if latest else first_sent
+        awaited = link.ping_sent is not None or (latest and first < pong.nonce and link.acked < link.last_ping)
+        if not awaited or not first <= pong.nonce <= link.ping_nonce:
+            return False
+        link.acked = link.last_ping if latest else first_sent
         link.answered = max(link.answered, link.acked)
         round_trip = now - link.acked
         self._adapt_timeout(link, round_trip)

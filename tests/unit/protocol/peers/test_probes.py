@@ -167,6 +167,8 @@ def test_a_slow_answer_counts_as_of_the_first_ping() -> None:
     links.due_pings(PERIOD + 7)
     assert links.pong(link, Ping(link.ping_nonce - 1, 0, 0, bytes(32)), 0, PERIOD + 1_000)
     assert (link.ping_sent, link.missed, link.acked, link.clock_offset_ms) == (None, 0, 7, None)
+    assert [pong(links, link, PERIOD + 2_000) for _ in range(2)] == [True, False]
+    assert link.acked == PERIOD + 7
 
 
 @pytest.mark.parametrize("offset", [-1, 1])
