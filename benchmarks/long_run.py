@@ -56,7 +56,7 @@ def run(duration_s: float = DURATION_S) -> Iterator[Figure]:
     )
     for role, before, after in zip(ROLES, first, last, strict=True):
         yield Figure(
-            name=f"memory of {role}",
+            name=f"anonymous memory of {role}",
             value=f"{before / 1e6:.1f} to {after / 1e6:.1f} MB",
             ratio=after / before,
             aim="grows < 10 MB",
@@ -75,8 +75,10 @@ def _form(federation: Federation) -> list[Home]:
 
 
 def _resident(homes: list[Home]) -> list[int]:
-    """The bytes of each node. Fails if one has ended."""
-    return [home.wait_until(bool, "an answer", PATIENCE_S)["rss_bytes"] for home in homes]
+    """The anonymous memory of each node. Pages of its libraries do not count: the kernel drops unused ones, and that
+    would hide growth. Fails if a node has ended."""
+    pids = [home.wait_until(bool, "an answer", PATIENCE_S)["pid"] for home in homes]
+    return [1024 * int(Path(f"/proc/{pid}/status").read_text().partition("RssAnon:")[2].split()[0]) for pid in pids]
 
 
 def _round(homes: list[Home], done: Counter[str]) -> Iterator[Figure]:
