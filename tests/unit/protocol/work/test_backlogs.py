@@ -137,13 +137,15 @@ def test_a_run_that_moved_while_its_borrower_was_away_is_not_lost_for_its_backlo
     until_runs(town, agents, 61)
     world.partition([town["alpha"]], [town["beta"], town["gamma"]])
     ask(town, "gamma", Drain(undo=True))
-    ask(town, "beta", Drain(wait=True))
+    world.run(SECOND)
+    ask(town, "beta", Drain())
     world.run(8 * SECOND)
     world.heal()
     world.partition([town["alpha"]], [town["beta"]])
-    world.run_until(lambda: active(town)[0].at == "gamma")
+    world.run_until(lambda: any(task.at == "gamma" for task in active(town)))
     world.heal()
-    assert [(stay.swarm, stay.cause) for stay in finished(town)[60].attempts[1:]] == [("gamma", "done")]
+    moved = finished(town)[60]
+    assert (moved.attempt, [(stay.swarm, stay.cause) for stay in moved.attempts[1:]]) == (1, [("gamma", "done")])
 
 
 def test_a_borrower_cannot_fill_the_lender():
