@@ -15,11 +15,12 @@ import trio
 
 from mesh.agents.dialogue import Dialogue
 from mesh.agents.interrupted import attempt_name
-from mesh.agents.place import LOGGER, MAX_ERROR, Backoff, Place, in_thread, is_json
+from mesh.agents.place import LOGGER, MAX_ERROR, Backoff, Place, is_json
 from mesh.agents.processes import Process
 from mesh.agents.program import keeps_process
 from mesh.agents.run import Run
 from mesh.agents.standby import Standbys
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, RunCopied, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files

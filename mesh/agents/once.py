@@ -10,9 +10,10 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from mesh.agents.place import LOGGER, MAX_VALUE, Place, in_thread, is_json
+from mesh.agents.place import LOGGER, MAX_VALUE, Place, is_json
 from mesh.agents.processes import Ended, Process
 from mesh.agents.run import Run
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import AgentGone, AgentReady, RunEnded, RunProgress, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files

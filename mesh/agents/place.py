@@ -28,7 +28,7 @@ from mesh.agents.log import AgentLog
 from mesh.agents.processes import READ_BYTES, Launcher, Process
 from mesh.agents.program import Setup, write_shared_files
 from mesh.agents.sandbox import Sandbox
-from mesh.agents.threads import in_thread as in_thread
+from mesh.agents.threads import in_thread
 from mesh.agents.trash import Trash
 from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Pool

@@ -38,13 +38,13 @@ from mesh.agents.place import (
     Report,
     Shared,
     first_error,
-    in_thread,
     is_json,
 )
 from mesh.agents.ray.agent import RayAgent
 from mesh.agents.ray.cluster import Cluster
 from mesh.agents.sandbox import Sandbox, is_below
 from mesh.agents.standby import Standbys
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,

@@ -20,9 +20,10 @@ from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
 from mesh.agents.kept_trees import Key
 from mesh.agents.live import LiveOutput
-from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place, in_thread
+from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place
 from mesh.agents.processes import Process
 from mesh.agents.program import TASK_SOCKET, keeps_process
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Mode, RunEnded, RunTask, RunUsage
 from wire.errors import ZenmeshError
 from wire.manifest import read_root

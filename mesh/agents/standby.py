@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import trio
 
-from mesh.agents.place import LOGGER, Backoff, Place, Shared, in_thread
+from mesh.agents.place import LOGGER, Backoff, Place, Shared
 from mesh.agents.processes import READ_BYTES, Ended, Process
+from mesh.agents.threads import in_thread
 from mesh.agents.workspace import Keeps, Workspace
 from wire.errors import ZenmeshError
 

@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 import trio
 
-from mesh.agents.place import in_thread
 from mesh.agents.ray.messages import READ_BYTES, Answer, GetChunks, RemoteError, decode, encode, take_frames
+from mesh.agents.threads import in_thread
 from mesh.storage.chunks import ChunkStore, missing
 from wire.errors import ZenmeshError
 from wire.manifest import CHUNK

@@ -10,11 +10,12 @@ import trio
 
 from mesh.agents.gateway.control import Gateway
 from mesh.agents.gateway.messages import SOCKET, Close, Failed, Trouble
-from mesh.agents.place import Host, Shared, in_thread
+from mesh.agents.place import Host, Shared
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import GetKnows, OpenGateway, RemoteError
 from mesh.agents.ray.tunnel import Forwarder, listen
 from mesh.agents.sandbox import Sandbox
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Pool
 from zenmesh import files
 

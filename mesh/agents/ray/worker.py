@@ -16,7 +16,7 @@ import trio
 
 from mesh.agents.calls import CallServer
 from mesh.agents.gateway.messages import Failed
-from mesh.agents.place import LOGGER, SPARE_DISK, in_thread
+from mesh.agents.place import LOGGER, SPARE_DISK
 from mesh.agents.pool import Agents
 from mesh.agents.processes import obstacle
 from mesh.agents.ray.channel import Channel
@@ -26,6 +26,7 @@ from mesh.agents.ray.proxies import GatewayProxy, SharedProxy
 from mesh.agents.ray.scratch import scratch_directory
 from mesh.agents.ray.tunnel import Forwarder, listen
 from mesh.agents.sandbox import find_sandbox, is_below, wants_closed
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Engine, Pool, ReportAgents, RunEnded, RunOutput, RunTask, StopRun
 from mesh.storage.chunks import ChunkStore, chunks_of_all
 from wire.errors import ZenmeshError
