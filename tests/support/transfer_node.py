@@ -123,7 +123,7 @@ class TransferNode:
 
     async def cut(self, peer: PeerId) -> None:
         """Break the link, in the middle of whatever is on its way."""
-        await self.network._close(peer)
+        await self.network._close(peer, self.network._links[peer])
         await until(lambda: peer not in self.machine.links)
 
     def offer(self, root: bytes, peer: PeerId) -> None:
