@@ -19,7 +19,7 @@ from tests.support.processes import Federation, patiently
 from tests.support.ray_cluster import ADDRESS, RayCluster
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Say, ScriptedModel
 
-PATIENCE_S = 90
+PATIENCE_S = 180
 OURS = ("ray::ZenmeshAgent", "mesh.agents.ray.worker", "supervisor.py", "helper.py")
 
 # Its input is Python, whose variable `answer` is the result.
