@@ -160,6 +160,12 @@ class Town:
 
     def name_backups(self, of: str, *names: str) -> None:
         """The root key of a swarm names these backups, and the chain shows it to all of them."""
+        self.certify_backups(of, *names)
+        self.world.run_until(lambda: all(isinstance(self[name].machine, Node) for name in names))
+        self.settle()
+
+    def certify_backups(self, of: str, *names: str) -> None:
+        """As `zenmesh backup add`: returns when the queen has answered."""
         spares = [spare for name in names if isinstance(spare := self.swarms[name], Spare)]
         backups = tuple(spare.named() for spare in spares)
         node, swarm = self.node(of), self.swarms[of]
@@ -176,8 +182,6 @@ class Town:
         )
         outcome = self.world.ask(self[of], Renew(certificate=certificate.hex()))
         assert isinstance(outcome, Success), outcome
-        self.world.run_until(lambda: all(isinstance(self[name].machine, Node) for name in names))
-        self.settle()
 
     def __getitem__(self, name: str) -> Host:
         return self.hosts[name]

@@ -13,24 +13,32 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import answered_lately, in_reach
 from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
+from wire.ids import SwarmId
 from wire.time import Instant, seconds
 
 _RECHECK = seconds(0.02)
 
 
-def after_roll_call(context: Context, handle: OnCommand) -> OnCommand:
-    """Return `handle`, delayed while a quorum is only presumed to be in reach."""
+def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) -> OnCommand:
+    """Return `handle`, delayed while a quorum is only presumed to be in reach.
 
-    def attempt(request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+    With `anew`, only answers to pings that were sent after the command count.
+    """
+
+    def answered(swarm: SwarmId, asked: Instant, now: Instant) -> bool:
+        link = context.links.of_swarm(swarm)
+        return link.acked >= asked if anew and link is not None else answered_lately(context, swarm, now)
+
+    def attempt(request_id: int, operation: Operation, asked: Instant, now: Instant, out: Outbox) -> None:
         voters = context.chain.validators()
         presumed = [voter.swarm for voter in voters.validators if in_reach(context, voter.swarm, now)]
-        certain = [swarm for swarm in presumed if answered_lately(context, swarm, now)]
+        certain = [swarm for swarm in presumed if answered(swarm, asked, now)]
         if voters.is_quorum(certain) or not voters.is_quorum(presumed):
             handle(request_id, operation, now, out)
             return
-        for link in context.links.resting():
+        for link in context.links.members():
             if link.queen and link.swarm in presumed and link.swarm not in certain:
                 context.links.ask(link.peer, now)
-        context.timers.set(("roll call", request_id), now + _RECHECK, partial(attempt, request_id, operation))
+        context.timers.set(("roll call", request_id), now + _RECHECK, partial(attempt, request_id, operation, asked))
 
-    return attempt
+    return lambda request_id, operation, now, out: attempt(request_id, operation, now, now, out)

@@ -59,7 +59,11 @@ class Terms(Service):
         self._requests: dict[int, bytes | None] = {}  # the certificate that each wants on the chain; None: to leave
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {Leave: after_roll_call(self._context, self._leave), Renew: self._renew}
+        return {
+            Leave: after_roll_call(self._context, self._leave),
+            # The certificate may name the first backup. From then on, each write needs fresh answers of a quorum.
+            Renew: after_roll_call(self._context, self._renew, anew=True),
+        }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Our standing may have changed, so the next step is due at once."""

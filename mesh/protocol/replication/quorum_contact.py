@@ -18,10 +18,9 @@ from collections.abc import Mapping
 
 from consensus.validators import Validator
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    LinkClosed,
-)
+from mesh.protocol.core.notices import LinkClosed, Probed
 from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import SwarmId
 from wire.time import Instant
@@ -32,15 +31,26 @@ class QuorumContact(Service):
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._answered: dict[SwarmId, Instant] = {}  # of those whose link is gone
+        self._answered: dict[SwarmId, Instant] = {}  # kept for when the link is gone, or shows a longer chain
         self._until: Instant = 0
         self._epoch: int | None = None  # for which `_until` was worked out
 
     def notices(self) -> Mapping[type, OnNotice]:
-        return {LinkClosed: lambda closed, now, out: self.lost(closed.link)}
+        return {
+            LinkClosed: lambda closed, now, out: self.lost(closed.link),
+            Probed: lambda probed, now, out: self._keep_answer(probed.link),
+        }
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        """Writes may depend on the first answer, so the first ping does not wait for its turn."""
+        if link.queen and self.until(now) is not None:
+            self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
 
     def lost(self, link: Link) -> None:
         """A link is gone; what was answered on it counts as before."""
+        self._keep_answer(link)
+
+    def _keep_answer(self, link: Link) -> None:
         if link.queen and link.swarm is not None and link.height <= self._context.chain.height:
             self._answered[link.swarm] = max(self._answered.get(link.swarm, 0), link.acked)
 

@@ -8,6 +8,7 @@ import pytest
 
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, GetMembers, MemoryGet, MemoryPut, Success
+from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.claims import are_many
 from mesh.protocol.effects import Reply
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -251,6 +252,52 @@ def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced()
     town.world.cut.clear()
     town.world.run_until(lambda: town.node(gone).context.backup() is not None)
     assert "NotLeader" in refused(town.world.ask(town[gone], MemoryPut(key="again", value=b"1"))).message
+
+
+def restart(town: Town, name: str) -> None:
+    """Return when it has all its links again, well before the first ping is due on them."""
+    linked = town.node(name).context.links.others(town.node(name).context.me.swarm)
+    town.world.stop(town[name])
+    town.world.start(town[name])
+    context = town.node(name).context
+    town.world.run_until(lambda: context.signing and context.links.others(context.me.swarm) == linked)
+    town.world.run(SECOND // 10)
+
+
+def test_a_queen_with_new_links_writes_right_after_naming_a_backup() -> None:
+    town = town_of(3)
+    spare = town.add_backup("gamma")
+    town.world.run(10 * SECOND)
+    restart(town, "gamma")
+    town.certify_backups("gamma", spare)
+    result(put(town, "gamma", "plan"))
+
+
+def test_a_queen_with_resting_links_writes_right_after_naming_a_backup() -> None:
+    town = Town(*(f"s{number}" for number in range(12)), config=NodeConfig(probed_links=4))
+    town.form()
+    spare = town.add_backup("s5")
+    town.world.run(20 * SECOND)
+    assert len(town.node("s5").context.links.resting()) > 4
+    town.certify_backups("s5", spare)
+    result(put(town, "s5", "plan"))
+
+
+def test_a_queen_with_a_backup_writes_a_round_trip_after_her_restart() -> None:
+    town, queen, _ = town_with_backups(3)
+    restart(town, queen)
+    result(put(town, queen, "plan"))
+
+
+def test_an_answer_still_counts_when_its_sender_has_applied_another_block_since() -> None:
+    town, queen, _ = town_with_backups(3)
+    node = town.node(queen)
+    links = [link for link in node.context.links.members() if link.queen]
+    end = max(link.acked for link in links) + node.context.config.profile.fence  # two of three are a quorum
+    for link in links:
+        link.height += 1
+    assert not node.services.find(QuorumContact).closed(end)
+    assert node.services.find(QuorumContact).closed(end + 1)
 
 
 def test_without_a_backup_an_isolated_queen_goes_on_alone() -> None:
