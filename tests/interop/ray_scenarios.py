@@ -94,6 +94,11 @@ def wait_free(home, count):
     assert count in free, f"{agents(home)}\n{home.log()}"
 
 
+def wait_actors(cluster, count):
+    actors = (len(cluster.processes(OURS[0])) for _ in patiently(PATIENCE_S))
+    assert count in actors, cluster.processes(OURS[0])
+
+
 def first_line(task):
     return next(event.text for event in task.events() if event.kind in ("stdout", "stderr"))
 
@@ -192,14 +197,16 @@ def test_tasks_go_on_after_the_head_has_restarted(swarms, bob, cluster):
     cluster.kill_all()
     cluster.start("new", "--num-cpus=2", "--num-gpus=1")
     assert task.result(2 * PATIENCE_S) == "new"
+    # Ray Client tries its lost head for 30 s. Meanwhile its agent counts as free, and may get this task.
+    assert bob.submit("count", text="one two").result(2 * PATIENCE_S) == 2
     wait_free(swarms[0], 3)
-    assert len(cluster.processes(OURS[0])) == 3, "no agent runs on a cluster that Ray started by itself"
+    wait_actors(cluster, 3)  # none runs on a cluster that Ray started by itself
 
 
 def test_nothing_outlives_the_node(swarms, bob, cluster):
     alice = swarms[0]
     assert first_line(bob.submit("helper", text="print('busy'); os.system('sleep 600')", to="alice")) == "busy"
-    assert len(cluster.processes(OURS[0])) == 3
+    wait_actors(cluster, 3)
     helpers = psutil.Process(alice.process.pid).children()
     alice.kill()
     assert any(not cluster.processes(*OURS, "sleep 600") for _ in patiently(PATIENCE_S))
