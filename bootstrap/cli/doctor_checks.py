@@ -26,6 +26,7 @@ from bootstrap.home.ownership import out_of_reach
 from bootstrap.home.socket_path import find_socket
 from bootstrap.identity.identity import Outsider, load_standing
 from mesh.agents.gateway.control import key_problem
+from mesh.agents.pool import RETIRED
 from mesh.agents.processes import obstacle
 from mesh.agents.ray.cluster import ray_problem
 from mesh.api.client import CallFailed, Client
@@ -192,10 +193,8 @@ def _agents(patient: _Patient) -> Iterator[Check]:
         if missing:
             advice = "mend that, or name another in config.toml"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
-        elif pool.engine is Engine.RAY:
-            yield _ray_pool(patient, pool)
         else:
-            yield Check(name="agents", state=State.OK, found=f"{pool.count} of type {pool.type}")
+            yield _pool(patient, pool)
     running = (patient.status or {}).get("pools")  # under a service manager the node may have less than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
@@ -207,23 +206,23 @@ def _agents(patient: _Patient) -> Iterator[Check]:
             yield Check(name="sandbox", state=State.OK, found=found)
 
 
-def _ray_pool(patient: _Patient, pool: Pool) -> Check:
-    """Only the running node knows whether the cluster answers and has room."""
-    found = f"{pool.count} of type {pool.type}"
+def _pool(patient: _Patient, pool: Pool) -> Check:
+    """Only the running node knows whether the agents start, and whether a cluster answers and has room."""
+    found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
     rows = _ask(patient.home, "agents")["agents"] if patient.status else []
     rows = [row for row in rows if row["type"] == pool.type]
-    if pool.count and not rows:
+    if on_ray and pool.count and not rows:
         found += f"; the Ray cluster at {pool.address} is not checked until the node runs this pool"
         return Check(name="agents", state=State.WARNING, found=found)
     problems = [row["problem"] for row in rows if row.get("problem")]
     if not problems:
         return Check(name="agents", state=State.OK, found=found)
-    failures = [problem for problem in problems if not problem.startswith(WAITS)]
+    failures = [problem for problem in problems if not problem.startswith((WAITS, RETIRED))]
     return Check(
         name="agents",
         state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
         found=f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
-        advice="`zenmesh agents` shows each agent, and `ray status` the cluster",
+        advice="`zenmesh agents` shows each agent" + ", and `ray status` the cluster" * on_ray,
     )
 
 

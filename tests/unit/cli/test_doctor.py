@@ -12,6 +12,7 @@ import pytest
 from bootstrap.cli import doctor_checks
 from bootstrap.cli.doctor_checks import Check, State, examine
 from bootstrap.identity.founding import found_home
+from mesh.agents.pool import RETIRED
 from mesh.api.client import CallFailed
 from mesh.protocol.commands import FailureKind
 
@@ -123,3 +124,18 @@ def test_a_ray_pool_is_ok_only_if_its_agents_are(
     monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": rows})
     check = found(home, "agents", monkeypatch)
     assert (check.state, says in check.found) == (state, True)
+
+
+@pytest.mark.parametrize(
+    ("problem", "state"), [(None, State.OK), (RETIRED, State.WARNING), ("it ended with exit status 1", State.FAILED)]
+)
+def test_a_local_pool_is_ok_only_if_its_agents_are(
+    problem: str | None, state: State, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (home / "config.toml").open("a") as config:
+        config.write('\n[[agents]]\ntype = "near"\ncommand = ["cat"]\nmode = "lines"\n')
+    monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": [{"type": "near", "problem": problem}]})
+    check = found(home, "agents", monkeypatch)
+    assert check.state is state
+    assert check.found.endswith(problem or "1 of type near")
+    assert "ray" not in check.advice
