@@ -395,6 +395,11 @@ class Moves(Service):
 
     def _on_copied(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
         move = self._moves[copied.move]
+        if move.handoff is not None and move.handoff.over:  # the sender's disk has lost that it took the agent
+            self._direct.send(
+                peer, MessageType.MOVE_ABORT, MoveAbort(move=move.id, reason="the move is over"), now, out
+            )
+            return
         if move.step not in (Step.PREPARE, Step.TRANSFER) or copied.root != move.root:
             return
         if copied.error:

@@ -10,6 +10,7 @@ import pytest
 from mesh.protocol.agent_io import Mode, Pool, RunCopied, RunEnded
 from mesh.protocol.chunk_io import FindMissing
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import (
     CancelMove,
@@ -245,6 +246,21 @@ def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
     town.world.start(town["gamma"])
     assert finished(town, task)["swarm"] == "beta"
     assert [run.host for run in agents.runs] == ["beta", "gamma", "beta"]
+
+
+def test_a_destination_whose_disk_lost_the_handoff_stops_waiting_for_it() -> None:
+    town, _, task = busy_town()
+    ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
+    finished(town, task)
+    town.world.crash(town["gamma"])
+    records = town["gamma"].disk.records
+    _staged, *later = (record for record in records if record[0] == RecordKind.ARRIVAL)
+    records[:] = [record for record in records if record not in later]
+    town.world.start(town["gamma"])
+    arrivals = town.node("gamma").services.find(Arrivals)
+    assert len(list(arrivals.under_way())) == 1
+    town.world.run(5 * SECOND)
+    assert list(arrivals.under_way()) == []
 
 
 def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
