@@ -247,6 +247,12 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
     budget: Annotated[int, Meta(ge=0, le=1_000_000)] | None = None
 
 
+class Batch(Task, frozen=True, kw_only=True, tag="batch"):
+    """A user submits `count` tasks in one call. Most take milliseconds, so they are sent ahead to their lenders."""
+
+    count: Annotated[int, Meta(ge=1, le=1_000)] = 50
+
+
 class Move(Action, frozen=True, kw_only=True, tag="move"):
     """An operator has an agent that works at `host` go on elsewhere, perhaps at `other`: as soon as one works."""
 
@@ -310,6 +316,7 @@ AnyAction = (
     | Write
     | Remove
     | Task
+    | Batch
     | Move
     | Propose
     | Vote

@@ -17,6 +17,7 @@ import msgspec
 from chaos.actions import (
     Action,
     AnyAction,
+    Batch,
     Clock,
     Crash,
     Disk,
@@ -40,7 +41,7 @@ from chaos.ways import MILLISECOND, WAYS, restore, sides
 from chaos.workers import POOL
 from chaos.world import World
 from mesh.protocol.commands import MemoryPut, MemoryRemove
-from mesh.protocol.work.commands import MoveAgent, TaskSubmit
+from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.migration_source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
@@ -219,6 +220,16 @@ def _task(world: World, action: Task) -> None:
         )
 
 
+def _batch(world: World, action: Batch) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        items = (TaskItem(input=msgspec.Raw(msgspec.json.encode(action))),) * action.count
+        submit = TaskSubmitMany(
+            type=POOL.type, items=items, priority=action.priority, swarms=action.targets, budget=action.budget
+        )
+        world.ask(host, submit)
+
+
 def _move(world: World, action: Move) -> None:
     host, other = world.hosts.get(action.host), world.hosts.get(action.other or "")
     if host is None or (other is None and action.other is not None):
@@ -250,6 +261,7 @@ DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
     Write: _write,
     Remove: _remove,
     Task: _task,
+    Batch: _batch,
     Move: _move,
     **AFFAIRS,
 }

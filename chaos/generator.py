@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 from chaos.actions import (
     AnyAction,
+    Batch,
     Cheat,
     Clock,
     Clog,
@@ -52,6 +53,8 @@ MEMOLESS = 16  # one in so many seeds verifies every signature anew
 WITH_AGENTS = 0.98  # of the seeds have swarms that lend agents to each other
 TASKS_PER_S = 0.5
 DEMANDING_PER_S = 0.2  # tasks that name their lenders, or a budget
+BATCHES_PER_S = 0.05  # at most
+BATCH_LEAD_MS = 400  # before a fault, at most
 COSTLY = 0.3  # of the lenders
 MOST_MOVES_PER_S = 1.0
 GOVERNED = 0.95  # of the seeds have a federation that governs itself
@@ -101,6 +104,7 @@ def generate(
         among = groups.get(AMONG.get(kind, ""), everyone)
         if among:
             actions += KINDS[kind](rng.split(f"{kind}/{at}"), among, at)
+    faults = list(actions)
     actions += users(rng.split("users"), hosts, faults_s)
     if governed:
         failures = moments(council.split("moments"), backed, faults_s)
@@ -117,6 +121,7 @@ def generate(
         actions += tasks(lending, hosts, faults_s)
         costly = tuple(host for host in lenders if lending.random() < COSTLY)
         actions += demanding_tasks(lending.split("demands"), hosts, lenders, faults_s)
+        actions += batches(lending.split("batches"), hosts, lenders, faults, faults_s)
         actions += cheats(lending.split("cheats"), groups["hostile"], faults_s)
         if len(lenders) > 1:
             actions += moves(lending.split("moves"), lenders, faults_s)
@@ -192,6 +197,22 @@ def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s
             budget=rng.choice([None, COST - 1, COST]),
         )
         for _ in range(round(faults_s * DEMANDING_PER_S))
+    ]
+
+
+def batches(
+    rng: Rng, hosts: list[str], lenders: Sequence[str], faults: Sequence[AnyAction], faults_s: int
+) -> list[AnyAction]:
+    """A batch is soon over, so each begins just before a fault."""
+    times = [fault.at_ms for fault in faults if fault.at_ms < faults_s * 1_000]
+    return [
+        Batch(
+            at_ms=max(0, at - rng.randbelow(BATCH_LEAD_MS)),
+            host=rng.choice(hosts),
+            priority=rng.choice([Priority.NORMAL, Priority.HIGH]),
+            targets=tuple(rng.sample(lenders, rng.randbelow(2))),
+        )
+        for at in rng.sample(times, min(len(times), round(faults_s * BATCHES_PER_S * rng.random())))
     ]
 
 

@@ -48,6 +48,8 @@ from wire.time import SECOND
 POOL = Pool(type="coder", command=("simulated",), count=2, mode=Mode.LINES)
 ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # of the runs
+_BATCH = b'{"do":"batch"'  # begins the input of a task of a batch
+_QUICK = 0.98  # of those runs. The others hold up the tasks that wait behind them
 _MEND = SECOND
 _DISK = 2_000  # until it has done something
 _COPY = SECOND // 50
@@ -114,7 +116,11 @@ class Seeded:
     load: int = SECOND // 5
 
     def plan(self, run: Run) -> None:
-        if run.order.checkpoint is None:
+        if run.order.checkpoint is not None:
+            return
+        if run.order.input.startswith(_BATCH) and self.rng.random() < _QUICK:
+            run.takes, run.effects = 1 + self.rng.randbelow(SECOND // 30), (ONCE,)
+        else:
             run.takes, run.effects = SECOND // 5 + self.rng.randbelow(3 * SECOND), (ONCE,)
             run.breaks = self.rng.random() < _BREAKS
 
@@ -203,6 +209,10 @@ class Workers:
     def busy(self, agent: str) -> bool:
         """Whether the agent has a run."""
         return agent in self._runs
+
+    def asking(self) -> list[str]:
+        """The runs that cannot end without an answer of their borrower."""
+        return [run.order.run for run in self._runs.values() if run.effects]
 
     def _of(self, name: str) -> list[Run]:
         return [run for run in self._runs.values() if run.order.run == name]

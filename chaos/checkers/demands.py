@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from chaos.actions import Task
+from chaos.actions import Batch, Task
 from chaos.checkers.base import Checker
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
@@ -17,10 +17,12 @@ if TYPE_CHECKING:
     from chaos.host import Host, Running
     from chaos.world import World
 
+_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch)
+
 
 def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:
     """Whether `lender` may run a task. The input of a task in a scenario is the action that submitted it."""
-    action = msgspec.json.decode(task_input, type=Task)
+    action = _ACTION.decode(task_input)
     cost = 0 if lender is borrower else world.scenario.cost_of(lender.name)
     named = not action.targets or (lender.home.owner or lender.name) in action.targets
     return named and (action.budget is None or cost <= action.budget)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.demands import allowed
-from chaos.workers import answer_to
+from chaos.workers import POOL, answer_to
 from mesh.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Instruct, Reply
@@ -70,7 +70,13 @@ def lenders_of(world: World, host: Host, core: Sequence[Host]) -> list[Host]:
     assert host.process is not None, "it runs"
     borrows = host.process.node.context.chain.standing.policy_of(host.home.swarm).max_agents != 0
     lenders = [one for one in core if one.name in world.scenario.agents and world.speaks(one)]
-    return [one for one in lenders if borrows or one is host]
+    return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
+
+
+def _waits_for_absent(lender: Host, core: Sequence[Host]) -> bool:
+    """All its agents wait for borrowers outside the core. They may do so until the time limit of their tasks."""
+    peers, runs = {host.peer for host in core}, lender.process.workers.asking() if lender.process else []
+    return sum(run.partition("@")[2] not in peers for run in runs) == POOL.count
 
 
 def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
@@ -99,17 +105,24 @@ class Finished(Checker):
         self._accepted: dict[str, Host] = {}
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        if isinstance(effect, Reply) and isinstance(effect.outcome, Success) and "revision" in effect.outcome.result:
-            self._accepted.setdefault(str(effect.outcome.result["id"]), process.host)
+        if isinstance(effect, Reply) and isinstance(effect.outcome, Success):
+            batch = effect.outcome.result.get("tasks")
+            for row in batch if isinstance(batch, list) else [effect.outcome.result]:
+                if "revision" in row:
+                    self._accepted.setdefault(str(row["id"]), process.host)
         return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host, task in unfinished(world, core):
             yield f"{host.name} waits for task {task[:8]}, though agents are in reach"
+        held = {
+            host.name: {one.id: one for one in host.process.node.services.find(Tasks).all()}
+            for host in core
+            if host.process is not None and honest(host)
+        }
         for task, host in self._accepted.items():
-            if host.process is None or not honest(host) or host not in core:
+            if (known := held.get(host.name)) is None:
                 continue
-            known = {one.id: one for one in host.process.node.services.find(Tasks).all()}
             if task not in known:
                 yield f"{host.name} has forgotten task {task[:8]}, which it had accepted"
             elif (

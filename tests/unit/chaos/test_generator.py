@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from chaos.actions import (
     AnyAction,
+    Batch,
     Cheat,
     Clock,
     Clog,
@@ -100,7 +101,7 @@ def test_every_fault_of_a_disk_is_drawn() -> None:
 
 def test_every_action_is_drawn() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
-    assert drawn == {*FAULTS.values(), Start, Write, Remove, Task, Move, Propose, Vote, Leave, Deceive, Cheat}
+    assert drawn == {*FAULTS.values(), Start, Write, Remove, Task, Batch, Move, Propose, Vote, Leave, Deceive, Cheat}
 
 
 def test_kinds_have_weights() -> None:
