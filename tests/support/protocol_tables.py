@@ -218,6 +218,7 @@ def _bounds() -> str:
         "a Yamux stream's window": size_text(yamux.MAX_WINDOW),
         "unread bytes of one connection": size_text(yamux.MAX_UNREAD),
         "a gossip RPC": size_text(pubsub.MAX_RPC),
+        "subscriptions and control entries in a gossip RPC": str(pubsub.MAX_CONTROL),
         "gossip messages of one forwarder: burst, then per second": f"{pubsub.BURST}, {pubsub.MESSAGES_S}",
     }
     return aligned(["what", "bound"], list(map(list, rows.items())))

@@ -21,10 +21,13 @@ from typing import Any
 import trio
 from libp2p.abc import IHost, INetStream
 from libp2p.custom_types import TProtocol
+from libp2p.io.exceptions import IOException, MessageTooLarge
 from libp2p.peer.id import ID
 from libp2p.pubsub import gossipsub, pubsub
 from libp2p.pubsub.gossipsub import GossipSub
+from libp2p.pubsub.pb.rpc_pb2 import RPC
 from libp2p.pubsub.pubsub import Pubsub
+from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from mesh.runtime.tokens import Tokens
 from mesh.runtime.trust import Trust
@@ -35,6 +38,8 @@ QUEUE = 4096  # messages waiting, per subscription and per peer
 MAX_RPC = 1024 * 1024  # bytes
 MESSAGES_S = 300  # of one forwarder: refill of its bucket. A hundred members say 220 a second together
 BURST = 300
+MAX_CONTROL = 100  # subscriptions and control entries in one RPC
+IDS_PER_ENTRY = 100  # so many message ids count as one more entry
 REST_S = 1.0  # a forwarder is made to wait by the second, not by the message
 MAX_PACES = 1024
 LAZY = 2  # peers that get IHAVE at each heartbeat. The library takes a quarter of all; anti-entropy repairs the rest
@@ -69,18 +74,43 @@ class MeshPubsub(Pubsub):
         self._handle_dead_peer(peer_id)
 
     async def continuously_read_stream(self, stream: Any) -> None:
-        stream.read = functools.partial(self._read_at_pace, stream.muxed_conn.peer_id, stream.read)
-        await super().continuously_read_stream(stream)
+        """Read RPCs no faster than the forwarder's bucket refills."""
+        forwarder = stream.muxed_conn.peer_id
+        try:
+            while self.manager.is_running:
+                debt = self._pace(forwarder).debt(trio.current_time())
+                if debt >= REST_S:
+                    self.on_flood(forwarder)
+                    await trio.sleep(debt)
+                data = await read_varint_prefixed_bytes_limited(stream, self.max_inbound_rpc_size)
+                await self._handle_rpc(forwarder, RPC.FromString(data))
+        except MessageTooLarge:
+            await stream.reset()
+            self._handle_dead_peer(forwarder)
+        except IOException:
+            return  # the stream has ended
 
-    async def _read_at_pace(self, forwarder: Any, read: Any, *args: Any) -> Any:
-        """The library makes a task of each message and reads on: so it is here that a flood has to wait."""
-        debt = self._pace(forwarder).debt(trio.current_time())
-        if debt >= REST_S:
-            self.on_flood(forwarder)
-            await trio.sleep(debt)
-        data = await read(*args)
-        self._pace(forwarder).take(0, trio.current_time())
-        return data
+    async def _handle_rpc(self, forwarder: ID, rpc: RPC) -> None:
+        """Drop what is too much before it costs anything: gossip is lossy by contract.
+
+        The library handles all parts of an RPC without a pause, and starting its tasks takes quadratic time.
+        """
+        pace, now = self._pace(forwarder), trio.current_time()
+        pace.take(0, now)
+        messages, control = rpc.publish[: max(0, int(pace.level))], _control_cost(rpc)
+        pace.take(max(1, len(rpc.publish) + control), now)
+        self._offences["dropped_gossip"] += len(rpc.publish) - len(messages)
+        for message in filter(self._is_subscribed_to_msg, messages):
+            if self.manager.is_running:
+                self.manager.run_task(self.push_msg, forwarder, message)
+        if not 0 < control <= MAX_CONTROL:
+            return
+        for subscription in rpc.subscriptions:
+            self.handle_subscription(forwarder, subscription)
+        wanted = [name for iwant in rpc.control.iwant for name in iwant.messageIDs]
+        if len(set(wanted)) < len(wanted):  # the answer would hold a copy of the message for each
+            rpc.control.ClearField("iwant")
+        await self.router.handle_rpc(rpc, forwarder)
 
     def _pace(self, forwarder: Any) -> Tokens:
         pace = self._paces.get(forwarder)
@@ -91,20 +121,21 @@ class MeshPubsub(Pubsub):
         return pace
 
     async def push_msg(self, msg_forwarder: Any, msg: Any) -> None:
-        """What is too much is dropped before its signature costs anything: gossip is lossy by contract.
-
-        A message counts at the time of its arrival. Otherwise the bucket of a slow node would refill while it checks
-        signatures, and that node would never see a flood.
-        """
-        pace = self._pace(msg_forwarder)
-        if msg_forwarder != self.my_id and pace.take(1, pace.at):
-            self._offences["dropped_gossip"] += 1
-            return
         try:
             await super().push_msg(msg_forwarder, msg)
         except Exception:
             self._offences["gossip_malformed"] += 1
             _LOGGER.debug("dropped a malformed gossip message of %s", msg_forwarder, exc_info=True)
+
+
+def _control_cost(rpc: RPC) -> int:
+    """For how many messages the subscriptions and control entries of an RPC count."""
+    control = rpc.control
+    with_ids: tuple[Any, ...] = control.ihave, control.iwant, control.idontwant
+    entries = sum(map(len, (rpc.subscriptions, control.graft, control.prune, *with_ids)))
+    if entries > MAX_CONTROL:
+        return entries
+    return entries + sum(len(entry.messageIDs) for part in with_ids for entry in part) // IDS_PER_ENTRY
 
 
 class MeshGossipSub(GossipSub):
@@ -156,7 +187,7 @@ def make_gossip(host: IHost, offences: Counter[str]) -> tuple[MeshGossipSub, Mes
     pubsub.RpcQueue = functools.partial(_RPC_QUEUE, max_size=QUEUE)
     pubsub.SUBSCRIPTION_CHANNEL_SIZE = QUEUE
     gossipsub.env_to_send_in_RPC = lambda host: (b"", False)
-    gossipsub.maybe_consume_signed_record = pubsub.maybe_consume_signed_record = lambda msg, host, peer_id: True
+    gossipsub.maybe_consume_signed_record = lambda msg, host, peer_id: True
     router = MeshGossipSub(
         protocols=[MESHSUB],
         degree=6,

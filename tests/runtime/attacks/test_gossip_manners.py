@@ -6,11 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 from mesh.protocol.events import GossipReceived, StreamOffence
 from mesh.runtime.hardening import pubsub
 from tests.support.bare_libp2p import within
-from tests.support.hostile import Attacker, connected_attacker, signed_by
+from tests.support.hostile import Attacker, connected_attacker, control, field, signed_by
 from tests.support.station import TOPIC, Station, open_station, serving
 from wire.errors import BadSignature, Offence
 from wire.ids import PeerId
@@ -68,3 +69,44 @@ async def test_gossip_within_bounds_all_arrives() -> None:
             await attacker.send_rpc(b"".join(signed_by(number, TOPIC) for number in range(200)))
             while sum(isinstance(event, GossipReceived) for event in victim.events) < 200:
                 await trio.lowlevel.checkpoint()
+
+
+def calls_of(monkeypatch, owner, name):
+    calls = []
+
+    async def note(_, *arguments):
+        calls.append(arguments)
+
+    monkeypatch.setattr(owner, name, note)
+    return calls
+
+
+@pytest.mark.parametrize(
+    ("rpc", "owner", "handler", "most"),
+    [
+        (field(2, field(4, TOPIC.encode())) * 1000, pubsub.MeshPubsub, "push_msg", pubsub.BURST),
+        (control(3, field(1, b"x")) * 1000, pubsub.MeshGossipSub, "handle_graft", 0),
+        (control(1, field(2, b"x") * 100_000), pubsub.MeshGossipSub, "handle_ihave", 0),
+    ],
+    ids=["messages", "grafts", "ids"],
+)
+async def test_one_rpc_causes_bounded_work(monkeypatch, rpc, owner, handler, most) -> None:
+    calls = calls_of(monkeypatch, owner, handler)
+    with within(PATIENCE_S):
+        async with open_station(1) as victim, connected_attacker(victim.address, TOPIC) as attacker:
+            victim.network.set_trusted(peer := PeerId(str(attacker.bare.peer)), True)
+            await attacker.send_rpc(rpc)
+            await victim.until(StreamOffence, peer=peer, offence=Offence.FLOOD)
+            await trio.testing.wait_all_tasks_blocked()
+            assert most // 2 <= len(calls) <= most
+
+
+async def test_a_message_cannot_be_requested_twice_in_one_rpc(monkeypatch) -> None:
+    calls = calls_of(monkeypatch, pubsub.MeshGossipSub, "handle_iwant")
+    with within(PATIENCE_S):
+        async with open_station(1) as victim, connected_attacker(victim.address, TOPIC) as attacker:
+            await join_topic(victim, attacker)
+            await attacker.send_rpc(control(2, field(1, b"aa") * 50), control(2, field(1, b"aa") + field(1, b"bb")))
+            while not calls:
+                await trio.lowlevel.checkpoint()
+            assert [len(iwant.messageIDs) for iwant, _ in calls] == [2]
