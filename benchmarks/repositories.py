@@ -35,11 +35,14 @@ def run() -> Iterator[Figure]:
     """All figures of this module."""
     pool = {"type": "editor", "command": ["sh", "-c", "echo more >> README"]}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        home, _ = federation.form("alpha", "beta", agents={"beta": pool})
+        home, lender = federation.form("alpha", "beta", agents={"beta": pool})
         home.wait_until(lambda _: home.call("agents")["offers"], "agents are offered")
         with mock.patch.dict(os.environ, XDG_STATE_HOME=directory):
             for count in AIMS:
                 yield from _turns(home, make_repository(Path(directory, str(count)), count), count)
+        status = Path(f"/proc/{lender.status()['pid']}/status").read_text().split()
+        peak = int(status[status.index("VmHWM:") + 1]) * 1024
+        yield Figure(name="peak memory of the lender's node", value=f"{peak / 1e6:.0f} MB", aim="under 100 MB")
 
 
 def make_repository(top: Path, count: int) -> Path:

@@ -129,6 +129,9 @@ class StoreError(ZenmeshError):
         self.path = str(path)
         self.detail = detail
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.path, self.detail)
+
 
 class CorruptLog(StoreError):
     """Bytes on disk are not what was written there."""

@@ -22,11 +22,10 @@ import trio
 
 from mesh.agents.threads import in_thread
 from mesh.agents.trash import Trash
+from mesh.agents.trees import check
 from mesh.agents.workspace import Workspace
 from mesh.protocol.agent_io import Pool
 from wire.errors import ZenmeshError
-from zenmesh.files.inventory import Inventory, prune
-from zenmesh.files.repository import UsedTree
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 
@@ -70,7 +69,7 @@ class KeptTrees:
         await self._evict()
 
     @asynccontextmanager
-    async def take(self, key: Key) -> AsyncIterator[UsedTree | None]:
+    async def take(self, key: Key) -> AsyncIterator[Path | None]:
         """Hand out the latest tree of `key`, if there is one. Afterwards the rest of it is removed."""
         tree = next((tree for tree in reversed(self._trees) if tree.key == key), None)
         if tree is None:
@@ -79,7 +78,7 @@ class KeptTrees:
         self._trees.remove(tree)
         try:
             await self._check(tree)
-            yield await in_thread(_load, tree.path)
+            yield tree.path
         finally:
             await self._discard(tree.path)
 
@@ -119,22 +118,11 @@ class KeptTrees:
             if tree.needs_check:
                 tree.needs_check = False
                 try:
-                    await in_thread(self._prune, tree.path)
+                    await in_thread(check, tree.path, self._trash)
                 except (OSError, ZenmeshError, msgspec.DecodeError) as error:
                     _LOGGER.debug("the repository of an ended task is not kept: %s", error)
                     await self._discard(tree.path)
 
-    def _prune(self, path: Path) -> None:
-        inventory = Inventory.load(path / "unchecked")
-        prune(path / "tree", inventory, self._trash.take)
-        inventory.save(path / "inventory")
-
     async def _discard(self, path: Path) -> None:
         with suppress(OSError, ZenmeshError):
             await in_thread(self._trash.take, path)
-
-
-def _load(path: Path) -> UsedTree | None:
-    with suppress(OSError, msgspec.DecodeError):
-        return UsedTree(path / "tree", Inventory.load(path / "inventory"))
-    return None

@@ -23,13 +23,11 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
+from mesh.agents import trees
 from mesh.agents.interrupted import Interrupted, move_contents
 from mesh.agents.trash import Trash
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
-from zenmesh.files.inventory import await_tick
-from zenmesh.files.lending import receive_repository
-from zenmesh.files.repository import UsedTree
 
 Tell = Callable[[str], None]  # gets a sentence about each file that was left out
 
@@ -198,20 +196,18 @@ class Workspace:
 
     def receive(self, sent: bytes | None, state: bytes | None, *, repo: bool) -> None:
         """Fill `task` with what the borrower sent, and `state` with what the last turn left."""
-        if sent is not None:
-            self._baseline = files.receive(sent, self._store, self.task, repo=repo)
+        if sent is not None and repo:
+            self._baseline, _ = trees.write(sent, self._store, self.task)
+        elif sent is not None:
+            self._baseline = files.receive(sent, self._store, self.task)
         if state is not None:
             self._trash.take_contents(self.state)  # it is the HOME of a process that has loaded
             files.restore(state, self._store, self.state)
 
-    def receive_to_keep(self, sent: bytes, used: UsedTree | None) -> int | None:
+    def receive_to_keep(self, sent: bytes, used: Path | None) -> int | None:
         """Fill `task` with a repository, and write `inventory`. Return its size, or None if it cannot be kept."""
-        self._baseline, inventory = receive_repository(sent, self._store, self.task, used=used)
-        with suppress(OSError):
-            inventory.save(self.inventory)
-            if await_tick(self.side):  # else this disk could hide what the agent changes
-                return inventory.size
-        return None
+        self._baseline, size = trees.write(sent, self._store, self.task, used, self.inventory)
+        return size
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
         """Return the root and size of all that the run needs to go on elsewhere."""

@@ -19,6 +19,7 @@ import shutil
 import time
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from threading import Lock
@@ -40,6 +41,9 @@ class MissingChunk(DirectoryError):
         super().__init__(f"a part of it is missing here (chunk {name.hex()[:16]})")
         self.name = name
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return MissingChunk, (self.name,)
+
 
 class WrongChunk(ZenmeshError):
     """Bytes that came under a name that is not theirs."""
@@ -49,7 +53,13 @@ class ChunkStore:
     """The chunks in one directory."""
 
     def __init__(
-        self, directory: Path, fs: FileSystem = POSIX, clock: Callable[[], float] = time.monotonic, spare: int = 0
+        self,
+        directory: Path,
+        fs: FileSystem = POSIX,
+        clock: Callable[[], float] = time.monotonic,
+        spare: int = 0,
+        *,
+        read_only: bool = False,
     ) -> None:
         """`spare` bytes of the disk are left to others. Raises StoreError when the directory cannot be used."""
         self._directory = directory
@@ -59,12 +69,20 @@ class ChunkStore:
         self._lock = Lock()  # of everything that changes the directory
         self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
         self._pages: dict[bytes, tuple[int, bytes]] = {}
+        self._used: dict[bytes, float] = {}  # each chunk, and when it was last asked for
+        self._read_only = read_only
+        if read_only:
+            return
         with disk_errors(directory):
             fs.make_directory(directory)
             remove_temporaries(directory, fs)
             fs.sync_directory(directory)  # what a killed process renamed counts as durable from here on
             names = [name for name in map(_name_of, fs.names(directory)) if name]
-        self._used = dict.fromkeys(names, clock())  # each chunk, and when it was last asked for
+        self._used = dict.fromkeys(names, clock())
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """A copy in another process can only `get`: one store owns the directory."""
+        return partial(ChunkStore, read_only=True), (self._directory,)
 
     def __contains__(self, name: bytes) -> bool:
         """Whether the chunk is here; it counts as used now."""
@@ -81,6 +99,7 @@ class ChunkStore:
             WrongChunk: it is not what `name` says, and is not kept.
             StoreError: the disk refused it.
         """
+        assert not self._read_only, "another store owns the directory"
         assert len(chunk) <= CHUNK, f"a chunk has {CHUNK} bytes at most"
         found = sha256(chunk).digest()
         if name is not None and found != name:

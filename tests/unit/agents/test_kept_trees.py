@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents import kept_trees
+from mesh.agents import kept_trees, trees
 from mesh.protocol.agent_io import Mode
 from tests.support.agents import bubblewrap, eventually, shell, working
 from zenmesh import files
@@ -26,7 +26,9 @@ async def turn(desk, script="true", borrower="bob"):
 
 
 @pytest.mark.parametrize("pool", [shell(closed=True), shell(Mode.LINES, runs_code=True, standby=1)])
-async def test_only_the_same_borrower_gets_kept_files(tmp_path, pool):
+@pytest.mark.parametrize("large", [trees.LARGE, 0], ids=["in the node", "in a side process"])
+async def test_only_the_same_borrower_gets_kept_files(tmp_path, monkeypatch, pool, large):
+    monkeypatch.setattr(trees, "LARGE", large)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
         await turn(desk, "touch left")
         [tree] = kept(tmp_path)

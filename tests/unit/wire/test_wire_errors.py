@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import pickle
 from pathlib import PurePosixPath
 
 import pytest
@@ -112,3 +113,8 @@ def test_errors_carry_what_their_catchers_need() -> None:
     assert (leader.hint, leader.retry_after_s) == ("alpha-2", 2.0)
     store = StoreError(PurePosixPath("a.log"), "record 3")
     assert (store.path, store.detail) == ("a.log", "record 3")
+
+
+def test_an_error_of_the_disk_can_come_from_another_process() -> None:
+    copy = pickle.loads(pickle.dumps(DiskFull("a/b", "no room")))
+    assert (type(copy), str(copy), copy.detail) == (DiskFull, "a/b: no room", "no room")

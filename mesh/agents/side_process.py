@@ -1,0 +1,53 @@
+"""Calls a function in a process of its own, so that the node does not grow by the memory that the function needs.
+
+Both ends are the node's own code, joined by private pipes, so they can use pickle. The process ends with the node.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+Result = TypeVar("Result")
+
+
+def in_process(work: Callable[[], Result]) -> Result:
+    """Return what `work` returns, or raise what it raises. This blocks. Raises OSError if the process fails."""
+    command, pipe = [sys.executable, "-P", "-m", __name__], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        pickle.dump(work, process.stdin)
+        process.stdin.flush()
+        try:
+            outcome: Result | Exception = pickle.load(process.stdout)
+        except (EOFError, pickle.UnpicklingError):
+            raise ChildProcessError(f"a helper process of the node ended with status {process.wait()}") from None
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome
+
+
+def _serve() -> None:
+    work = pickle.load(sys.stdin.buffer)
+    threading.Thread(target=_end_with_input, daemon=True).start()
+    try:
+        outcome = work()
+    except Exception as error:
+        outcome = error
+    pickle.dump(outcome, sys.stdout.buffer)
+    sys.stdout.flush()
+
+
+def _end_with_input() -> None:
+    os.read(0, 1)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    _serve()

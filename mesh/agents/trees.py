@@ -1,0 +1,79 @@
+"""Writes the repository of a task, and checks it afterwards for the next one (`kept_trees.py`).
+
+Both need about 1.3 KB of memory for each file, and Python gives little of that back. So a side process does them for
+a large tree. Its start takes a tenth of a second. All functions block.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from mesh.agents.side_process import in_process
+from mesh.agents.trash import Trash
+from mesh.storage.chunks import ChunkStore, MissingChunk
+from zenmesh._manifest import read_root
+from zenmesh.files.errors import explained
+from zenmesh.files.inventory import Inventory, await_tick, prune
+from zenmesh.files.lending import Baseline, receive_repository
+from zenmesh.files.repository import UsedTree
+
+LARGE = 8_000  # entries
+_ITEM_BYTES = 180  # in an inventory's file, about
+
+
+def write(
+    root: bytes, store: ChunkStore, directory: Path, kept: Path | None = None, inventory: Path | None = None
+) -> tuple[Baseline, int | None]:
+    """Fill `directory`, with what fits from a `kept` tree. Raises OSError and ZenmeshError.
+
+    The number is the size of the new tree if that can be kept. Then `inventory` was written.
+    """
+    with explained(directory):
+        entries = sum(listing.entries for listing in read_root(store.get(root)).listings)
+    work = partial(_write, root, store, directory, kept, inventory)
+    if entries < LARGE and not (kept and _is_large(kept / "inventory")):
+        return work()
+    try:
+        return in_process(work)
+    except MissingChunk as error:
+        store.get(error.name)  # this removes a damaged chunk, so that the next attempt fetches it
+        raise
+
+
+def check(kept: Path, trash: Trash) -> None:
+    """Leave only untouched files in a kept tree. Raises OSError, ZenmeshError and msgspec.DecodeError."""
+    if _is_large(kept / "unchecked"):
+        in_process(partial(_check, kept, trash))
+        trash.filled = True
+    else:
+        _check(kept, trash)
+
+
+def _is_large(inventory: Path) -> bool:
+    return inventory.exists() and inventory.stat().st_size >= LARGE * _ITEM_BYTES
+
+
+def _write(
+    root: bytes, store: ChunkStore, directory: Path, kept: Path | None, file: Path | None
+) -> tuple[Baseline, int | None]:
+    used = None
+    if kept is not None:
+        with suppress(OSError, msgspec.DecodeError):
+            used = UsedTree(kept / "tree", Inventory.load(kept / "inventory"))
+    baseline, inventory = receive_repository(root, store, directory, used=used)
+    if file is not None:
+        with suppress(OSError):
+            inventory.save(file)
+            if await_tick(file.parent):  # else this disk could hide what the agent changes
+                return baseline, inventory.size
+    return baseline, None
+
+
+def _check(kept: Path, trash: Trash) -> None:
+    inventory = Inventory.load(kept / "unchecked")
+    prune(kept / "tree", inventory, trash.take)
+    inventory.save(kept / "inventory")

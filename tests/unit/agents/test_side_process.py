@@ -1,0 +1,67 @@
+"""A large tree is written in a side process, which fails as the node would, and ends with it."""
+
+import signal
+import subprocess
+import sys
+from functools import partial
+from hashlib import sha256
+
+import psutil
+import pytest
+
+from mesh.agents import trees
+from mesh.agents.side_process import in_process
+from mesh.storage.chunks import ChunkStore, MissingChunk, missing
+from tests.support.processes import patiently
+from wire.errors import StoreError
+from zenmesh import files
+
+CONTENT = sha256(b"sent").digest()
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.setattr(trees, "LARGE", 0)
+    monkeypatch.setattr(trees, "receive_repository", None)  # in this process only
+    return ChunkStore(tmp_path / "chunks")
+
+
+def test_chunks_that_are_being_stored_stay(tmp_path, store):
+    root, other = files.pack_file("a", b"sent", store), store.put(b"not settled")
+    baseline, _ = trees.write(root, store, tmp_path / "task")
+    store.settle()
+    assert ((tmp_path / "task/a").read_bytes(), list(baseline.stamps)) == (b"sent", [b"a"])
+    assert store.get(other) == b"not settled"
+
+
+def test_a_damaged_chunk_is_fetched_again(tmp_path, store):
+    root = files.pack_file("a", b"sent", store)
+    (tmp_path / "chunks" / CONTENT.hex()).write_bytes(b"rotten")
+    with pytest.raises(MissingChunk):
+        trees.write(root, store, tmp_path / "task")
+    assert missing(root, store) == [CONTENT]
+    assert not (tmp_path / "task").exists()
+
+
+def test_errors_keep_their_kind_and_text(tmp_path, store):
+    with pytest.raises(files.DirectoryError, match="travels without"):
+        trees.write(files.pack_file(".git", b"sent", store), store, tmp_path / "task")
+    root, chunk = files.pack_file("a", b"sent", store), tmp_path / "chunks" / CONTENT.hex()
+    chunk.unlink()
+    chunk.mkdir()
+    with pytest.raises(StoreError, match="Is a directory"):
+        trees.write(root, store, tmp_path / "task")
+
+
+def test_a_killed_process_is_an_error():
+    with pytest.raises(OSError, match="status -9"):
+        in_process(partial(signal.raise_signal, signal.SIGKILL))
+
+
+def test_it_ends_with_a_killed_node():
+    program = "import signal; from mesh.agents.side_process import in_process; in_process(signal.pause)"
+    with psutil.Popen([sys.executable, "-c", program], stderr=subprocess.PIPE) as node:
+        works = any(child.num_threads() > 1 for _ in patiently(60) for child in node.children())
+        node.kill()
+        assert works
+        assert node.communicate(timeout=60) == (None, b""), "the side process holds this pipe until it ends"
