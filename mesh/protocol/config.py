@@ -158,6 +158,7 @@ class NodeConfig:
     promote_retry: int = seconds(2)
     admission_deadline_s: int = 24 * 3600  # how long the members may vote on a stranger
     decision_patience_s: int = 30  # who waits for a decision waits so much longer than the deadline
+    roll_call_patience: int = seconds(20)  # with the wait for a decision, less than the 60 s of the control API
     indirect_probes: int = 3  # how many others are asked to probe a member that does not answer
     accuse_again: int = seconds(30)  # a failed member is accused anew, since words against it grow old
     suspend_after: int = seconds(60)  # how long a member stays failed before it is suspended

@@ -1,16 +1,17 @@
 """A roll call before a command that promises something to the federation.
 
 A resting link counts as in reach, though its last answer may be old. That is enough for `status`, but a node that was
-just cut off must not accept a vote. So the command waits until a quorum has answered, or is out of reach.
+just cut off must not accept a vote. So the command waits until a quorum has answered, or is out of reach. That can
+take longer than the control API waits, so after `roll_call_patience` the command is refused.
 """
 
 from __future__ import annotations
 
 from functools import partial
 
-from mesh.protocol.commands import Operation
+from mesh.protocol.commands import FailureKind, Operation, not_now
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import answered_lately, in_reach
+from mesh.protocol.core.reachability import MEND, answered_lately, in_reach
 from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId
@@ -36,8 +37,13 @@ def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) 
         if voters.is_quorum(certain) or not voters.is_quorum(presumed):
             handle(request_id, operation, now, out)
             return
+        silent = [swarm for swarm in presumed if swarm not in certain]
+        if now >= asked + context.config.roll_call_patience:
+            why = f"no answer from {', '.join(map(context.name_of, silent))}; {MEND}"
+            out.reply(request_id, not_now("nothing was changed", why, FailureKind.NO_QUORUM))
+            return
         for link in context.links.members():
-            if link.queen and link.swarm in presumed and link.swarm not in certain:
+            if link.queen and link.swarm in silent:
                 context.links.ask(link.peer, now)
         context.timers.set(("roll call", request_id), now + _RECHECK, partial(attempt, request_id, operation, asked))
 

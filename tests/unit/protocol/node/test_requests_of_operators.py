@@ -6,13 +6,35 @@ import pytest
 
 from consensus.certificates import YEAR_MS, make_member_cert
 from mesh.protocol.commands import Failure, FailureKind, Leave, Renew
-from mesh.protocol.effects import Reply
+from mesh.protocol.config import PROFILES, NodeConfig, ProfileName
 from mesh.protocol.events import Command
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.outbox import Outbox
 from tests.support.small_swarms import Town
 from tests.support.small_world import WALL_START_MS
+from wire.frame import unpack_message
 from wire.time import SECOND
+from wire.types import MessageType
+
+
+def renewal(town, name):
+    swarm = town.swarms[name]
+    certificate = make_member_cert(
+        federation=town.node(name).context.federation,
+        name=name,
+        project="demo",
+        root=swarm.root,
+        term=swarm.term,
+        queen_key=swarm.queen().public,
+        peer=swarm.peer,
+        not_after_ms=WALL_START_MS + 2 * YEAR_MS,
+    )
+    return Renew(certificate=certificate.hex())
+
+
+def only_pings(host, peer, send):
+    """The members stay in reach, and decide nothing."""
+    return send.message if unpack_message(send.message)[0] in (MessageType.PING, MessageType.PONG) else None
 
 
 @pytest.mark.parametrize(
@@ -22,25 +44,31 @@ from wire.time import SECOND
 def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     town = Town("alpha", "beta")
     town.form()
-    node, swarm, now = town.node("beta"), town.swarms["beta"], town.world.now
-    if what == "leave":
-        node.handle(Command(request_id=7, operation=Leave()), now)
-    else:
-        certificate = make_member_cert(
-            federation=node.context.federation,
-            name="beta",
-            project="demo",
-            root=swarm.root,
-            term=swarm.term,
-            queen_key=swarm.queen().public,
-            peer=swarm.peer,
-            not_after_ms=WALL_START_MS + 2 * YEAR_MS,
-        )
-        node.handle(Command(request_id=7, operation=Renew(certificate=certificate.hex())), now)
-    node.services.find(Terms).chain_grew(now, Outbox())
-    deadline = now + node.context.config.decision_patience_s * SECOND
-    assert not any(isinstance(effect, Reply) for effect in node.tick(deadline - 1))
-    (reply,) = [effect for effect in node.tick(deadline) if isinstance(effect, Reply)]
-    assert reply.request_id == 7
-    assert isinstance(reply.outcome, Failure)
-    assert (reply.outcome.kind, why in reply.outcome.message) == (FailureKind.NO_QUORUM, True)
+    world, beta, node = town.world, town["beta"], town.node("beta")
+    world.tamper = only_pings
+    world.deliver(beta, Command(request_id=7, operation=Leave() if what == "leave" else renewal(town, "beta")))
+    world.run(SECOND // 10)  # for the roll call
+    node.services.find(Terms).chain_grew(world.now, Outbox())
+    world.run(node.context.config.decision_patience_s * SECOND - SECOND // 10 - 1)
+    assert 7 not in beta.replies
+    world.run(SECOND // 10)
+    outcome = beta.replies[7]
+    assert isinstance(outcome, Failure)
+    assert (outcome.kind, why in outcome.message) == (FailureKind.NO_QUORUM, True)
+
+
+@pytest.mark.parametrize(
+    ("profile", "within_s", "why"),
+    [
+        (ProfileName.LAN, 6, "the certificate was not replaced: 1 of 2 weight is in reach"),
+        (ProfileName.SPEC, 21, "nothing was changed: no answer from alpha"),  # in reach for 100 s
+    ],
+)
+def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_s, why) -> None:
+    town = Town("alpha", "beta", config=NodeConfig(profile=PROFILES[profile]))
+    town.form()
+    town.world.tamper = lambda host, peer, send: None
+    outcome = town.world.ask(town["beta"], renewal(town, "beta"), limit=within_s * SECOND)
+    assert isinstance(outcome, Failure)
+    assert outcome.kind is FailureKind.NO_QUORUM
+    assert why in outcome.message
