@@ -6,7 +6,8 @@ the federation is small also straight to each member. What it heard of others a 
 
 HEARTBEAT is the digest of a swarm's state on gossip: who misses something sees it there. It goes out at the profile's
 pace while the swarm has news, and one that would say the same again as rarely as an announcement: gossip passes each
-through every node several times, and a hundred swarms that are at rest have nothing to say.
+through every node several times, and a hundred swarms that are at rest have nothing to say. A HEARTBEAT
+that refutes accusations cannot wait for that: it goes straight to each member, and later to each new link.
 
 A HEARTBEAT speaks for the swarm's log, so only a node that may sign sends one. DISCOVERY speaks for the node alone:
 whoever the chain names as queen says where it is, though it has to wait for others to confirm its log.
@@ -88,6 +89,7 @@ class Announcing(Service):
         self._repeat_at: Instant = context.started
         self._heard_at: Instant = context.started  # of the latest HEARTBEAT of another
         self._own: bytes | None = None
+        self._refutation: bytes | None = None  # the latest HEARTBEAT, if this swarm has refuted anything in its term
         self._booked: dict[bytes, None] = {}  # the bytes of `announcements`: most that come are known already
         self._held: dict[SwarmId, bytes] = {}
 
@@ -160,9 +162,10 @@ class Announcing(Service):
         news = (body.term, body.incarnation, body.seq, body.load_permille)
         if news == self._news and self._told(body, now) and now < self._repeat_at:
             return
-        refuted = bool(self._news) and body.incarnation != self._news[1]
+        refuted = body.incarnation != (self._news[1] if self._news else 0)
         self._news, self._head, self._repeat_at = news, body.chain_head, now + self._repeat_period()
         beat = self._sign(ContentType.HEARTBEAT, cbor.encode_struct(body))
+        self._refutation = beat if body.incarnation else None
         self._publish(MessageType.HEARTBEAT, beat, out)
         for link in context.links.members() if refuted else ():
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, beat)
@@ -190,12 +193,14 @@ class Announcing(Service):
         return now + round(period * self._context.rng.uniform(0.9, 1.1))
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Tell a new link where we are."""
+        """Tell a new link where we are, and which accusations are void."""
         if self._context.links.established == 1:  # nobody heard the earlier announcements
             self._next_announce = now
             self._set_timers()
         if self._own is not None:
             out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, self._own)
+        if self._refutation is not None:
+            out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, self._refutation)
 
     # listening
 

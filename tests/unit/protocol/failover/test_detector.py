@@ -211,6 +211,33 @@ def test_an_incarnation_is_durable_before_it_is_told_and_survives() -> None:
     assert town.node("beta").context.incarnation == 2
 
 
+def accusers(town: Town, name: str, of: SwarmId) -> tuple[SwarmId, ...]:
+    return town.node(name).services.find(Detector).accusers(of, town.world.now)
+
+
+def test_a_refutation_that_a_crash_held_back_is_told_after_the_restart(monkeypatch) -> None:
+    """What a node publishes right after its start is lost: GossipSub does not know its peers' topics yet."""
+    town = settled(4)
+    monkeypatch.setattr(town.world, "_gossip", lambda host, topic, message: None)
+    victim = swarm(town, "beta")
+    slander(town, "alpha", "beta")
+    town.world.crash(town["beta"])
+    assert accusers(town, "gamma", victim) == (swarm(town, "alpha"),)
+    town.world.start(town["beta"])
+    town.world.run_until(lambda: not any(accusers(town, name, victim) for name in ("gamma", "delta")), 3 * SECOND)
+
+
+def test_a_refutation_reaches_a_member_that_had_no_link_then() -> None:
+    town = settled(4)
+    victim = swarm(town, "beta")
+    slander(town, "alpha", "beta")
+    town.world.partition([town["gamma"]], [town[name] for name in ("alpha", "beta", "delta")])
+    town.world.run(SECOND)
+    assert (accusers(town, "gamma", victim), accusers(town, "delta", victim)) == ((swarm(town, "alpha"),), ())
+    town.world.heal()
+    town.world.run_until(lambda: not accusers(town, "gamma", victim), 3 * SECOND)
+
+
 @pytest.mark.parametrize("incarnation", [(1 << 63) - 1, 1 << 62, (1 << 20) + 2])
 def test_a_slander_makes_nobody_count_past_all_bounds(incarnation: int) -> None:
     """A heartbeat with such an incarnation would be malformed, and its honest sender banned by all others for it."""
