@@ -59,16 +59,20 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
-        """Hand the answer to the agent, once."""
+        """Hand the answer to the agent, once. One about another key is none: the agent would go on waiting."""
         name = run_name(peer, answer.run)
-        if self._settle(name, answer.number, MessageType.EFFECT) is not None:
+        question = self._open.get(name, {}).get(answer.number)
+        if question is not None and question.body == EffectRequest(answer.run, answer.key, answer.number):
+            self._settle(name, answer.number)
             order = AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=answer.before)
             out.add(Instruct(order=order))
 
     def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
         """Hand the answer to the agent, once."""
         name = run_name(peer, answer.run)
-        if (question := self._settle(name, answer.number, MessageType.TASK_CALL)) is not None:
+        question = self._open.get(name, {}).get(answer.number)
+        if question is not None and question.kind is MessageType.TASK_CALL:
+            self._settle(name, answer.number)
             order = AnswerCall(
                 run=name, call=question.call, result=answer.result, failure=answer.failure, message=answer.message
             )
@@ -111,9 +115,6 @@ class Questions:
             at = now + AGAIN * (1 + size // (64 * KIB))
             self._context.timers.set(("question", body.number), at, partial(self._send, peer, question))
 
-    def _settle(self, name: str, number: int, kind: MessageType) -> _Question | None:
-        question = self._open.get(name, {}).get(number)
-        if question is None or question.kind is not kind:
-            return None
+    def _settle(self, name: str, number: int) -> None:
         self._context.timers.cancel(("question", number))
-        return self._open[name].pop(number)
+        del self._open[name][number]

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from mesh.protocol.agent_io import (
     AnswerCall,
+    AnswerEffect,
     EffectAsked,
     RunCall,
     RunEnded,
@@ -24,6 +25,8 @@ from mesh.protocol.work.draining import GetDrain
 from mesh.protocol.work.messages import (
     MAX_LINES,
     MAX_VALUE,
+    EffectAnswer,
+    EffectRequest,
     TaskOutput,
 )
 from mesh.protocol.work.migration_messages import MoveAbort
@@ -32,6 +35,7 @@ from tests.support.lenders import (
     Tap,
     ask,
     ended,
+    forge,
     lenders,
     needed,
     pool,
@@ -73,6 +77,20 @@ def test_nothing_that_an_agent_says_is_an_offence(report: type[Struct], fields: 
     assert (done["error"] or "").startswith(error)
     assert ended(town, submit(town))["state"] == "DONE"
     assert traced(town, "alpha", TraceKind.OFFENCE) == []
+
+
+def test_an_answer_about_another_effect_leaves_the_question_open() -> None:
+    town, agents = lenders(beta=pool())
+    submit(town)
+    tap, orders = Tap(town), []
+    town.world.instruct = lambda host, order: orders.append(order)
+    town.world.loss = 1.0
+    tell(town, "beta", EffectAsked(run=agents.runs[0].order.run, key="post"))
+    (question,) = tap.to("alpha", MessageType.EFFECT, EffectRequest)
+    forge(town, "alpha", "beta", MessageType.EFFECT_ANSWER, EffectAnswer(question.run, "pest", question.number, True))
+    town.world.loss = 0.0
+    town.world.run(3 * SECOND)
+    assert [(order.key, order.granted) for order in orders if isinstance(order, AnswerEffect)] == [("post", True)]
 
 
 @given(st.text(st.characters(), max_size=20), st.integers(0, 600))
