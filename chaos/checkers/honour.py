@@ -56,7 +56,8 @@ def _excused(world: World, process: Running, effect: Disconnect) -> bool:
     left them."""
     if effect.reason.startswith(_SILENCE):
         disturbed = world.links.disturbed(process.host, effect.peer)
-        late = disturbed is not None and world.now <= disturbed + _LONGEST
+        longest = process.node.context.links.stretched(_LONGEST)  # in a large federation, by slow round trips
+        late = disturbed is not None and world.now <= disturbed + longest
         return late or bool(process.inbox) or not world.member(process.host)
     return effect.reason.startswith(_EXCUSES)
 

@@ -81,6 +81,7 @@ class Actor:
         self.opening: bytes | None = None  # the NEW_VIEW that it goes by
         self.submitted = 0
         self.patience = 1_000_000
+        self.slowed = 1.0  # by how much its timeouts are longer
         self.store = SimpleNamespace(doubt=Doubt.NONE)
 
     @property
@@ -136,6 +137,9 @@ class _Links:
 
     def __len__(self) -> int:
         return len(self._actor.links)
+
+    def stretched(self, duration: int) -> int:
+        return int(duration * self._actor.slowed)
 
     def strangers(self) -> list[object]:
         return self._actor.strangers

@@ -42,6 +42,17 @@ class Linked:
         return iter(())
 
 
+@dataclass(frozen=True, slots=True)
+class Slowed:
+    """Slow round trips have made the timeouts of `s1` so many times as long."""
+
+    times: float
+
+    def shown(self, stage: Stage) -> Iterator[str]:
+        stage.actors["s1"].slowed = self.times
+        return iter(())
+
+
 RULES = {
     "nobody charges the honest": Rule(
         checker=Honour,
@@ -87,6 +98,12 @@ RULES = {
         good=(Linked(disturbed=9 * SECOND), Releases("s1", closed("s2", "no answer to 6 probes"))),
         bad=(Linked(disturbed=8 * SECOND), Releases("s1", closed("s2", "no answer to 6 probes"))),
         said=("it closes its link to s2, which is honest: no answer to 6 probes",),
+    ),
+    "a node that waits longer closes later": Rule(
+        checker=Honour,
+        good=(Linked(disturbed=4 * SECOND), Slowed(1.5), Releases("s1", closed("s2", "no HELLO in time"))),
+        bad=(Linked(disturbed=3 * SECOND), Slowed(1.5), Releases("s1", closed("s2", "no HELLO in time"))),
+        said=("it closes its link to s2, which is honest: no HELLO in time",),
     ),
     "or after it forgot who is a member": Rule(
         checker=Honour,
