@@ -166,6 +166,9 @@ class NodeLoop:
     async def run(self, first: list[Effect]) -> None:
         """Carry out `first`, then live until cancelled.
 
+        A round that has begun is finished. The machine has taken its steps by then, and `stop` vouches that they are
+        on the disk.
+
         Raises:
             Halted: the machine stopped itself.
             StoreError: the disk failed.
@@ -173,11 +176,13 @@ class NodeLoop:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pump_network)
             nursery.start_soon(self._pump_clock)
-            await self._carry_out(first)
+            with trio.CancelScope(shield=True):
+                await self._carry_out(first)
             deadline = self._deadline()
             while True:
                 await self._wait(deadline)
-                deadline = await self._round()
+                with trio.CancelScope(shield=True):
+                    deadline = await self._round()
 
     async def stop(self) -> None:
         """Let the machine say its last words and mark the store clean. Call once `run` was cancelled."""
