@@ -14,6 +14,7 @@ receiver's log.
 | a majority answered | sign |
 | no majority, the journal was whole | sign after `startup_patience` |
 | no majority, the last record was cut | read-only until a majority answers |
+| the marker names more than is here, and nothing was damaged | as if the last record was cut |
 | more than the last record was damaged | read-only until every other member has answered, or a new term |
 | the same behind a clean-shutdown marker, where queens decide together | the same: it names no votes |
 | an earlier start found that votes may be missing, and they may count still | the same: nothing else tells by now |
@@ -141,6 +142,9 @@ class OwnLogCheck(Service):
         self._unheard = False
         self._settled = False
         self._disk = replace(disk, damaged=disk.damaged or self._proven(disk.doubt))
+        if self._short() and not self._disk.damaged:
+            # Nodes of 8eff742 and 5b0be0d, stopped during a write, name a batch that they never wrote or sent.
+            self._disk = replace(self._disk, clean=False, clean_head=None, cut=True, torn=True)
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {LinkClosed: self._link_closed, Banned: lambda banned, now, out: self.void(banned.swarm)}

@@ -108,6 +108,48 @@ def test_a_node_that_lost_its_last_record_does_not_sign_before_it_has_it_back() 
     assert sees(town, "alpha", "second") == {"beta": 1}
 
 
+def stop_without_the_last_batch(town: Town, name: str) -> None:
+    town.world.stop(town[name])
+    records = town[name].disk.records
+    del records[max(index for index, (kind, _) in enumerate(records) if kind == RecordKind.BATCH)]
+
+
+@pytest.mark.parametrize("names", [THREE, ("beta",)])
+def test_a_marker_that_names_a_batch_which_was_never_written_stops_nobody(names: tuple[str, ...]) -> None:
+    """Nodes of 8eff742 and 5b0be0d leave such a marker when they are stopped during a write."""
+    town = Town(*names)
+    town.form()
+    put(town, "beta", "first")
+    town.world.run(3 * SECOND)
+    town.world.loss = 1.0
+    put(town, "beta", "never written")
+    stop_without_the_last_batch(town, "beta")
+    town.world.loss = 0.0
+    town.world.start(town["beta"])
+    town.world.run_until(lambda: not read_only(town, "beta"), 3 * SECOND)
+    put(town, "beta", "next")
+    town.settle()
+    assert [sees(town, names[0], key) for key in ("first", "never written", "next")] == [{"beta": 1}, {}, {"beta": 1}]
+    assert not town.node("beta").context.abstains
+
+
+def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority() -> None:
+    town = Town(*THREE)
+    town.form()
+    put(town, "beta", "lost")
+    town.world.run(3 * SECOND)
+    stop_without_the_last_batch(town, "beta")
+    town.world.partition([town["beta"]], [town["alpha"], town["gamma"]])
+    town.world.start(town["beta"])
+    town.world.run(30 * SECOND)
+    assert "a majority must confirm it" in read_only(town, "beta")
+    town.world.heal()
+    town.settle()
+    put(town, "beta", "next")
+    assert sees(town, "beta", "lost") == {"beta": 1}
+    assert not any(node.context.counters["forks_found"] for node in town.nodes())
+
+
 def test_a_node_whose_whole_disk_is_gone_gets_its_own_log_back_before_it_signs() -> None:
     town = Town(*THREE)
     town.form()
