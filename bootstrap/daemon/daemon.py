@@ -71,7 +71,7 @@ from wire.types import MIB
 if TYPE_CHECKING:
     from mesh.runtime.network import Libp2pNetwork
 
-SCRUB_REST_S = 0.2  # between two pieces of one MiB: a slow pass is a cheap one
+SCRUB_REST_S = 0.0125  # between two pieces, so at most 5 MiB a second: a slow pass is a cheap one
 SCRUB_PAUSE_S = 3600.0
 SPARE_DISK = 256 * MIB  # that directories of others leave free: the node itself needs some
 STOP_S = 5.0  # for last words and the clean mark

@@ -18,7 +18,7 @@ from pathlib import Path
 from mesh.storage.files import Damage, FileSystem, unseal
 from mesh.storage.journal import scan
 
-PIECE = 1024 * 1024  # bytes read between two rests
+PIECE = 64 * 1024  # bytes read between two rests; pieces of a MiB can leave a node 2 MB larger
 
 
 @dataclass(frozen=True, slots=True)
