@@ -1,0 +1,128 @@
+"""A package index on loopback for pip, uv and npm. It counts what is downloaded.
+
+    with Index() as index:
+        index.add_wheel("greet")     # pip install --index-url {index.pypi} greet
+        index.add_npm("wave")        # npm install --registry {index.npm} wave
+        ...
+        assert index.downloads == {"greet": 1, "wave": 1}
+
+Each package can be imported, and has a program of its name that prints "NAME VERSION".
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import io
+import json
+import tarfile
+import threading
+import zipfile
+from collections import Counter
+from collections.abc import Mapping
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple, Self
+
+
+class _Page(NamedTuple):
+    body: bytes
+    type: str
+    package: str = ""  # set if the page is its archive
+
+
+class Index:
+    """Serves while it is entered. `host` is for --allow-host."""
+
+    def __init__(self) -> None:
+        self.downloads: Counter[str] = Counter()  # of archives, by package
+        self.requests: list[str] = []  # all paths that were asked for
+        self._pages: dict[str, _Page] = {}
+        self._server = ThreadingHTTPServer(("127.0.0.1", 0), _handler(self))
+        self.host = f"127.0.0.1:{self._server.server_port}"
+        self.pypi, self.npm = f"http://{self.host}/simple/", f"http://{self.host}/npm/"
+
+    def __enter__(self) -> Self:
+        threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._server.shutdown()
+        self._server.server_close()
+
+    def add_wheel(self, name: str, version: str = "1.0") -> None:
+        """Publish a Python package, in place of its earlier version. `name` is an identifier in lower case."""
+        info = f"{name}-{version}.dist-info"
+        files = {
+            f"{name}.py": f"VERSION = {version!r}\ndef main():\n    print({name!r}, VERSION)\n",
+            f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n",
+            f"{info}/WHEEL": "Wheel-Version: 1.0\nGenerator: test\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+            f"{info}/entry_points.txt": f"[console_scripts]\n{name} = {name}:main\n",
+        }
+        files[f"{info}/RECORD"] = "".join(f"{path},,\n" for path in (*files, f"{info}/RECORD"))
+        wheel, file = _zip(files), f"{name}-{version}-py3-none-any.whl"
+        link = f'<!DOCTYPE html><a href="/files/{file}#sha256={hashlib.sha256(wheel).hexdigest()}">{file}</a>'
+        self._pages[f"/files/{file}"] = _Page(wheel, "application/octet-stream", name)
+        self._pages[f"/simple/{name.replace('_', '-')}/"] = _Page(link.encode(), "text/html")
+
+    def add_npm(self, name: str, version: str = "1.0.0") -> None:
+        """Publish a package of npm, in place of its earlier version."""
+        manifest = {"name": name, "version": version, "main": "index.js", "bin": {name: "cli.js"}}
+        archive = _tar(
+            {
+                "package/package.json": json.dumps(manifest),
+                "package/index.js": f"module.exports = '{name} {version}';\n",
+                "package/cli.js": "#!/usr/bin/env node\nconsole.log(require('./index.js'));\n",
+            }
+        )
+        path = f"/npm/{name}/-/{name}-{version}.tgz"
+        integrity = "sha512-" + base64.b64encode(hashlib.sha512(archive).digest()).decode()
+        release = manifest | {"dist": {"tarball": f"http://{self.host}{path}", "integrity": integrity}}
+        listing = {"name": name, "dist-tags": {"latest": version}, "versions": {version: release}}
+        self._pages[path] = _Page(archive, "application/octet-stream", name)
+        self._pages[f"/npm/{name}"] = _Page(json.dumps(listing).encode(), "application/json")
+
+    def _answer(self, request: BaseHTTPRequestHandler) -> None:
+        self.requests.append(request.path)
+        if (page := self._pages.get(request.path)) is None:
+            request.send_error(404)
+            return
+        request.send_response(200)
+        request.send_header("Content-Type", page.type)
+        request.send_header("Content-Length", str(len(page.body)))
+        request.send_header("Cache-Control", "max-age=31536000, immutable" if page.package else "no-cache")
+        request.end_headers()
+        if request.command == "GET":
+            self.downloads.update(filter(None, [page.package]))
+            request.wfile.write(page.body)
+
+
+def _handler(index: Index) -> type[BaseHTTPRequestHandler]:
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            index._answer(self)
+
+        def do_HEAD(self) -> None:
+            index._answer(self)
+
+        def log_message(self, format: str, *args: object) -> None:
+            """Keep the output of the tests clean."""
+
+    return Handler
+
+
+def _zip(files: Mapping[str, str]) -> bytes:
+    with io.BytesIO() as buffer:
+        with zipfile.ZipFile(buffer, "w") as archive:
+            for path, text in files.items():
+                archive.writestr(path, text)
+        return buffer.getvalue()
+
+
+def _tar(files: Mapping[str, str]) -> bytes:
+    with io.BytesIO() as buffer:
+        with tarfile.open(fileobj=buffer, mode="w:gz") as archive:
+            for path, text in files.items():
+                member = tarfile.TarInfo(path)
+                member.size, member.mode = len(text), 0o755
+                archive.addfile(member, io.BytesIO(text.encode()))
+        return buffer.getvalue()
