@@ -19,7 +19,7 @@ from chaos.ways import MILLISECOND
 from chaos.workers import ONCE, POOL
 from chaos.world import World
 from mesh.protocol.work import messages as work
-from mesh.protocol.work.migration_messages import MoveAbort, MoveRequest
+from mesh.protocol.work.migration.messages import MoveAbort, MoveRequest
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.ids import PeerId

@@ -42,7 +42,7 @@ from chaos.workers import POOL
 from chaos.world import World
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
-from mesh.protocol.work.migration_source import Moves
+from mesh.protocol.work.migration.source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
 _USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *AFFAIRS)

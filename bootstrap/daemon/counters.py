@@ -4,7 +4,7 @@ that appears with it."""
 from __future__ import annotations
 
 from crdt.replica import ReceiptStatus
-from mesh.protocol.work.tasks import ENDED
+from mesh.protocol.work.borrower.tasks import ENDED
 from wire.errors import Offence
 from wire.types import Channel, MessageType
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from chaos.rules import Rules
+from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrowing import Borrowing
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.lending import Lending
+from mesh.protocol.work.lender.lending import Lending
 
 if TYPE_CHECKING:
     from chaos.host import Running

@@ -13,7 +13,7 @@ from chaos.canaries.voting import Hasty
 from chaos.rules import Rules
 from chaos.shelf import Shelf
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.work.migration_target import Arrivals
+from mesh.protocol.work.migration.target import Arrivals
 from mesh.storage.chunks import MissingChunk
 from mesh.storage.store import Recovered
 from wire.manifest import Entry

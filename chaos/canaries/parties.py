@@ -8,8 +8,8 @@ from chaos.host import Running
 from chaos.rules import Rules
 from mesh.protocol.work.borrower.reports import Reports
 from mesh.protocol.work.borrower.task import task_of
-from mesh.protocol.work.migration_target import Arrivals
-from mesh.protocol.work.tasks import Tasks
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.migration.target import Arrivals
 from wire.types import MessageType
 
 

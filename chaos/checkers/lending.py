@@ -17,7 +17,7 @@ from mesh.protocol.effects import Effect, Instruct, Reply
 from mesh.protocol.events import InEvent, Notice
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.tasks import Tasks, TaskState
+from mesh.protocol.work.borrower.tasks import Tasks, TaskState
 from wire.ids import PeerId
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from mesh.protocol.agent_io import RunTask, ThawRun
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send, Subscribe
-from mesh.protocol.work.migration_messages import MoveHandoff
-from mesh.protocol.work.migration_source import Handoff, Moves
-from mesh.protocol.work.migration_target import Arrivals
+from mesh.protocol.work.migration.messages import MoveHandoff
+from mesh.protocol.work.migration.source import Handoff, Moves
+from mesh.protocol.work.migration.target import Arrivals
 from wire import cbor
 from wire.frame import unpack_message
 from wire.ids import PeerId

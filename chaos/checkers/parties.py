@@ -16,7 +16,7 @@ from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived
 from mesh.protocol.work.borrower.task import Task, task_of
 from mesh.protocol.work.messages import EffectAnswer, TaskOrder
-from mesh.protocol.work.migration_messages import MoveAnswer, MoveRequest
+from mesh.protocol.work.migration.messages import MoveAnswer, MoveRequest
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.ids import PeerId

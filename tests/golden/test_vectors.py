@@ -27,7 +27,8 @@ from crdt import batch, fork, ops
 from crdt.sync import messages as sync
 from mesh.protocol import messages
 from mesh.protocol.work import messages as work_messages
-from mesh.protocol.work import migration_messages
+from mesh.protocol.work.messages import MoveOffers
+from mesh.protocol.work.migration import messages as migration_messages
 from mesh.runtime.mdns import codec
 from tests.support.plain_trie import trie_nodes, trie_root
 from tests.support.vectors import DIRECTORY, FILES
@@ -95,7 +96,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.TASK_CALL: work_messages.TaskCall,
     MessageType.CALL_ANSWER: work_messages.CallAnswer,
     MessageType.TASK_MOVED: work_messages.TaskMoved,
-    MessageType.MOVE_OFFERS: migration_messages.MoveOffers,
+    MessageType.MOVE_OFFERS: MoveOffers,
 }
 
 

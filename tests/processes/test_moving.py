@@ -19,7 +19,7 @@ from bootstrap.live.demo_agent import index
 from bootstrap.live.relays import NODE_HOST, Relays, free_port
 from bootstrap.live.ways import CLEAR, CUT, Network, Way
 from mesh.api.client import Client
-from mesh.protocol.work.migration_source import Step
+from mesh.protocol.work.migration.source import Step
 from tests.support import indexing_agent
 from tests.support.processes import QUICK, SOCKET_NAME, Federation, Home, Launch, Process, agree, patiently
 

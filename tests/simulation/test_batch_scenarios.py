@@ -9,8 +9,8 @@ from chaos.runner import run
 from chaos.scenario import Scenario
 from chaos.workers import POOL
 from chaos.world import SECOND, World
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.lender.backlog import Backlogs
-from mesh.protocol.work.tasks import Tasks
 
 
 def batch_and_crash(victim):

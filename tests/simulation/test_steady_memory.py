@@ -20,10 +20,10 @@ from mesh.storage.task_archive import MemoryArchive
 from tests.support.sizes import memory_of
 
 BOUNDS = (
-    "lending.MAX_ANSWERS",
+    "lender.lending.MAX_ANSWERS",
     "lender.runs.RECENT",
     "lender.conversations.MAX_CONVERSATIONS",
-    "migration_source.KEEP",
+    "migration.source.KEEP",
 )
 WARM_ROUNDS, ROUNDS = 20, 60
 BYTES_A_ROUND = 50  # less than one id in a list

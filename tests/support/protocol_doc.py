@@ -42,7 +42,8 @@ from crdt import batch, ops
 from crdt.sync import messages as sync
 from mesh.protocol import messages
 from mesh.protocol.work import messages as work_messages
-from mesh.protocol.work import migration_messages, permits
+from mesh.protocol.work import permits
+from mesh.protocol.work.migration import messages as migration_messages
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES

@@ -32,7 +32,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.peers.rate_limit import RateLimit
 from mesh.protocol.peers.relaying import carrier_of
-from mesh.protocol.work.lending import Lending
+from mesh.protocol.work.lender.lending import Lending
 from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import Channel, MessageType

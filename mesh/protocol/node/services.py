@@ -8,7 +8,6 @@ from __future__ import annotations
 from consensus.bft.replica import Replica
 from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import Service
 from mesh.protocol.discovery.address_query import AddressQuery
 from mesh.protocol.discovery.announcing import Announcing
@@ -43,15 +42,8 @@ from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.shared import SharedMemory
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Writer
-from mesh.protocol.work.borrower.services import borrower_services
-from mesh.protocol.work.draining import Draining
-from mesh.protocol.work.lender.parts import Parts
-from mesh.protocol.work.lender.runs import Runs
-from mesh.protocol.work.lending import Lending
-from mesh.protocol.work.migration_source import Moves
-from mesh.protocol.work.migration_target import Arrivals
-from mesh.protocol.work.transfers import Transfers
-from mesh.protocol.work.usage import Ledger
+from mesh.protocol.work.lender.lending import Lending
+from mesh.protocol.work.services import work_services
 
 
 def make_services(
@@ -68,6 +60,7 @@ def make_services(
     )
     queens = QueensRule(context, driver, voting)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
+    shared = SharedMemory(context, writer)
     probes = Probes(context)
     detector = Detector(context, driver, probes)
     services = [
@@ -96,7 +89,8 @@ def make_services(
         detector,
         BackupQueen(context, detector, driver),
         Memory(context, signing, writer),
-        *_work_services(context, writer, archive),
+        *work_services(context, shared.commands(), archive),
+        shared,
         writer,  # after all that write
         LifecycleTracker(context, signing, sync),
     ]
@@ -104,19 +98,3 @@ def make_services(
     reporting = Reporting(context, next(one for one in services if isinstance(one, Lending)), status.work)
     compaction = Compaction(context, services)  # the last one, so that it covers all records of its step
     return [*services, status, reporting, FederationStatus(context, reporting), compaction]
-
-
-def _work_services(context: Context, writer: Writer, archive: TaskArchive | None) -> tuple[Service, ...]:
-    """Tasks, agents, and the memory that they share."""
-    direct, files = Direct(context), Transfers(context)
-    ledger = Ledger(context)
-    parts = Parts(context, direct, files, ledger)
-    runs = Runs(context, direct, parts)
-    lending = Lending(context, direct, parts, runs)
-    shared = SharedMemory(context, writer)
-    borrowing, *borrower = borrower_services(context, direct, lending, files, ledger, shared.commands(), archive)
-    moves = Moves(context, direct, parts, lending, borrowing)
-    arrivals = Arrivals(context, direct, parts, lending, moves)
-    draining = Draining(context, parts, runs, lending, moves)
-    lender = parts.keys, parts.conversations, parts.destinations, runs, lending
-    return files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining, shared

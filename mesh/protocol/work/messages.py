@@ -22,6 +22,7 @@ from msgspec import Meta, Struct
 
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
+from wire.time import seconds
 
 MAX_VALUE = 1024 * 1024  # bytes of a task's input, and of its result
 MAX_LOG = 32 * 1024  # characters of an agent's log that come with its result
@@ -32,6 +33,7 @@ MAX_LINES = 10_000  # in one TASK_OUTPUT
 MAX_AHEAD = 32  # tasks that wait on one lease
 MAX_AHEAD_INPUT = 16 * 1024  # bytes of each
 MAX_TOKENS = 1 << 53
+LEASE_TTL = seconds(30)  # a lease ends so long after its last renewal
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after its last turn
 
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
@@ -87,6 +89,20 @@ class AgentOffers(Struct, frozen=True, array_like=True):
     """What the sender lends to the receiver. Replaces what it said before."""
 
     offers: Annotated[tuple[Offer, ...], Meta(max_length=64)]
+
+
+class MoveOffer(Struct, frozen=True, array_like=True):
+    """A pool that is lent to these swarms alone."""
+
+    type: Name
+    cost_milli: Natural
+    borrowers: Annotated[tuple[Bytes16, ...], Meta(max_length=256)]
+
+
+class MoveOffers(Struct, frozen=True, array_like=True):
+    """Whose work may move to the sender. Replaces what it said before."""
+
+    offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=64)]
 
 
 class LeaseRequest(Struct, frozen=True, array_like=True):

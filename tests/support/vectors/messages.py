@@ -54,6 +54,8 @@ from mesh.protocol.work.messages import (
     LeaseRenew,
     LeaseRequest,
     LeaseState,
+    MoveOffer,
+    MoveOffers,
     Offer,
     OutputAck,
     OutputLine,
@@ -66,15 +68,13 @@ from mesh.protocol.work.messages import (
     TaskProgress,
     TaskResult,
 )
-from mesh.protocol.work.migration_messages import (
+from mesh.protocol.work.migration.messages import (
     MoveAbort,
     MoveActive,
     MoveAnswer,
     MoveCopied,
     MoveCopy,
     MoveHandoff,
-    MoveOffer,
-    MoveOffers,
     MoveRequest,
 )
 from mesh.protocol.work.permits import permit_for

@@ -15,8 +15,8 @@ from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Task
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import PRIORITIES, TaskState
-from mesh.protocol.work.tasks import Tasks
 from wire.errors import StoreError
 from wire.time import Instant
 

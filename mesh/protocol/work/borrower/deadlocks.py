@@ -12,10 +12,10 @@ from collections import Counter
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.offers import Offers
+from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.tasks import Tasks
 from wire.time import Instant, seconds
 
 CHECK_EVERY = seconds(1)
@@ -24,7 +24,7 @@ CHECK_EVERY = seconds(1)
 class Deadlocks:
     """Checks once a second while tasks wait in calls."""
 
-    def __init__(self, context: Context, offers: Offers, tasks: Tasks) -> None:
+    def __init__(self, context: Context, offers: ReceivedOffers, tasks: Tasks) -> None:
         self._context = context
         self._offers = offers
         self._tasks = tasks

@@ -54,7 +54,7 @@ class _Record:
     suspect: bool = False
 
 
-class Offers:
+class ReceivedOffers:
     """The pools that this node may borrow from, its own included."""
 
     def __init__(self, context: Context, direct: Direct) -> None:

@@ -16,6 +16,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, Line, Task
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import (
     TaskEvents,
     TaskGetOutput,
@@ -28,7 +29,6 @@ from mesh.protocol.work.commands import (
     TaskWait,
     TaskWaitMany,
 )
-from mesh.protocol.work.tasks import Tasks
 from wire.errors import CorruptLog
 from wire.time import SECOND, Instant
 from wire.types import MIB

@@ -26,6 +26,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import (
@@ -43,7 +44,6 @@ from mesh.protocol.work.messages import (
 )
 from mesh.protocol.work.permits import shown_by
 from mesh.protocol.work.senders import Sender, guarded
-from mesh.protocol.work.tasks import Tasks
 from mesh.protocol.work.usage import Ledger
 from wire.errors import StoreError
 from wire.ids import PeerId

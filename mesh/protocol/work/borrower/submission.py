@@ -13,14 +13,14 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
-from mesh.protocol.work.borrower.offers import Offers, unknown_swarm
+from mesh.protocol.work.borrower.borrowing import milli
+from mesh.protocol.work.borrower.offers import ReceivedOffers, unknown_swarm
 from mesh.protocol.work.borrower.queue import want_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.borrowing import milli
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.messages import MAX_VALUE
-from mesh.protocol.work.tasks import Tasks
 from wire.ids import sha256
 from wire.time import SECOND, Instant
 from wire.types import MIB
@@ -38,7 +38,9 @@ _REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
 class Submission(Service):
     """Answers `task/submit` and `task/submit-many`, also for a task that submits subtasks."""
 
-    def __init__(self, context: Context, store: TaskStore, offers: Offers, tasks: Tasks, answers: Answers) -> None:
+    def __init__(
+        self, context: Context, store: TaskStore, offers: ReceivedOffers, tasks: Tasks, answers: Answers
+    ) -> None:
         self._context = context
         self._store = store
         self._offers = offers

@@ -14,7 +14,7 @@ from functools import partial
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.lender.results import Results
-from mesh.protocol.work.lender.roster import Loan, Roster, Run, run_name
+from mesh.protocol.work.lender.roster import LentLease, Roster, Run, run_name
 from mesh.protocol.work.messages import MAX_AHEAD, TaskOrder, TaskResult
 from wire.time import Instant, seconds
 
@@ -24,13 +24,13 @@ IN_ALL = 256  # tasks that all leases share
 
 
 class Backlogs:
-    """The `Loan.backlog` of every lease."""
+    """The `LentLease.backlog` of every lease."""
 
     def __init__(self, context: Context, roster: Roster, results: Results) -> None:
         self._timers = context.timers
         self._roster = roster
         self._results = results
-        self._loan_of: dict[str, Loan] = {}  # by the name of a waiting run
+        self._loan_of: dict[str, LentLease] = {}  # by the name of a waiting run
 
     def has(self, name: str) -> bool:
         """Return True if this run waits."""
@@ -41,7 +41,7 @@ class Backlogs:
         quick = WORK_AHEAD // max(1, now - run.admitted)
         return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.loans))
 
-    def add(self, loan: Loan, order: TaskOrder, now: Instant, out: Outbox) -> bool:
+    def add(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> bool:
         """Let a task wait for the run on its lease. Return False if it may not."""
         full = len(loan.backlog) >= MAX_AHEAD or len(self._loan_of) >= IN_ALL
         if full or now >= _stalls_at(loan) or not order.may_wait():
@@ -52,7 +52,7 @@ class Backlogs:
             self._watch(loan, now, out)
         return True
 
-    def take(self, loan: Loan) -> TaskOrder:
+    def take(self, loan: LentLease) -> TaskOrder:
         """Remove the oldest task, and return it."""
         name = next(iter(loan.backlog))
         return self._loan_of.pop(name).backlog.pop(name)
@@ -62,21 +62,21 @@ class Backlogs:
         if name in self._loan_of:
             del self._loan_of.pop(name).backlog[name]
 
-    def give_back(self, loan: Loan, now: Instant, out: Outbox) -> None:
+    def give_back(self, loan: LentLease, now: Instant, out: Outbox) -> None:
         """Return all waiting tasks to the borrower."""
         self._timers.cancel(("backlog", loan.lease.id))
         while loan.backlog:
             self._results.keep(loan.borrower, unstarted(self.take(loan)), now, out)
         self._results.flush(now, out)
 
-    def _watch(self, loan: Loan, now: Instant, out: Outbox) -> None:
+    def _watch(self, loan: LentLease, now: Instant, out: Outbox) -> None:
         if now < _stalls_at(loan):
             self._timers.set(("backlog", loan.lease.id), _stalls_at(loan), partial(self._watch, loan))
         else:
             self.give_back(loan, now, out)
 
 
-def _stalls_at(loan: Loan) -> Instant:
+def _stalls_at(loan: LentLease) -> Instant:
     return 0 if loan.run is None else loan.run.admitted + STALLED
 
 

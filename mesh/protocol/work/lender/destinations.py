@@ -16,8 +16,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.roster import Roster
-from mesh.protocol.work.messages import Offer
-from mesh.protocol.work.migration_messages import MoveOffer, MoveOffers
+from mesh.protocol.work.messages import MoveOffer, MoveOffers, Offer
 from mesh.protocol.work.senders import guarded
 from wire.ids import PeerId
 from wire.time import Instant

@@ -13,7 +13,7 @@ from consensus.governance.actions import AllocateAgents, read_directive
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.core.context import Context
 from mesh.protocol.work.commands import PRIORITIES
-from mesh.protocol.work.lender.roster import Loan, Roster
+from mesh.protocol.work.lender.roster import LentLease, Roster
 from mesh.protocol.work.messages import LeaseRequest
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
@@ -48,7 +48,7 @@ class Entitlement:
             return False
         return ("*" in pool.lend_to and not pool.runs_code) or self.is_named(swarm, pool.lend_to)
 
-    def may_keep(self, loan: Loan) -> bool:
+    def may_keep(self, loan: LentLease) -> bool:
         """Return True while the configuration allows new tasks on this lease."""
         return not loan.agent.retired and self.may_borrow(loan.borrower, loan.agent.pool)
 

@@ -29,7 +29,7 @@ OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
 
 
-class Offers:
+class OwnOffers:
     """What each member was told, and who waits."""
 
     def __init__(

@@ -11,7 +11,7 @@ from mesh.protocol.work.lender.destinations import Destinations
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.keys import Keys
 from mesh.protocol.work.lender.metering import Metering
-from mesh.protocol.work.lender.offers import Offers
+from mesh.protocol.work.lender.offers import OwnOffers
 from mesh.protocol.work.lender.roster import Roster
 from mesh.protocol.work.usage import Ledger
 
@@ -24,7 +24,7 @@ class Parts:
         self.roster = Roster(context)
         self.entitlement = Entitlement(context, self.roster)
         self.availability = Availability(context, ledger)
-        self.offers = Offers(context, direct, self.roster, self.entitlement, self.availability)
+        self.offers = OwnOffers(context, direct, self.roster, self.entitlement, self.availability)
         self.metering = Metering(context, ledger, self.availability)
         self.keys = Keys(context)
         self.conversations = Conversations(context, direct, self.roster, files)

@@ -23,7 +23,7 @@ from wire.time import SECOND, Instant
 from wire.types import MIB
 
 
-class LoanState(StrEnum):
+class LentState(StrEnum):
     """The states of a lease at its lender."""
 
     RESERVED = "RESERVED"  # for a run that moves here
@@ -33,13 +33,13 @@ class LoanState(StrEnum):
     ENDED = "ENDED"
 
 
-LOANS: Transitions[LoanState] = Transitions(
+LOANS: Transitions[LentState] = Transitions(
     TraceKind.LEASE,
     {
-        None: (LoanState.IDLE, LoanState.RESERVED),
-        LoanState.RESERVED: (LoanState.BUSY, LoanState.ENDED),
-        LoanState.IDLE: (LoanState.BUSY, LoanState.ENDED),
-        LoanState.BUSY: (LoanState.IDLE, LoanState.MOVED, LoanState.ENDED),
+        None: (LentState.IDLE, LentState.RESERVED),
+        LentState.RESERVED: (LentState.BUSY, LentState.ENDED),
+        LentState.IDLE: (LentState.BUSY, LentState.ENDED),
+        LentState.BUSY: (LentState.IDLE, LentState.MOVED, LentState.ENDED),
     },
 )
 
@@ -57,7 +57,7 @@ class Agent:
     worked: bool = False  # since it was ready
     retired: bool = False  # the configuration has it no more
     problem: str = ""  # why it cannot work
-    loan: Loan | None = None
+    loan: LentLease | None = None
     counter: int = 0  # of its leases
 
     @property
@@ -79,14 +79,14 @@ class Agent:
 
 
 @dataclass(slots=True, eq=False)
-class Loan:
+class LentLease:
     """A lease, as its lender sees it."""
 
     lease: Lease
     agent: Agent
     borrower: PeerId
     ends: Instant
-    state: LoanState | None = None
+    state: LentState | None = None
     run: Run | None = None
     decision: bytes | None = None  # of the queens, that the borrower gets it
     budget_milli: int | None = None  # of the request: an old borrower sends no permit
@@ -103,7 +103,7 @@ class Run:
     """One attempt at a task, on one agent."""
 
     order: TaskOrder
-    loan: Loan
+    loan: LentLease
     pool: Pool  # as it was configured when the run came
     key: str  # as the agent sees it
     confined: bool = False  # it has seen a lender's project
@@ -148,7 +148,7 @@ class Roster:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
         self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
-        self.loans: dict[bytes, Loan] = {}
+        self.loans: dict[bytes, LentLease] = {}
         self.runs: dict[str, Run] = {}
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
@@ -180,14 +180,14 @@ class Roster:
     def is_borrower(self, peer: PeerId, lease: bytes) -> bool:
         """Return True if `peer` holds this lease. A reserved agent is not its borrower's yet."""
         loan = self.loans.get(lease)
-        return loan is not None and loan.borrower == peer and loan.state is not LoanState.RESERVED
+        return loan is not None and loan.borrower == peer and loan.state is not LentState.RESERVED
 
     def turn_of(self, borrower: PeerId, conversation: str) -> Run | None:
         """The run that works on a conversation now."""
         runs = (run for run in self.runs.values() if run.order.conversation == conversation)
         return next((run for run in runs if run.borrower == borrower), None)
 
-    def open(self, loan: Loan, state: LoanState, out: Outbox) -> None:
+    def open(self, loan: LentLease, state: LentState, out: Outbox) -> None:
         """Begin a lease."""
         loan.agent.loan = self.loans[loan.lease.id] = loan
         self._step(loan, state, "", out)
@@ -195,15 +195,15 @@ class Roster:
     def occupy(self, run: Run, out: Outbox) -> None:
         """Put a run on its lease."""
         run.loan.run = self.runs[run.name] = run
-        self._step(run.loan, LoanState.BUSY, "", out)
+        self._step(run.loan, LentState.BUSY, "", out)
 
     def vacate(self, run: Run, why: str, out: Outbox) -> None:
         """Take an ended run off its lease."""
-        self._step(run.loan, LoanState.IDLE, why, out)
+        self._step(run.loan, LentState.IDLE, why, out)
         del self.runs[run.name]
         run.loan.run = None
 
-    def close(self, loan: Loan, state: LoanState, why: str, out: Outbox) -> None:
+    def close(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
         """End a lease here, with its run."""
         self._step(loan, state, why, out)
         del self.loans[loan.lease.id]
@@ -211,7 +211,7 @@ class Roster:
             del self.runs[loan.run.name]
         loan.run = loan.agent.loan = None
 
-    def _step(self, loan: Loan, state: LoanState, why: str, out: Outbox) -> None:
+    def _step(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
         loan.state = LOANS.step(
             loan.lease.id.hex(),
             loan.state,

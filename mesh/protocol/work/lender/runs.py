@@ -40,7 +40,7 @@ from mesh.protocol.work.lender.output import LiveOutput
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.questions import Questions
 from mesh.protocol.work.lender.results import Results
-from mesh.protocol.work.lender.roster import Loan, Run, run_name
+from mesh.protocol.work.lender.roster import LentLease, Run, run_name
 from mesh.protocol.work.messages import (
     CONVERSATION_S,
     MAX_VALUE,
@@ -253,7 +253,7 @@ class Runs(Service):
         elif not (order.ahead and self._backlogs.add(loan, order, now, out)):
             self._turn_away(peer, order, now, out)
 
-    def _begin(self, loan: Loan, order: TaskOrder, now: Instant, out: Outbox) -> None:
+    def _begin(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
         peer = loan.borrower
         if (refusal := self._refusal(loan, order, now)) is not None:
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
@@ -270,7 +270,7 @@ class Runs(Service):
             slow = RunProgress(run=run.name, permille=0, note="its directory is on the way")
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
 
-    def _refusal(self, loan: Loan, order: TaskOrder, now: Instant) -> TaskResult | None:
+    def _refusal(self, loan: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
         """Check again what was checked for the lease: a borrower may hold one for hours."""
         peer, pool = loan.borrower, loan.agent.pool
         later = partial(TaskResult, order.run, None, lost=True, trouble=True)
@@ -394,7 +394,7 @@ class Runs(Service):
             room=self._backlogs.room_after(run, now),
         )
 
-    def _wanted_back(self, loan: Loan, now: Instant) -> bool:
+    def _wanted_back(self, loan: LentLease, now: Instant) -> bool:
         """Return True if the borrower should not send its next task on this lease."""
         parts, pool = self._parts, loan.agent.pool
         return (

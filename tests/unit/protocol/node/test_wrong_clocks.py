@@ -10,7 +10,7 @@ from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import AddressesChanged
 from mesh.protocol.governance.decisions import open_proposals
 from mesh.protocol.replication.shared import SharedGet, SharedPut
-from mesh.protocol.work.tasks import Task
+from mesh.protocol.work.borrower.tasks import Task
 from tests.support.governed import propose, put_to_vote, result, town_of
 from tests.support.small_swarms import Town
 from wire.time import SECOND

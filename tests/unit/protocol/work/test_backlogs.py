@@ -10,10 +10,10 @@ from msgspec import Raw
 
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import Drain, GetLeases, TaskItem, TaskStop, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.messages import MAX_AHEAD, MAX_AHEAD_INPUT, TaskOrder, TaskResult
-from mesh.protocol.work.tasks import Tasks
 from tests.support.lenders import Tap, ask, ended, lenders, pool, shown
 from wire.time import MILLISECOND, SECOND
 from wire.types import Channel, MessageType

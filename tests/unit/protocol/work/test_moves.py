@@ -22,8 +22,8 @@ from mesh.protocol.work.commands import (
     TaskShow,
     TaskWait,
 )
-from mesh.protocol.work.migration_source import Moves, Step
-from mesh.protocol.work.migration_target import Arrivals
+from mesh.protocol.work.migration.source import Moves, Step
+from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.transfers import Transfers
 from tests.support.lenders import start_at
 from tests.support.simulated_agents import SimulatedAgents
@@ -126,7 +126,7 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
         return send(self, peer, kind, *rest)
 
     monkeypatch.setattr(Direct, "send", loses_the_first)
-    monkeypatch.setattr("mesh.protocol.work.migration_source.ANSWER", SECOND)
+    monkeypatch.setattr("mesh.protocol.work.migration.source.ANSWER", SECOND)
     town, _, task = busy_town("beta", "gamma", "delta")
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     assert town[str(finished(town, task)["swarm"])].peer == asked[1]

@@ -15,6 +15,7 @@ from mesh.protocol.events import Notice
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.compaction import Compaction
 from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import (
     GetAgents,
     GetLeases,
@@ -27,7 +28,6 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
     TaskWait,
 )
-from mesh.protocol.work.tasks import Tasks
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import Town
 from tests.unit.protocol.members.test_departures import leave

@@ -11,7 +11,7 @@ from mesh.protocol.core import pacing
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command, PeerDown
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.borrowing import Borrowing
+from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.commands import (
     GetLeases,
     ReleaseAgent,

@@ -13,7 +13,7 @@ from mesh.protocol.agent_io import (
 )
 from mesh.protocol.schedule import DAY_S, WEEK_S, parse_schedule
 from mesh.protocol.work.commands import Drain, GetAgents
-from mesh.protocol.work.draining import GetDrain
+from mesh.protocol.work.migration.draining import GetDrain
 from tests.support.lenders import (
     ask,
     ended,

@@ -24,7 +24,7 @@ from mesh.protocol.work.messages import (
     TaskMoved,
     TaskOrder,
 )
-from mesh.protocol.work.migration_messages import MoveAnswer, MoveCopy, MoveHandoff, MoveRequest
+from mesh.protocol.work.migration.messages import MoveAnswer, MoveCopy, MoveHandoff, MoveRequest
 from mesh.protocol.work.permits import with_permit
 from mesh.protocol.work.senders import SENDERS
 from mesh.protocol.work.transfers import Transfers

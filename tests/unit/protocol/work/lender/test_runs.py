@@ -21,7 +21,6 @@ from mesh.protocol.call_io import CallExecuted, ExecuteCall
 from mesh.protocol.core.sendable import sendable
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import CancelMove, GetAgents, MoveAgent, TaskEvents, TaskStop
-from mesh.protocol.work.draining import GetDrain
 from mesh.protocol.work.messages import (
     MAX_LINES,
     MAX_VALUE,
@@ -29,7 +28,8 @@ from mesh.protocol.work.messages import (
     EffectRequest,
     TaskOutput,
 )
-from mesh.protocol.work.migration_messages import MoveAbort
+from mesh.protocol.work.migration.draining import GetDrain
+from mesh.protocol.work.migration.messages import MoveAbort
 from tests.support.lenders import (
     Row,
     Tap,

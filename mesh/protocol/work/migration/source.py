@@ -12,7 +12,7 @@
                   the agent
     9 ACTIVE      the destination starts the agent                   –
 
-This is the source's side; `mesh.protocol.work.migration_target` is the destination's. The source decides, and nobody
+This is the source's side; `mesh.protocol.work.migration.target` is the destination's. The source decides, and nobody
 coordinates. Before HANDOFF is on its disk, the agent is the source's: whatever breaks, it goes on there. Afterwards
 it is not, and the source never runs it again; it sends HANDOFF until the destination answers. If that never comes
 back, the borrower's lease ends, and its task begins anew elsewhere.
@@ -38,14 +38,14 @@ from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.borrowing import Borrowing, Want
+from mesh.protocol.work.borrower.borrowing import Borrowing, Want
 from mesh.protocol.work.commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
-from mesh.protocol.work.lender.departures import Departures, Work
+from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
-from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.messages import NO_USAGE, Offer, Usage
-from mesh.protocol.work.migration_messages import (
+from mesh.protocol.work.migration.departures import Departures, Work
+from mesh.protocol.work.migration.messages import (
     MoveAbort,
     MoveActive,
     MoveAnswer,

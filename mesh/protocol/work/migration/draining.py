@@ -19,13 +19,13 @@ from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.effects import RecordKind, Reply
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.commands import Drain
-from mesh.protocol.work.lender.departures import Work
+from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.offers import LOOK_AT_CLOCK
 from mesh.protocol.work.lender.parts import Parts
-from mesh.protocol.work.lender.roster import LoanState, Run
+from mesh.protocol.work.lender.roster import LentState, Run
 from mesh.protocol.work.lender.runs import Runs
-from mesh.protocol.work.lending import Lending
-from mesh.protocol.work.migration_source import Move, Moves, MoveState
+from mesh.protocol.work.migration.departures import Work
+from mesh.protocol.work.migration.source import Move, Moves, MoveState
 from wire import cbor
 from wire.time import MILLISECOND, Instant, seconds
 
@@ -174,7 +174,7 @@ class Draining(Service):
     def _moving(self) -> int:
         """Moves that are under way in either direction, or wait for their turn."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
-        coming = sum(loan.state is LoanState.RESERVED for loan in self._parts.roster.loans.values())
+        coming = sum(loan.state is LentState.RESERVED for loan in self._parts.roster.loans.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
     def _reply(self, request_id: int, out: Outbox) -> None:

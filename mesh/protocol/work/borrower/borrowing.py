@@ -10,7 +10,7 @@ the agent up 2 s before its owner does. Time in which this node slept does not c
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
@@ -30,11 +30,11 @@ from mesh.protocol.messages import Bytes16, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.borrower.offers import Offers, Want, unknown_swarm
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, unknown_swarm
 from mesh.protocol.work.borrower.task import YEAR_S, task_of
-from mesh.protocol.work.commands import GetAgents, GetLeases, ReleaseAgent, RequestAgents
-from mesh.protocol.work.lending import LEASE_TTL, Lending
+from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
 from mesh.protocol.work.messages import (
+    LEASE_TTL,
     AgentOffers,
     Lease,
     LeaseGrant,
@@ -52,7 +52,7 @@ from wire.ids import PeerId, SwarmId
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
 
-__all__ = ["LEASE_LOST", "Borrowing", "HeldLease", "Loan", "Want", "milli"]
+__all__ = ["LEASE_LOST", "BorrowedLease", "Borrowing", "HeldLease", "Want", "milli"]
 
 RENEW_EVERY = seconds(10)
 LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # since the last renewal that was answered was sent
@@ -65,7 +65,7 @@ TOLD_AT_MOST = 4  # lenders are told that we wait
 SLEPT = RENEW_EVERY + seconds(3)  # without a renewal: this node stood still
 
 
-class LoanState(StrEnum):
+class BorrowedState(StrEnum):
     """What an agent that this node has is doing."""
 
     IDLE = "IDLE"
@@ -73,12 +73,12 @@ class LoanState(StrEnum):
     ENDED = "ENDED"
 
 
-LOANS = Transitions[LoanState](
+LOANS = Transitions[BorrowedState](
     TraceKind.LEASE,
     {
-        None: (LoanState.IDLE,),
-        LoanState.IDLE: (LoanState.BUSY, LoanState.ENDED),
-        LoanState.BUSY: (LoanState.IDLE, LoanState.ENDED),
+        None: (BorrowedState.IDLE,),
+        BorrowedState.IDLE: (BorrowedState.BUSY, BorrowedState.ENDED),
+        BorrowedState.BUSY: (BorrowedState.IDLE, BorrowedState.ENDED),
     },
 )
 
@@ -94,7 +94,7 @@ class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 @dataclass(slots=True, eq=False)
-class Loan:
+class BorrowedLease:
     """An agent that this node has. `run`: what it works on."""
 
     lease: Lease
@@ -107,7 +107,7 @@ class Loan:
     held: HeldLease | None = None  # it was asked for by name, and is kept when idle
     adopted: bool = False  # after a restart or a move: its terms are not known
     in_series: bool = False  # it was requested right after another task had ended
-    state: LoanState | None = None
+    state: BorrowedState | None = None
     ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender
     returnable: set[str] = field(default_factory=set)  # runs that were ahead: the lender may give them back
     spent: bool = False  # it gets no more tasks
@@ -123,7 +123,7 @@ class Loan:
         else:
             self.ahead.remove(run)
 
-    def step(self, state: LoanState, out: Outbox, **fields: str) -> None:
+    def step(self, state: BorrowedState, out: Outbox, **fields: str) -> None:
         self.state = LOANS.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)
 
 
@@ -134,7 +134,7 @@ class User(Protocol):
         """There may be free agents."""
         ...
 
-    def granted(self, loan: Loan, want: Want, now: Instant, out: Outbox) -> None:
+    def granted(self, loan: BorrowedLease, want: Want, now: Instant, out: Outbox) -> None:
         """Here is an agent for `want`, or for whatever else fits; it is used or released at once."""
         ...
 
@@ -142,11 +142,11 @@ class User(Protocol):
         """One lender refused, or did not answer."""
         ...
 
-    def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
+    def lost(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
         """The agent is gone, with the runs that it had."""
         ...
 
-    def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
+    def moved(self, loan: BorrowedLease, to: PeerId, now: Instant, out: Outbox) -> None:
         """The lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
         ...
 
@@ -170,7 +170,7 @@ class _Order:
     request_id: int
     operation: RequestAgents
     asked: list[PeerId] = field(default_factory=list)
-    got: list[Loan] = field(default_factory=list)
+    got: list[BorrowedLease] = field(default_factory=list)
     refusals: list[str] = field(default_factory=list)
 
     @property
@@ -184,17 +184,19 @@ class Borrowing(Service):
 
     name = "borrowing"
 
-    def __init__(self, context: Context, direct: Direct, lending: Lending, offers: Offers, user: User) -> None:
+    def __init__(
+        self, context: Context, direct: Direct, own_problem: Callable[[str], str], offers: ReceivedOffers, user: User
+    ) -> None:
         self._context = context
         self._direct = direct
-        self._lending = lending
+        self._own_problem = own_problem  # of this node's agents of a type
         self._offers = offers
         self._user = user
         self._waits_at: dict[tuple[PeerId, str, str], int] = {}  # by type and conversation: the priority it was told
         self._woke: Instant | None = None
         self._requests: dict[bytes, _Request] = {}
-        self._loans: dict[bytes, Loan] = {}
-        self._spare: Loan | None = None  # it lingers for the next task
+        self._loans: dict[bytes, BorrowedLease] = {}
+        self._spare: BorrowedLease | None = None  # it lingers for the next task
         self._series_until: Instant = 0
         self._followed = directive_table()  # what was decided when it was looked at last
         self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # to this swarm, and until when
@@ -225,8 +227,6 @@ class Borrowing(Service):
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
-            GetAgents: self._show_agents,
-            GetLeases: self._show_leases,
             RequestAgents: self._request_agents,
             ReleaseAgent: self._release_agent,
         }
@@ -238,7 +238,7 @@ class Borrowing(Service):
         self._loans.pop(held.lease.id, None)
         if held.ends_ms:
             started = self._context.started
-            loan = Loan(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
+            loan = BorrowedLease(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
             self._loans[held.lease.id] = loan
         return True
 
@@ -248,7 +248,7 @@ class Borrowing(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for loan in list(self._loans.values()):
-            loan.step(LoanState.IDLE, out)
+            loan.step(BorrowedState.IDLE, out)
             self._renew(loan, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -280,7 +280,7 @@ class Borrowing(Service):
 
         self._context.timers.set(("lender", peer), now + self._context.config.profile.contact_window, gone)
 
-    def loans_of(self, peer: PeerId) -> list[Loan]:
+    def loans_of(self, peer: PeerId) -> list[BorrowedLease]:
         return [loan for loan in self._loans.values() if loan.lender == peer]
 
     # what there is
@@ -291,34 +291,33 @@ class Borrowing(Service):
 
     def why_waiting(self, want: Want) -> str:
         """Why no agent can be had now, with the problem of an own agent if it has one."""
-        rows = self._lending.rows() if self._context.me.peer in self._offers.candidates(want) else []
-        own = [f"{row['agent']}: {row['problem']}" for row in rows if row["type"] == want.type and row["problem"]]
-        return "; ".join([self._offers.why_waiting(want), *own[:1]])
+        own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""
+        return "; ".join(filter(None, [self._offers.why_waiting(want), own]))
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
         """Say what is offered instead, if nobody offers agents of this type."""
         unknown = None if swarm is None else unknown_swarm(self._context, swarm)
         return unknown or self._offers.refusal(Want("", type_, swarm=swarm), now)
 
-    def find_held(self, beginning: str) -> Loan | None:
+    def find_held(self, beginning: str) -> BorrowedLease | None:
         """The lease held by name whose id begins so."""
         held = [loan for loan in self._loans.values() if loan.held is not None]
         found = [loan for loan in held if loan.lease.id.hex().startswith(beginning)]
         return found[0] if len(found) == 1 else None
 
-    def loan(self, lease: bytes | None) -> Loan | None:
+    def loan(self, lease: bytes | None) -> BorrowedLease | None:
         """An agent that this node has."""
         return None if lease is None else self._loans.get(lease)
 
     # for the user
 
-    def idle(self, want: Want) -> Loan | None:
+    def idle(self, want: Want) -> BorrowedLease | None:
         """An agent that is held by name or lingers, fits, and does nothing."""
         held = (loan for loan in self._loans.values() if loan.held is not None and not loan.run)
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
         return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
 
-    def fits(self, loan: Loan, want: Want, *, asked: bool = False) -> bool:
+    def fits(self, loan: BorrowedLease, want: Want, *, asked: bool = False) -> bool:
         """Return True if this agent may get the task. `asked`: the lender granted it for this task."""
         if loan.type != want.type or want.lease not in (None, loan.lease.id) or not self._direct.reaches(loan.lender):
             return False
@@ -380,7 +379,7 @@ class Borrowing(Service):
         """The names of the wants whose request has no answer yet."""
         return {request.want.name for request in self._requests.values()}
 
-    def start(self, loan: Loan, run: str, out: Outbox) -> None:
+    def start(self, loan: BorrowedLease, run: str, out: Outbox) -> None:
         """The agent gets a run, after those that it has."""
         if loan.run:
             loan.ahead.append(run)
@@ -388,15 +387,15 @@ class Borrowing(Service):
             return
         loan.run = run
         self._unspare(loan)
-        loan.step(LoanState.BUSY, out, task=task_of(run))
+        loan.step(BorrowedState.BUSY, out, task=task_of(run))
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
         """Ask `lender` about a run that should be there: after a restart, a broken link or a move."""
         loan = self._loans.get(lease)
         if loan is None:
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
-            loan = self._loans[lease] = Loan(unknown, lender, type_, now, now, now)
-            loan.step(LoanState.IDLE, out)
+            loan = self._loans[lease] = BorrowedLease(unknown, lender, type_, now, now, now)
+            loan.step(BorrowedState.IDLE, out)
         if run not in loan.runs:
             self.start(loan, run, out)
         if loan.ahead and loan.lender != lender:  # a lease moves with one run, or its id was used again
@@ -409,7 +408,7 @@ class Borrowing(Service):
         loan.adopted, loan.renewed = True, now
         self._renew(loan, now, out, only=run)
 
-    def _relocate(self, loan: Loan, lender: PeerId, now: Instant, out: Outbox) -> None:
+    def _relocate(self, loan: BorrowedLease, lender: PeerId, now: Instant, out: Outbox) -> None:
         loan.lender = lender
         if (offer := self._offers.of(lender, loan.type)) is not None:
             loan.lease = msgspec.structs.replace(loan.lease, cost_milli=offer.cost_milli)
@@ -419,15 +418,15 @@ class Borrowing(Service):
         if not self._direct.reaches(lender):
             self._await_link(lender, now)
 
-    def done(self, loan: Loan, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
+    def done(self, loan: BorrowedLease, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
         """A run has ended, by default the oldest. Return True if the agent may have another without a new request."""
         loan.drop(run or loan.run)
         if not loan.run:
-            loan.step(LoanState.IDLE, out)
+            loan.step(BorrowedState.IDLE, out)
         loan.spent |= not reuse or loan.adopted or now - loan.granted > REUSE
         return loan.held is not None or not loan.spent
 
-    def linger(self, loan: Loan, now: Instant, out: Outbox) -> None:
+    def linger(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
         """Give back an agent that has done the last task. In a series, first wait a moment for the next one."""
         self._release_spare(now, out)
         self._series_until = now + LINGER
@@ -441,12 +440,12 @@ class Borrowing(Service):
         if self._spare is not None:
             self.release(self._spare, now, out)
 
-    def _unspare(self, loan: Loan) -> None:
+    def _unspare(self, loan: BorrowedLease) -> None:
         if self._spare is loan:
             self._spare = None
             self._context.timers.cancel("spare lease")
 
-    def release(self, loan: Loan, now: Instant, out: Outbox, others_wait: bool = False) -> None:
+    def release(self, loan: BorrowedLease, now: Instant, out: Outbox, others_wait: bool = False) -> None:
         """Give an agent back. If others wait for it, its owner says when it is free for us."""
         self._forget(loan, "released", out)
         self._direct.send(loan.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=loan.lease.id), now, out)
@@ -519,9 +518,11 @@ class Borrowing(Service):
         for lease in grant.leases[: request.count]:
             if lease.id in self._loans:
                 continue
-            loan = self._loans[lease.id] = Loan(lease, peer, request.want.type, request.sent, request.sent, now)
+            loan = self._loans[lease.id] = BorrowedLease(
+                lease, peer, request.want.type, request.sent, request.sent, now
+            )
             loan.in_series = request.sent < self._series_until
-            loan.step(LoanState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
+            loan.step(BorrowedState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
             self._plan_renewal(loan, now)
             if request.decision is not None:
                 self._hold(loan, now, out, request.decision)
@@ -575,11 +576,11 @@ class Borrowing(Service):
                 loan.renewed = loan.asked = now
         return self._woke is not None and now - self._woke < LEASE_LOST
 
-    def _plan_renewal(self, loan: Loan, now: Instant) -> None:
+    def _plan_renewal(self, loan: BorrowedLease, now: Instant) -> None:
         at = max(now + 1, min(now + RENEW_EVERY, loan.renewed + LEASE_LOST))
         self._context.timers.set(("renew", loan.lease.id), at, lambda then, out: self._renew(loan, then, out))
 
-    def _renew(self, loan: Loan, now: Instant, out: Outbox, only: str = "") -> None:
+    def _renew(self, loan: BorrowedLease, now: Instant, out: Outbox, only: str = "") -> None:
         """Ask for more time, and about each run; or see that there is none."""
         if loan.lease.id not in self._loans:
             return
@@ -602,14 +603,14 @@ class Borrowing(Service):
             self._lose(loan, state.reason, now, out)
             self.chain_grew(now, out)  # it may have been one that the queens decided on
 
-    def _lose(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
+    def _lose(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
         run = loan.run
         self._forget(loan, why, out)
         if run:
             self._user.lost(loan, why, now, out)
 
-    def _forget(self, loan: Loan, why: str, out: Outbox) -> None:
-        loan.step(LoanState.ENDED, out, why=why)
+    def _forget(self, loan: BorrowedLease, why: str, out: Outbox) -> None:
+        loan.step(BorrowedState.ENDED, out, why=why)
         self._loans.pop(loan.lease.id, None)
         self._unspare(loan)
         self._context.timers.cancel(("renew", loan.lease.id))
@@ -617,7 +618,7 @@ class Borrowing(Service):
             out.persist(RecordKind.LEASE, cbor.encode_struct(msgspec.structs.replace(loan.held, ends_ms=0)))
             loan.held = None
 
-    def _hold(self, loan: Loan, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
+    def _hold(self, loan: BorrowedLease, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
         """Keep an agent that somebody asked for, beyond a restart of this node."""
         ends_ms = self._context.wall_ms(now) + loan.lease.duration_s * 1000
         loan.held = HeldLease(
@@ -627,37 +628,15 @@ class Borrowing(Service):
 
     # commands
 
-    def _show_agents(self, request_id: int, operation: GetAgents, now: Instant, out: Outbox) -> None:
-        me = self._context.me
-        own = [{"swarm": me.name, **row} for row in self._lending.rows()]
-        others = [
-            {
-                "swarm": self._context.name_of_peer(peer),
-                "type": offer.type,
-                "total": offer.total,
-                "free": offer.free,
-                "cost": offer.cost_milli / 1000,
-                "tags": list(offer.tags),
-                "paused": offer.paused or None,
-                "resumes_ms": offer.resumes_ms or None,
-            }
-            for peer, offer in self._offers
-            if peer != me.peer
-        ]
-        result = {
-            "agents": own,
-            "draining": self._lending.draining,
-            "offers": others,
-            "runs": self._lending.recent_runs(),
-        }
-        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+    def held(self) -> list[dict[str, object]]:
+        """The leases that are held by name, for people."""
+        return [self._row(loan) for loan in self._loans.values() if loan.held is not None]
 
-    def _show_leases(self, request_id: int, operation: GetLeases, now: Instant, out: Outbox) -> None:
-        held = [self._row(loan) for loan in self._loans.values() if loan.held is not None]
-        result = {"leases": held, "lent": self._lending.loans(now)}
-        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+    def offered(self) -> list[tuple[PeerId, Offer]]:
+        """The pools of other nodes that this node may borrow from."""
+        return [(peer, offer) for peer, offer in self._offers if peer != self._context.me.peer]
 
-    def _row(self, loan: Loan) -> dict[str, object]:
+    def _row(self, loan: BorrowedLease) -> dict[str, object]:
         return {
             "lease": loan.lease.id.hex(),
             "type": loan.type,

@@ -1,4 +1,4 @@
-"""Agents that come here: the destination's side of a move (`mesh.protocol.work.migration_source`).
+"""Agents that come here: the destination's side of a move (`mesh.protocol.work.migration.source`).
 
     reserved ──the last copy is on disk──► staged ──HANDOFF──► ours, started from that copy ──► its run has ended
         └─── the link breaks, or ABORT ───────┴──► it does not come
@@ -34,11 +34,11 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.conversations import MAX_CONVERSATIONS, Conversation
+from mesh.protocol.work.lender.lending import OWNER_GRACE, Lending
 from mesh.protocol.work.lender.parts import Parts
-from mesh.protocol.work.lender.roster import Agent, Arriving, LoanState, Run
-from mesh.protocol.work.lending import LEASE_TTL, OWNER_GRACE, Lending
-from mesh.protocol.work.messages import CONVERSATION_S, NO_USAGE, TaskMoved, Usage
-from mesh.protocol.work.migration_messages import (
+from mesh.protocol.work.lender.roster import Agent, Arriving, LentState, Run
+from mesh.protocol.work.messages import CONVERSATION_S, LEASE_TTL, NO_USAGE, TaskMoved, Usage
+from mesh.protocol.work.migration.messages import (
     MoveAbort,
     MoveActive,
     MoveAnswer,
@@ -47,7 +47,7 @@ from mesh.protocol.work.migration_messages import (
     MoveHandoff,
     MoveRequest,
 )
-from mesh.protocol.work.migration_source import AGAIN, PATIENCE, Moves
+from mesh.protocol.work.migration.source import AGAIN, PATIENCE, Moves
 from mesh.protocol.work.permits import Permit, open_permit
 from mesh.protocol.work.senders import Sender, guarded
 from mesh.protocol.work.transitions import Transitions
@@ -505,7 +505,7 @@ class Arrivals(Service):
 
     def _unreserve(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
         loan = self._roster.loans.get(arrival.request.lease.id)
-        if loan is not None and loan.state is LoanState.RESERVED:
+        if loan is not None and loan.state is LentState.RESERVED:
             self._lending.end(loan, "", now, out)
 
     def _remove(self, arrival: Arrival) -> None:

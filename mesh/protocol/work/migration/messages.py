@@ -19,22 +19,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
+from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.work.messages import NO_USAGE, Delay, Lease, RunToken, Sentence, TaskOrder, Usage
-
-
-class MoveOffer(Struct, frozen=True, array_like=True):
-    """A pool that is lent to these swarms alone."""
-
-    type: Name
-    cost_milli: Natural
-    borrowers: Annotated[tuple[Bytes16, ...], Meta(max_length=256)]
-
-
-class MoveOffers(Struct, frozen=True, array_like=True):
-    """Whose work may move to the sender. Replaces what it said before."""
-
-    offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=64)]
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):

@@ -10,7 +10,7 @@ A borrower renews its lease every 10 s. Both sides count on their own clocks: th
 answered, and it stops 2 s before the time is up; the owner from its answer, and it waits 2 s longer.
 
 A lease with a run outlives a borrower that sleeps: renewals are due only while the borrower's node answers probes.
-The run's time limit still holds. `mesh.protocol.work.lender` has the runs, and the table of a lease's states.
+The run's time limit still holds. `runs` has the runs, and `roster` the table of a lease's states.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.parts import Parts
-from mesh.protocol.work.lender.roster import Agent, Loan, LoanState, Run
+from mesh.protocol.work.lender.roster import Agent, LentLease, LentState, Run
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.messages import (
+    LEASE_TTL,
     AgentOffers,
     Lease,
     LeaseGrant,
@@ -47,10 +48,9 @@ from mesh.protocol.work.messages import (
 )
 from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
-from wire.time import SECOND, Instant, seconds
+from wire.time import SECOND, Instant
 from wire.types import MessageType
 
-LEASE_TTL = seconds(30)
 OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clocks differ by a hundredth at most
 MAX_ANSWERS = 512  # grants kept for repeated requests; each takes about 700 bytes
 MAX_GRANTED = 500  # leases that fit into one LEASE_GRANT
@@ -138,6 +138,11 @@ class Lending(Service):
         """Agents that have a run."""
         return [agent.name for agent in self._roster.agents.values() if agent.run is not None]
 
+    def problem(self, type_: str) -> str:
+        """Name the first agent of this type that has a problem, and the problem. Empty if none has one."""
+        agents = (agent for agent in self._roster.present() if agent.pool.type == type_ and agent.problem)
+        return next((f"{agent.name}: {agent.problem}" for agent in agents), "")
+
     def recent_runs(self) -> list[dict[str, object]]:
         """The last runs on this node's agents, for people."""
         return self._runs.recent()
@@ -214,12 +219,12 @@ class Lending(Service):
             for agent in free[: min(request.count, room, MAX_GRANTED)]
         ]
         for loan in loans:
-            self._roster.open(loan, LoanState.IDLE, out)
+            self._roster.open(loan, LentState.IDLE, out)
             self._watch(loan, now)
         self._context.counters["leases_granted"] += len(loans)
         return LeaseGrant(request.correlation, tuple(loan.lease for loan in loans))
 
-    def _loan(self, agent: Agent, peer: PeerId, request: LeaseRequest, duration_s: int, now: Instant) -> Loan:
+    def _loan(self, agent: Agent, peer: PeerId, request: LeaseRequest, duration_s: int, now: Instant) -> LentLease:
         agent.counter += 1
         lease = Lease(
             id=self._context.rng.bytes(16),
@@ -230,16 +235,16 @@ class Lending(Service):
             duration_s=duration_s,
         )
         ends = now + duration_s * SECOND
-        return Loan(lease, agent, peer, ends, decision=request.decision, budget_milli=request.budget_milli)
+        return LentLease(lease, agent, peer, ends, decision=request.decision, budget_milli=request.budget_milli)
 
     # keeping and ending it
 
-    def _watch(self, loan: Loan, now: Instant) -> None:
+    def _watch(self, loan: LentLease, now: Instant) -> None:
         """The lease ends unless it is renewed, and at the end of its time in any case."""
         at = min(now + LEASE_TTL, loan.ends) + OWNER_GRACE
         self._context.timers.set(("loan", loan.lease.id), at, partial(self._overdue, loan))
 
-    def _overdue(self, loan: Loan, now: Instant, out: Outbox) -> None:
+    def _overdue(self, loan: LentLease, now: Instant, out: Outbox) -> None:
         if now >= loan.ends:
             self.end(loan, "its time is over", now, out)
         elif loan.run is not None and loan.run.order.permit and self.is_asleep(loan.borrower):
@@ -283,11 +288,11 @@ class Lending(Service):
     def _on_release(self, peer: PeerId, release: LeaseRelease, now: Instant, out: Outbox) -> None:
         self.end(self._roster.loans[release.lease], "", now, out)
 
-    def end(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
+    def end(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
         """End a lease, and tell the borrower `why` unless that is empty. The agent is free once it has stopped."""
         run = loan.run
         self._context.timers.cancel(("loan", loan.lease.id))
-        self._roster.close(loan, LoanState.ENDED, why, out)
+        self._roster.close(loan, LentState.ENDED, why, out)
         if run is not None:
             self._runs.abandon(run, now, out)
         if why:
@@ -301,7 +306,7 @@ class Lending(Service):
         """A run is another node's from now on: tell its borrower where."""
         lease = run.loan.lease.id
         self._context.timers.cancel(("loan", lease))
-        self._roster.close(run.loan, LoanState.MOVED, f"to {self._context.name_of_peer(to)}", out)
+        self._roster.close(run.loan, LentState.MOVED, f"to {self._context.name_of_peer(to)}", out)
         self._roster.forwarding[run.borrower, lease] = to
         self._runs.moved(run, to, now, out)
         self._say_moved(run.borrower, lease, now, out)
@@ -311,7 +316,7 @@ class Lending(Service):
         state = LeaseState(lease=lease, alive=False, reason="its agent has moved", moved_to=to)
         self._direct.send(borrower, MessageType.LEASE_STATE, state, now, out)
 
-    def reserve(self, agent: Agent, lease: Lease, borrower: PeerId, now: Instant, out: Outbox) -> Loan:
+    def reserve(self, agent: Agent, lease: Lease, borrower: PeerId, now: Instant, out: Outbox) -> LentLease:
         """Hold a free agent, on this node's terms, for a run that moves here."""
         own = msgspec.structs.replace(
             lease,
@@ -319,8 +324,8 @@ class Lending(Service):
             cost_milli=self._entitlement.cost_milli(borrower, agent.pool),
             duration_s=self._entitlement.longest_s(borrower, lease.duration_s),
         )
-        loan = Loan(own, agent, borrower, now + own.duration_s * SECOND)
-        self._roster.open(loan, LoanState.RESERVED, out)
+        loan = LentLease(own, agent, borrower, now + own.duration_s * SECOND)
+        self._roster.open(loan, LentState.RESERVED, out)
         self._offers.publish(now, out)
         return loan
 

@@ -20,7 +20,7 @@ from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run
 from mesh.protocol.work.messages import CONVERSATION_S, Lease, Offer, TaskOrder
-from mesh.protocol.work.migration_messages import MoveRequest
+from mesh.protocol.work.migration.messages import MoveRequest
 from mesh.protocol.work.permits import Permit, open_permit
 from wire.ids import PeerId
 from wire.time import Instant

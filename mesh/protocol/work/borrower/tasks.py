@@ -12,6 +12,8 @@ back before that, the task takes up its run again. The first good result counts,
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
@@ -19,15 +21,14 @@ from mesh.protocol.core.service import Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.borrower.offers import Offers, Want
+from mesh.protocol.work.borrower.borrowing import BorrowedLease, Borrowing
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
 from mesh.protocol.work.borrower.queue import Group, Queue, want_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, TASKS, Attempt, Effect, Task, task_of
 from mesh.protocol.work.borrower.waiters import Waiters
-from mesh.protocol.work.borrowing import Borrowing, Loan
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.lending import Lending
 from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, TaskCancel, TaskResult
 from mesh.protocol.work.permits import with_permit
 from wire.ids import PeerId
@@ -52,14 +53,20 @@ class Tasks(Service):
     """Makes every transition of the tasks that this node submitted."""
 
     def __init__(
-        self, context: Context, direct: Direct, lending: Lending, files: Files, store: TaskStore, offers: Offers
+        self,
+        context: Context,
+        direct: Direct,
+        own_problem: Callable[[str], str],
+        files: Files,
+        store: TaskStore,
+        offers: ReceivedOffers,
     ) -> None:
         self._context = context
         self._direct = direct
         self._files = files
         self._store = store
         self._offers = offers
-        self.borrowing = Borrowing(context, direct, lending, offers, self)
+        self.borrowing = Borrowing(context, direct, own_problem, offers, self)
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
         self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
@@ -210,12 +217,12 @@ class Tasks(Service):
 
     # what `Borrowing` reports
 
-    def granted(self, loan: Loan, want: Want, now: Instant, out: Outbox) -> None:
+    def granted(self, loan: BorrowedLease, want: Want, now: Instant, out: Outbox) -> None:
         """Run the task that the agent was asked for, or the next one that fits. Without one, give it back."""
         if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
             self.borrowing.release(loan, now, out)
 
-    def _run_next(self, loan: Loan, first: Task | None, now: Instant, out: Outbox) -> bool:
+    def _run_next(self, loan: BorrowedLease, first: Task | None, now: Instant, out: Outbox) -> bool:
         for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
             group = self.queue.group_of(task)
             if group is not None and self.borrowing.fits(loan, group.want, asked=task is first):
@@ -242,12 +249,12 @@ class Tasks(Service):
         if self.queue.group_of(task) is not None:
             self._enqueue(task, now, 50 * MILLISECOND)  # two lenders may point at each other
 
-    def lost(self, loan: Loan, why: str, now: Instant, out: Outbox) -> None:
+    def lost(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
         for task in filter(None, map(self._running, loan.runs)):
             if not self._store.live(task).fetching:
                 self.give_up(task, why, now, out)
 
-    def moved(self, loan: Loan, to: PeerId, now: Instant, out: Outbox) -> None:
+    def moved(self, loan: BorrowedLease, to: PeerId, now: Instant, out: Outbox) -> None:
         task = self._running(loan.run)
         if task is not None:
             self.follow(task, to, task.agent, now, out)
@@ -268,7 +275,7 @@ class Tasks(Service):
         self._cut_off.pop(task.id, None)
         task.state, task.not_before_ms = TASKS.step(task.id, task.state, state, out, **fields), 0
 
-    def _run(self, task: Task, loan: Loan, now: Instant, out: Outbox) -> None:
+    def _run(self, task: Task, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
         """Start a new attempt."""
         context = self._context
         swarm, wall_ms = context.name_of_peer(loan.lender), context.wall_ms(now)
@@ -331,7 +338,7 @@ class Tasks(Service):
             self.give_up(task, task.warning, now, out)
             self.lost(loan, "its lease has moved", now, out)
 
-    def _loan_of(self, task: Task) -> Loan | None:
+    def _loan_of(self, task: Task) -> BorrowedLease | None:
         loan = self.borrowing.loan(task.on)
         return loan if loan is not None and task.run in loan.runs else None
 
@@ -391,7 +398,7 @@ class Tasks(Service):
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
-    def _free(self, loan: Loan, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
+    def _free(self, loan: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
         """Give the agent more work, or give it back. Without a `result` it is still stopping the run."""
         others_wait = result is None or result.others_wait
         reuse = result is not None and not (result.lost or others_wait)
@@ -408,7 +415,7 @@ class Tasks(Service):
         elif not result.error:
             self._send_ahead(loan, min(result.room, MAX_AHEAD), now, out)
 
-    def _send_ahead(self, loan: Loan, room: int, now: Instant, out: Outbox) -> None:
+    def _send_ahead(self, loan: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
         """Fill the lender's backlog, and overtake no task that has to wait here (`lender/backlog.py`)."""
         while len(loan.ahead) < room:
             groups = (group for group in self.queue.groups() if self.borrowing.fits(loan, group.want))

@@ -1,0 +1,1 @@
+"""Moves of runs and conversations from one lender to another."""

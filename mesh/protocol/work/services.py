@@ -1,0 +1,66 @@
+"""Builds the services of the lender, the borrower and moves, in the order in which they start."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from mesh.protocol.archive_io import TaskArchive
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.work.borrower.answers import Answers
+from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.calls import Calls
+from mesh.protocol.work.borrower.deadlocks import Deadlocks
+from mesh.protocol.work.borrower.offers import ReceivedOffers
+from mesh.protocol.work.borrower.operations import TaskOperations
+from mesh.protocol.work.borrower.reports import Reports
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.submission import Submission
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.lending import Lending
+from mesh.protocol.work.lender.parts import Parts
+from mesh.protocol.work.lender.runs import Runs
+from mesh.protocol.work.migration.draining import Draining
+from mesh.protocol.work.migration.source import Moves
+from mesh.protocol.work.migration.target import Arrivals
+from mesh.protocol.work.status import WorkStatus
+from mesh.protocol.work.transfers import Transfers
+from mesh.protocol.work.usage import Ledger
+
+
+def work_services(context: Context, memory: Mapping[type, OnCommand], archive: TaskArchive | None) -> list[Service]:
+    """`memory` has the operations on the shared memory, which tasks may call."""
+    direct, files = Direct(context), Transfers(context)
+    ledger = Ledger(context)
+    parts = Parts(context, direct, files, ledger)
+    runs = Runs(context, direct, parts)
+    lending = Lending(context, direct, parts, runs)
+    borrowing, *borrower = borrower_services(context, direct, lending, files, ledger, memory, archive)
+    moves = Moves(context, direct, parts, lending, borrowing)
+    arrivals = Arrivals(context, direct, parts, lending, moves)
+    draining = Draining(context, parts, runs, lending, moves)
+    lender = parts.keys, parts.conversations, parts.destinations, runs, lending
+    status = WorkStatus(context, lending, borrowing)
+    return [files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining, status]
+
+
+def borrower_services(
+    context: Context,
+    direct: Direct,
+    lending: Lending,
+    files: Files,
+    ledger: Ledger,
+    memory: Mapping[type, OnCommand],
+    archive: TaskArchive | None,
+) -> tuple[Borrowing, *tuple[Service, ...]]:
+    """The services of the borrower."""
+    store, offers = TaskStore(context, archive), ReceivedOffers(context, direct)
+    tasks = Tasks(context, direct, lending.problem, files, store, offers)
+    answers = Answers(store, tasks)
+    submission = Submission(context, store, offers, tasks, answers)
+    operations = TaskOperations(context, store, tasks, answers)
+    reports = Reports(context, direct, files, ledger, store, tasks)
+    calls = Calls(context, direct, store, submission, operations, Deadlocks(context, offers, tasks), memory)
+    return tasks.borrowing, store, tasks, reports, submission, operations, calls

@@ -1,0 +1,51 @@
+"""The commands `agents` and `leases`, which show the borrower and the lender together."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from mesh.protocol.commands import Outcome, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.commands import GetAgents, GetLeases
+from mesh.protocol.work.lender.lending import Lending
+from wire.time import Instant
+
+
+class WorkStatus(Service):
+    """Reads both sides, and changes nothing."""
+
+    def __init__(self, context: Context, lending: Lending, borrowing: Borrowing) -> None:
+        self._context = context
+        self._lending = lending
+        self._borrowing = borrowing
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {GetAgents: at_once(self._agents), GetLeases: at_once(self._leases)}
+
+    def _agents(self, operation: GetAgents, now: Instant, out: Outbox) -> Outcome:
+        offers = [
+            {
+                "swarm": self._context.name_of_peer(peer),
+                "type": offer.type,
+                "total": offer.total,
+                "free": offer.free,
+                "cost": offer.cost_milli / 1000,
+                "tags": list(offer.tags),
+                "paused": offer.paused or None,
+                "resumes_ms": offer.resumes_ms or None,
+            }
+            for peer, offer in self._borrowing.offered()
+        ]
+        result = {
+            "agents": [{"swarm": self._context.me.name, **row} for row in self._lending.rows()],
+            "draining": self._lending.draining,
+            "offers": offers,
+            "runs": self._lending.recent_runs(),
+        }
+        return Success(result=result)
+
+    def _leases(self, operation: GetLeases, now: Instant, out: Outbox) -> Outcome:
+        return Success(result={"leases": self._borrowing.held(), "lent": self._lending.loans(now)})
