@@ -148,6 +148,11 @@ NAMES = {
         "TaskArgument": "bootstrap.cli.task_options.TaskArgument",
     },
     "bootstrap.client.directories": {"TOGETHER": "zenmesh.files.node.TOGETHER"},
+    "mesh.agents.gateway.control": {"MAX_KEY_BYTES": "mesh.agents.gateway.keys.MAX_KEY_BYTES"},
+    "mesh.agents.gateway.inference": {
+        "MAX_FAILURES": "mesh.agents.gateway.progress.MAX_FAILURES",
+        "PATIENCE_S": "mesh.agents.gateway.progress.PATIENCE_S",
+    },
     "bootstrap.home.home": {"DEFAULT_HOME": "bootstrap.home.format.DEFAULT_HOME"},
     "chaos.canaries": {
         "hunt": "chaos.hunting.hunt",

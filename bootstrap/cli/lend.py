@@ -39,6 +39,10 @@ def lend(
     model: Annotated[Texts, _option("--model NAME", "Allow only this model. Repeatable, the default first.")] = None,
     model_url: Annotated[Text, _option("--model-url URL", "Another model server, such as Ollama or vLLM.")] = None,
     model_api: Annotated[Text, _option("--model-api API", "The server's API: anthropic, openai or gemini.")] = None,
+    model_header: Annotated[
+        Texts, _option("--model-header HEADER", 'A header for the server, as "name: value". Repeatable.')
+    ] = None,
+    context_window: Annotated[Number, _option("--context-window N", "Tokens that your server's model reads.")] = None,
     tokens_per_day: Annotated[
         Number, _option("--tokens-per-day N", "What each borrower may spend. Default: 2000000. 0 means no limit.")
     ] = None,
@@ -84,6 +88,8 @@ def lend(
         "model_api": model_api,
         "model_url": model_url,
         "models": model or None,
+        "model_headers": model_header or None,
+        "context_window": context_window,
         "vendor_tools": vendor_tools,
         "tokens_per_day": tokens_per_day,
         "knows": knows and _absolute(knows),
@@ -138,6 +144,8 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",
             "available": pool.available or None,
             "model": f"{', '.join(pool.models) or 'any'} at {pool.model_url}" if pool.model_api else None,
+            "context": f"{pool.context_window:,} tokens" if pool.context_window else None,
+            "headers": ", ".join(header.partition(":")[0] for header in pool.model_headers) or None,
             "key": (pool.key_file or pool.key_env or "none") if pool.model_api else None,
             "tokens": quota if pool.model_api else None,
             "sandbox": f"closed, {network}" if wants_closed(pool) else "open",

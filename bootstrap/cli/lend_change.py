@@ -25,12 +25,13 @@ from zenmesh.files import DirectoryError
 LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # of a new closed pool: room for a build
 _PROGRAM = ("preset", "command", "mode", "readable")
 _KEY = ("key_file", "key_env")
-_MODEL = ("model_api", "model_url", "models")
+_MODEL = ("model_api", "model_url", "models", "model_headers", "context_window")
 _OPTIONS = {  # of the fields whose option has another name
     "type": "TYPE",
     "command": "COMMAND",
     "lend_to": "--to",
     "models": "--model",
+    "model_headers": "--model-header",
     "allow_hosts": "--allow-host",
     "readable": "--read",
     "environment": "--env",
@@ -87,7 +88,7 @@ def remove_pool(home: Home, type_: str) -> Lent:
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """A key stays only while its server does: it must never reach another vendor by accident."""
+    """A key and headers stay only while their server does: they must never reach another vendor by accident."""
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
     changed = {name for name in given if given[name] != old.get(name)}
@@ -96,6 +97,8 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
         dropped |= {*_PROGRAM, *_MODEL, *_KEY} - given.keys()
     if changed & {"model_api", "model_url", *_KEY}:
         dropped |= {*_KEY} - given.keys()
+    if changed & {"model_api", "model_url"}:
+        dropped |= {"model_headers"} - given.keys()
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
     if "readable" in given and "preset" not in changed:
         table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))

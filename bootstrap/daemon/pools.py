@@ -66,7 +66,7 @@ class Pools:
 
     def warnings(self) -> list[str]:
         """What `status` must say."""
-        return _warnings(self.agents.pools, self.agents.sandbox)
+        return [*_warnings(self.agents.pools, self.agents.sandbox), *self.agents.model_troubles()]
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
         sandbox = sandbox_of(self._home, config) if config.agents else Sandbox()

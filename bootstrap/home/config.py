@@ -49,6 +49,8 @@ _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at mos
 
 _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_HEADER = re.compile(r"[A-Za-z0-9_-]{1,100}: *[!-~][ -~]{0,4000}")
+_OWN_HEADER = re.compile(r"(host|connection|content-\w+|\w+-encoding|upgrade|expect):", re.IGNORECASE)
 _MODEL = re.compile(r"[A-Za-z0-9_./:@+\[\]-]{1,200}")
 _HOST = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9._-]*|\[(?P<ip6>[0-9A-Fa-f:.]+)\])(?::(?P<port>[0-9]{1,5}))?")
 
@@ -325,6 +327,16 @@ def _models(value: object) -> tuple[str, ...]:
     return tuple(names)
 
 
+def _headers(value: object) -> tuple[str, ...]:
+    headers = _texts(value, 16, "headers")
+    for header in headers:
+        if not _HEADER.fullmatch(header):
+            raise ValueError('a name, a colon and a value, such as "anthropic-workspace-id: wrkspc_01"')
+        if _OWN_HEADER.match(header):
+            raise ValueError(f"the gateway sets {header.partition(':')[0]} itself")
+    return tuple(headers)
+
+
 def _hosts(value: object) -> tuple[str, ...]:
     hosts = _texts(value, 64, "hosts")
     for host in hosts:
@@ -394,6 +406,8 @@ POOL_FIELDS: dict[str, _Field] = {
     "model_api": _Field(_one_of(APIS), "", "The API of its model."),
     "model_url": _Field(_model_url, "", "The model server, if it is not the vendor's."),
     "models": _Field(_models, [], "The models that it may use, its default first; []: all."),
+    "model_headers": _Field(_headers, [], 'Headers for the model server, each as "name: value".'),
+    "context_window": _Field(_number(0, 10**8), 0, "Tokens that its models can read; 0: the agent knows it."),
     "vendor_tools": _Field(_switch, False, "Allow tools that run at the vendor, such as web search."),
     "allow_hosts": _Field(_hosts, [], "Hosts that it may reach through the gateway, such as package registries."),
     "tokens_per_day": _Field(_number(0, 10**15), TOKENS_PER_DAY, "What each borrower may spend; 0: no limit."),
@@ -477,10 +491,14 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         yield "key_env", "name either a key file or a variable, not both"
     if pool.key_env in pool.environment:
         yield "environment", f"{pool.key_env} holds the key, which only the gateway may see"
-    if not pool.model_api and (pool.key_file or pool.key_env or pool.models or pool.model_url):
+    if not pool.model_api and (pool.key_file or pool.key_env or pool.models or pool.model_url or pool.model_headers):
         yield "model_api", "name the API of the model: " + ", ".join(APIS)
     if pool.model_api and not (pool.key_file or pool.key_env or pool.model_url):
         yield "key_file", "the agent needs an API key, or the address of a model server of your own"
+    if pool.context_window and (pool.preset not in PRESETS or not PRESETS[pool.preset].takes_window):
+        yield "context_window", "only the presets claude, codex and opencode can be told their context window"
+    if 0 < pool.context_window < 1024:
+        yield "context_window", "a number of tokens, such as 65536"
     if preset := PRESETS.get(pool.preset):
         if pool.mode is not Mode.ACP:
             yield "mode", "a preset always has the mode acp"

@@ -72,8 +72,7 @@ def _environment(pool: Pool) -> dict[str, str]:
     if pool.model_api:
         templates |= {"ZENMESH_MODEL_URL": "$url", "ZENMESH_MODEL": "$model", **APIS[pool.model_api].environment}
     if pool.preset:
-        preset = PRESETS[pool.preset]
-        templates |= {**preset.environment, **(preset.apis[pool.model_api] if pool.models else {})}
+        templates |= PRESETS[pool.preset].variables(pool)
     if pool.allow_hosts:
         proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}

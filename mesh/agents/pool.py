@@ -158,6 +158,11 @@ class Agents:
             if isinstance(agent, RayAgent) and self._nursery is not None:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
+    def model_troubles(self) -> list[str]:
+        """Tell the lender why the models of her pools failed, until they answer again."""
+        gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
+        return [f"agents of type {type_}: {one.trouble}" for type_, one in gateways.items() if one and one.trouble]
+
     def on_ray(self, type_: str) -> list[RayAgent]:
         """The agents of a pool that have a Ray worker now."""
         agents = (agent for agent in self._agents.values() if isinstance(agent, RayAgent))

@@ -1,14 +1,19 @@
-"""The coding agents that zenmesh knows by name. They differ only in command and environment, so they are data."""
+"""The coding agents that zenmesh knows by name. They differ only in command and environment."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from typing import Any
 
-from mesh.agents.gateway.apis import PLACEHOLDER_KEY
+from mesh.agents.gateway.apis import APIS, PLACEHOLDER_KEY
+from mesh.protocol.agent_io import Pool
 
 Environment = Mapping[str, str]
+
+LONGEST_ANSWER = 32_000  # tokens, in a context window that the lender names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,31 +25,77 @@ class Preset:
     version: str  # the one that is tested
     node: int  # the oldest major version of Node.js that runs it
     environment: Environment
-    apis: Mapping[str, Environment]  # the APIs that it speaks, the default first, and how to choose a model of each
+    apis: Collection[str]  # the APIs that it speaks, the default first
     needs_model: bool = False  # it has no default
     mode: str = ""  # the mode of its sessions, if the default does not fit
+    choose: Callable[[Pool], Environment] = lambda pool: {}  # tells it the pool's model and context window
+    takes_window: bool = True
+    aliases: Collection[str] = ()  # its short names for models, which the vendor's server does not know
+
+    def variables(self, pool: Pool) -> Environment:
+        """The environment of this agent in `pool`."""
+        return {**self.environment, **self.choose(pool)}
 
 
-def _codex(**settings: str) -> Environment:
+def _answer_limit(pool: Pool) -> int:
+    """Servers refuse a request whose prompt and longest answer together exceed the window."""
+    return min(LONGEST_ANSWER, pool.context_window // 4)
+
+
+def _claude(pool: Pool) -> Environment:
+    variables: dict[str, str] = {}
+    if pool.models:
+        aliases = (f"DEFAULT_{alias}_MODEL" for alias in ("FABLE", "OPUS", "SONNET", "HAIKU"))
+        variables |= {f"ANTHROPIC_{name}": "$model" for name in ("MODEL", *aliases)}
+    if pool.models and "claude" not in pool.models[0]:  # many chat templates take a system message only at the start
+        variables["CLAUDE_CODE_MODEL_CAPABILITIES"] = "-mid_conv_system"
+    if pool.context_window:
+        variables["CLAUDE_CODE_MAX_CONTEXT_TOKENS"] = str(pool.context_window)  # for a model that it does not know
+        variables["CLAUDE_CODE_AUTO_COMPACT_WINDOW"] = str(pool.context_window)  # for one that it knows
+        variables["CLAUDE_CODE_MAX_OUTPUT_TOKENS"] = str(_answer_limit(pool))
+    return variables
+
+
+def _codex(pool: Pool) -> Environment:
     provider = {"name": "zenmesh", "base_url": "$url/v1", "env_key": "OPENAI_API_KEY", "wire_api": "responses"}
-    config = {"model_provider": "zenmesh", "model_providers": {"zenmesh": provider}, **settings}
+    config: dict[str, Any] = {"model_provider": "zenmesh", "model_providers": {"zenmesh": provider}}
+    if pool.models:
+        config["model"] = "$model"
+    if pool.context_window:
+        config["model_context_window"] = pool.context_window
     return {"CODEX_CONFIG": json.dumps(config)}
 
 
-def _opencode(name: str, library: str, path: str) -> Environment:
+def _gemini(pool: Pool) -> Environment:
+    return {"GEMINI_MODEL": "$model"} if pool.models else {}
+
+
+_OPENCODE_PROVIDERS = {  # its name, its library and its path
+    "chat": ("zenmesh", "@ai-sdk/openai-compatible", "/v1"),
+    "openai": ("openai", "@ai-sdk/openai", "/v1"),
+    "anthropic": ("anthropic", "@ai-sdk/anthropic", "/v1"),
+    "gemini": ("google", "@ai-sdk/google", "/v1beta"),
+}
+_REASONS_AT_OPENAI = re.compile(r"gpt-([5-9]|\d\d)|o\d|codex")  # these models refuse what the Chat library sends
+
+
+def _opencode(pool: Pool) -> Environment:
+    api = pool.model_api
+    if api == "openai" and not (APIS[api].is_vendor(pool.model_url) or _REASONS_AT_OPENAI.match(pool.models[0])):
+        api = "chat"
+    name, library, path = _OPENCODE_PROVIDERS[api]
     options = {"baseURL": f"$url{path}", "apiKey": PLACEHOLDER_KEY}
+    model = {"limit": {"context": pool.context_window, "output": _answer_limit(pool)}} if pool.context_window else {}
     config = {
         "model": f"{name}/$model",
         "small_model": f"{name}/$model",
         "enabled_providers": [name],
-        "provider": {name: {"npm": library, "options": options, "models": {"$model": {}}}},
+        "provider": {name: {"npm": library, "options": options, "models": {"$model": model}}},
         "snapshot": False,  # a second copy of the repository in its home
         "agent": {"title": {"disable": True}},
     }
     return {"OPENCODE_CONFIG_CONTENT": json.dumps(config)}
 
-
-_CLAUDE_MODELS = ("MODEL", "DEFAULT_OPUS_MODEL", "DEFAULT_SONNET_MODEL", "DEFAULT_HAIKU_MODEL")
 
 PRESETS: Mapping[str, Preset] = {
     "claude": Preset(
@@ -55,8 +106,11 @@ PRESETS: Mapping[str, Preset] = {
         environment={
             "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
             "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # it would send the whole history once more
+            "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # likewise, for a line that nobody sees
         },
-        apis={"anthropic": {f"ANTHROPIC_{name}": "$model" for name in _CLAUDE_MODELS}},
+        apis=("anthropic",),
+        choose=_claude,
+        aliases=("default", "best", "fable", "opus", "opusplan", "sonnet", "haiku"),
         mode="acceptEdits",  # by default it spends tokens on asking a model for permissions
     ),
     "codex": Preset(
@@ -68,17 +122,25 @@ PRESETS: Mapping[str, Preset] = {
             "MODEL_PROVIDER": "zenmesh",
             "DEFAULT_AUTH_REQUEST": json.dumps({"methodId": "api-key"}),
             "INITIAL_AGENT_MODE": "agent-full-access",  # its own sandbox cannot start inside ours
-            **_codex(),
         },
-        apis={"openai": _codex(model="$model")},
+        apis=("openai",),
+        choose=_codex,
     ),
     "gemini": Preset(
         command=("gemini", "--acp"),
         package="@google/gemini-cli",
         version="0.72.0",
         node=20,
-        environment={"GEMINI_CLI_TRUST_WORKSPACE": "true", "GEMINI_CLI_NO_RELAUNCH": "true"},
-        apis={"gemini": {"GEMINI_MODEL": "$model"}},
+        environment={
+            "GEMINI_CLI_TRUST_WORKSPACE": "true",
+            "GEMINI_CLI_NO_RELAUNCH": "true",
+            "GEMINI_CLI_AUTH_OVERRIDE": "gemini-api-key",  # behind a base URL it would choose retired models
+            "GEMINI_PTY_INFO": "child_process",  # on a terminal, a command would wait for somebody to type
+        },
+        apis=("gemini",),
+        choose=_gemini,
+        takes_window=False,
+        aliases=("auto", "pro", "flash", "flash-lite", "auto-gemini-3", "auto-gemini-2.5"),
     ),
     "opencode": Preset(
         command=("opencode", "acp"),
@@ -86,11 +148,8 @@ PRESETS: Mapping[str, Preset] = {
         version="1.19.5",
         node=20,
         environment={"OPENCODE_DISABLE_MODELS_FETCH": "1", "OPENCODE_DISABLE_AUTOUPDATE": "1"},
-        apis={
-            "openai": _opencode("zenmesh", "@ai-sdk/openai-compatible", "/v1"),
-            "anthropic": _opencode("anthropic", "@ai-sdk/anthropic", "/v1"),
-            "gemini": _opencode("google", "@ai-sdk/google", "/v1beta"),
-        },
+        apis=("openai", "anthropic", "gemini"),
+        choose=_opencode,
         needs_model=True,
     ),
 }

@@ -55,6 +55,7 @@ class Run:
         self._spent = (0, 0)
         self._tree: tuple[Key, int] | None = None  # the key and size of a repository that is kept afterwards
         self._trouble: Trouble | None = None
+        self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
 
     @property
     def returns_changes(self) -> bool:
@@ -160,7 +161,10 @@ class Run:
             self.socket.close()
         gateway = self._place.shared.gateway
         if gateway is not None and (trouble := await gateway.close(self.order.run)):
-            self._on_trouble(trouble)
+            if trouble.of_task:
+                self._unanswered = trouble.reason
+            else:
+                self._on_trouble(trouble)
         self.live.flush()
 
     async def finish(self) -> None:
@@ -174,6 +178,10 @@ class Run:
         elif not ended.lost and (excess := await self._disk_excess()):
             self.aborted = True
             ended = replace(ended, value=None, error=excess, lost=True)
+        elif ended.value is not None and self._unanswered:
+            ended = replace(ended, value=None, error=self._unanswered)
+        elif ended.value == b'""' and self._place.pool.mode is Mode.ACP:
+            ended = replace(ended, value=None, error="the agent ended its turn without an answer")
         if self.has_files and not ended.lost:
             ended = await self._with_files(ended)
         if self.attempt and ended.value is None and (ended.lost or self.reason) and not self.aborted:
@@ -233,6 +241,7 @@ class Run:
         gateway, granted = self._place.shared.gateway, self._max_tokens
         if gateway is None:
             return
+        self._unanswered = ""
         try:
             await gateway.open(
                 self.order.run,
@@ -252,7 +261,8 @@ class Run:
         self._place.report(RunUsage(run=self.order.run, input_tokens=input_tokens, output_tokens=output_tokens))
 
     def _on_trouble(self, trouble: Trouble) -> None:
-        self._trouble = self._trouble or trouble
+        if not trouble.of_task:
+            self._trouble = self._trouble or trouble
         self.stop(trouble.reason)
 
     # limits

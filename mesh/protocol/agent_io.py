@@ -70,6 +70,8 @@ class Pool:
     address: str = ""  # of the Ray cluster
     cpus: float = 1  # that Ray reserves for each agent
     gpus: float = 0
+    model_headers: tuple[str, ...] = ()  # "name: value"; the gateway adds them to each request
+    context_window: int = 0  # of its models, in tokens; 0: the agent knows it
 
     def agents(self) -> tuple[str, ...]:
         """The names of its agents."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from urllib.parse import urlsplit
 
 PLACEHOLDER_KEY = "zenmesh-gateway"  # clients do not start without a key
 
@@ -18,6 +19,15 @@ class Api:
     key_header: str
     key_prefix: str = ""
     environment: Mapping[str, str]  # leads the vendor's libraries to the gateway
+
+    @property
+    def key_variable(self) -> str:
+        """The variable in which the vendor's libraries look for the key."""
+        return next(name for name, value in self.environment.items() if value == PLACEHOLDER_KEY)
+
+    def is_vendor(self, url: str) -> bool:
+        """Return True if `url` is the vendor's own server."""
+        return urlsplit(url).hostname == urlsplit(self.url).hostname
 
 
 _GEMINI_MODEL = r"/v1(?:beta)?/models/(?P<model>[A-Za-z0-9][A-Za-z0-9._-]*)"
@@ -46,3 +56,17 @@ APIS: Mapping[str, Api] = {
         environment={"GOOGLE_GEMINI_BASE_URL": "$url", "GEMINI_API_KEY": PLACEHOLDER_KEY},
     ),
 }
+
+
+def smallest_request(url: str, model: str) -> dict[str, object]:
+    """A request for inference that every working server at `url` accepts. It costs about 30 tokens."""
+    path, prompt, most = urlsplit(url).path, "Say OK.", 16
+    messages = [{"role": "user", "content": prompt}]
+    if path.endswith("/messages"):
+        return {"model": model, "messages": messages, "max_tokens": most}
+    if path.endswith("/chat/completions"):
+        return {"model": model, "messages": messages, "max_completion_tokens": most}
+    if path.endswith("Content"):
+        contents = [{"role": "user", "parts": [{"text": prompt}]}]
+        return {"contents": contents, "generationConfig": {"maxOutputTokens": most}}
+    return {"model": model, "input": messages, "max_output_tokens": most, "store": False}

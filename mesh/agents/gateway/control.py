@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -15,6 +14,7 @@ from pathlib import Path
 import msgspec
 import trio
 
+from mesh.agents.gateway.keys import read_key
 from mesh.agents.gateway.messages import (
     Access,
     Close,
@@ -28,8 +28,7 @@ from mesh.agents.gateway.messages import (
     Spent,
     Trouble,
 )
-from mesh.protocol.agent_io import Pool
-from wire.text import saved_text
+from mesh.protocol.agent_io import Mode, Pool
 
 __all__ = ["Gateway", "Trouble", "json_lines", "key_problem", "uses_gateway"]
 
@@ -37,9 +36,6 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 ANSWER_S = 60.0  # for the process to answer an order, its own start included
 RESTART_S = 1.0
-MAX_KEY_BYTES = 16 * 1024
-_KEY = re.compile(r"[!-~]+")  # what an HTTP header can carry
-_ASSIGNMENT = re.compile(r"""(?:export\s+)?[A-Z0-9_]*(?:KEY|TOKEN)=(["']?)(.+)\1""")
 _STOPPED = Trouble(reason="the lender's model gateway stopped")
 
 
@@ -51,31 +47,10 @@ def uses_gateway(pool: Pool) -> bool:
 def key_problem(pool: Pool) -> str:
     """Tell the lender why the key of `pool` cannot be read. Empty if it can, or if the pool needs none."""
     try:
-        _read_key(pool)
+        read_key(pool)
     except ValueError as error:
         return str(error)
     return ""
-
-
-def _read_key(pool: Pool) -> str:
-    if pool.key_file:
-        source = f"the key file {pool.key_file}"
-        try:
-            with open(os.path.expanduser(pool.key_file), "rb") as file:
-                key = saved_text(file.read(MAX_KEY_BYTES)).strip()
-        except OSError as error:
-            raise ValueError(f"{source} cannot be read: {error.strerror}") from None
-        except UnicodeDecodeError:
-            raise ValueError(f"{source} is not text") from None
-    elif pool.key_env:
-        source, key = f"the variable {pool.key_env}", os.environ.get(pool.key_env, "").strip()
-    else:
-        return ""
-    if assignment := _ASSIGNMENT.fullmatch(key):  # a line of a .env file
-        key = assignment[2]
-    if not _KEY.fullmatch(key):
-        raise ValueError(f"{source} must hold one API key and nothing else" if key else f"{source} is empty")
-    return key
 
 
 async def json_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[bytes]:
@@ -101,6 +76,7 @@ class Gateway:
     """The gateway of one pool. `serve` must run while the other methods are used."""
 
     def __init__(self, pool: Pool) -> None:
+        self.trouble: Trouble | None = None  # the lender's, in the run that last showed whether the model works
         self._pool = pool
         self._runs: dict[str, _Run] = {}
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
@@ -175,7 +151,7 @@ class Gateway:
     def _access(self) -> Access:
         pool = self._pool
         try:
-            key = _read_key(pool)
+            key = read_key(pool)
         except ValueError as error:
             LOGGER.error("agents of type %s: %s", pool.type, error)
             raise OSError("the lender's node cannot read its API key") from None
@@ -186,6 +162,9 @@ class Gateway:
             models=pool.models,
             vendor_tools=pool.vendor_tools,
             hosts=pool.allow_hosts,
+            headers=pool.model_headers,
+            takes_turns=pool.mode is Mode.ACP and bool(pool.model_api),
+            preset=bool(pool.preset),
         )
 
     async def _one_life(self) -> None:
@@ -223,9 +202,17 @@ class Gateway:
             case Spent():
                 run.on_usage(report.input_tokens, report.output_tokens)
             case Failed():
-                LOGGER.warning("agents of type %s: %s", self._pool.type, report.trouble.reason)
                 run.trouble = report.trouble
                 run.on_trouble(report.trouble)
             case Closed():
                 run.trouble = report.trouble
+                self._remember(report)
                 run.closed.set()
+
+    def _remember(self, closed: Closed) -> None:
+        if (trouble := closed.trouble) and trouble.remedy:
+            LOGGER.warning("agents of type %s: %s", self._pool.type, trouble)
+        if trouble and trouble.remedy and not trouble.of_task:
+            self.trouble = trouble
+        elif closed.accepted:
+            self.trouble = None

@@ -1,24 +1,52 @@
-"""Tell which errors of a model server are the lender's trouble, and when to try again."""
+"""Tell whose fault an error of a model server is, when to try again, and what the lender can do."""
 
 from __future__ import annotations
 
 import math
+import re
+import time
 from collections.abc import Mapping
 from contextlib import suppress
+from email.utils import parsedate_to_datetime
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from mesh.agents.gateway.messages import Trouble
 from mesh.agents.gateway.meter import as_object
+from wire.text import clean
 
 MEND_S = 60  # a person has to mend a key or an account
 LONGEST_WAIT_S = 3600
+MAX_WORDS = 400  # characters of a server's error
 
-BAD_KEY = Trouble(reason="the model server refuses the lender's API key", retry_after_s=MEND_S)
-NO_CREDIT = Trouble(reason="the lender's account at the model vendor has no credit left", retry_after_s=MEND_S)
-UNREACHABLE = Trouble(reason="the lender's model server cannot be reached")
-CUT = Trouble(reason="the lender's model server broke off its answer")
+BAD_KEY = Trouble(
+    reason="the model server refuses the lender's API key",
+    retry_after_s=MEND_S,
+    remedy="save a valid API key for this server in the key file",
+)
+NO_CREDIT = Trouble(
+    reason="the lender's account at the model vendor has no credit left",
+    retry_after_s=MEND_S,
+    remedy="add credit, or raise the spending limit, at the vendor",
+)
+NO_HEADER = Trouble(
+    reason="the model server wants a workspace, organization or project with the lender's key",
+    retry_after_s=MEND_S,
+    remedy='name it with --model-header, such as --model-header "anthropic-workspace-id: ID"',
+)
+REFUSES_ALL = Trouble(
+    reason="the lender's model server refuses every request",
+    retry_after_s=MEND_S,
+    remedy="check --model, --model-api and --model-header",
+)
+UNREACHABLE = Trouble(
+    reason="the lender's model server cannot be reached", remedy="start the server, or correct --model-url"
+)
+CUT = Trouble(
+    reason="the lender's model server broke off its answer", remedy="check --model-url, and read the server's log"
+)
 
 # The status that an error in the middle of a stream would have had before it.
 _STATUS = {
@@ -26,46 +54,98 @@ _STATUS = {
     "billing_error": 402,
     "rate_limit_error": 429,
     "rate_limit_exceeded": 429,
+    "slow_down": 429,
     "api_error": 500,
     "server_error": 500,
     "server_is_overloaded": 503,
     "timeout_error": 504,
     "overloaded_error": 529,
 }
-_NO_CREDIT = ("Your credit balance is too low", "You have reached your specified")  # Anthropic's, with status 400
+_NO_CREDIT_CODE = re.compile(
+    r"insufficient_quota|credit_balance_exhausted|\w+_(spend|usage)_limit_(exceeded|reached)"
+    r"|billing_\w+|budget_exceeded"
+)
+_NO_CREDIT = re.compile(
+    r"Your credit balance is too low|You have reached your (specified|API usage limits)|Your prepayment credits"
+    r"|This request would exceed your \S+ monthly spend limit"
+    r"|Your \w+( \w+)? has exceeded its (monthly )?spending cap"
+)
+_NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
+_TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum number of tokens", re.IGNORECASE)
 
 
 def error_in(body: bytes) -> dict[str, Any]:
-    """The error object in the body of a failed request; empty if it has none."""
+    """The error object in the body of a failed request. Servers that have none get their text as its message."""
     try:
         value = msgspec.json.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return {}
-    return as_object(as_object(value[0] if isinstance(value, list) and value else value).get("error"))
+        value = None
+    answer = as_object(value[0] if isinstance(value, list) and value else value)
+    text = answer.get("error") or answer.get("message") or answer.get("detail") or body.decode(errors="replace")
+    return text if isinstance(text, dict) else {"message": text}
 
 
 def trouble_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> Trouble | None:
     """The lender's trouble that an answer shows. None if it succeeded, or if the request itself was at fault."""
-    code = error.get("code")
+    code, message = error.get("code"), str(error.get("message"))
     if status == 200:
         status = code if type(code) is int else _STATUS.get(str(code)) or _STATUS.get(str(error.get("type")), 200)
-    details = [as_object(detail) for detail in error["details"]] if type(error.get("details")) is list else []
+    listed = error.get("details")
+    details = [as_object(detail) for detail in (listed if isinstance(listed, list) else [listed])]
+    codes = {str(one) for one in (code, error.get("type"), *(detail.get("error_code") for detail in details))}
+    if status == 402 or any(map(_NO_CREDIT_CODE.fullmatch, codes)) or _NO_CREDIT.match(message):
+        return NO_CREDIT
+    if _NO_HEADER.search(message):
+        return NO_HEADER
+    if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes:
+        return Trouble(
+            reason=f"the lender's model server does not have this model or API (HTTP {status})",
+            remedy="name a model that the key may use with --model, and check --model-url and --model-api",
+        )
     if status in (401, 403) or any(detail.get("reason") == "API_KEY_INVALID" for detail in details):
         return BAD_KEY
-    if status == 402 or code == "insufficient_quota" or str(error.get("message")).startswith(_NO_CREDIT):
-        return NO_CREDIT
     wait = _seconds(headers.get("retry-after"), *(detail.get("retryDelay") for detail in details))
     if status == 429:
-        return Trouble(reason="the model server limits the lender's rate (HTTP 429)", retry_after_s=wait)
+        return Trouble(
+            reason="the model server limits the lender's rate (HTTP 429)",
+            retry_after_s=wait,
+            remedy="this passes; if it comes often, lower --count or ask the vendor for a higher rate",
+        )
     if status >= 500 or status == 408:
-        return Trouble(reason=f"the lender's model server fails (HTTP {status})", retry_after_s=wait)
-    if status in (404, 405) or 300 <= status < 400:
-        return Trouble(reason=f"the lender's model server does not have this model or API (HTTP {status})")
+        return Trouble(
+            reason=f"the lender's model server fails (HTTP {status})",
+            retry_after_s=wait,
+            remedy="if the server is yours, read its log; a vendor's error usually passes",
+        )
     return None
 
 
+def is_too_long(error: Mapping[str, Any]) -> bool:
+    """Return True if the server says that the prompt does not fit its model."""
+    return _TOO_LONG.search(f"{error.get('code')} {error.get('message')}") is not None
+
+
+def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str], key: str) -> Trouble:
+    """What a failed request means for its run, with the server's words."""
+    words = words_of(error.get("message") or error.get("code") or f"HTTP {status}", key)
+    if trouble := trouble_of(status, error, headers):
+        return replace(trouble, words=words)
+    remedy = "give the server a larger context, and name it with --context-window" if is_too_long(error) else ""
+    return Trouble(reason=f"the model server refused the request: {words}", of_task=True, remedy=remedy)
+
+
+def words_of(message: object, key: str) -> str:
+    """One short line without the key. Servers also quote the start or the end of a key."""
+    marks = (key[:8], key[-4:]) if len(key) > 12 else (key,) if key else ()
+    words = str(message)[: 8 * MAX_WORDS].split()
+    return clean(" ".join("***" if any(mark in word for mark in marks) else word for word in words)[:MAX_WORDS])
+
+
 def _seconds(*texts: object) -> int:
-    for text in texts:
+    """The first pause that can be read: "20", "1.5s" or a date."""
+    for text in map(str, texts):
         with suppress(ValueError, OverflowError):
-            return min(LONGEST_WAIT_S, max(0, math.ceil(float(str(text).removesuffix("s")))))
+            dated = ":" in text
+            wait = parsedate_to_datetime(text).timestamp() - time.time() if dated else float(text.removesuffix("s"))
+            return min(LONGEST_WAIT_S, max(0, math.ceil(wait)))
     return 0

@@ -8,11 +8,18 @@ SOCKET = "socket"  # its name in the directory of a run
 
 
 class Trouble(msgspec.Struct, frozen=True, kw_only=True):
-    """Why a run could not use its model. The borrower reads `reason`, so it never quotes the model server."""
+    """Why a run could not use its model. The borrower reads `reason`. Only the lender reads `words` and `remedy`."""
 
     reason: str
     limit: bool = False  # the run's tokens are used up; otherwise the lender's key or server is at fault
     retry_after_s: int = 0
+    of_task: bool = False  # the lender is not at fault: the model refused or spoiled the turn, and the task fails
+    words: str = ""  # of the model server; they may name the lender's account
+    remedy: str = ""
+
+    def __str__(self) -> str:
+        said = f'. The server says: "{self.words}"' if self.words else ""
+        return self.reason + said + (f". To mend it: {self.remedy}" if self.remedy else "")
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
@@ -24,6 +31,9 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     models: tuple[str, ...] = ()
     vendor_tools: bool = False
     hosts: tuple[str, ...] = ()
+    headers: tuple[str, ...] = ()  # "name: value"
+    takes_turns: bool = False  # a coding agent: its turn is done only after a whole answer of the model
+    preset: bool = False  # a known one: it works with tools, and chooses some models by itself
 
 
 class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -76,6 +86,7 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     run: str
     trouble: Trouble | None = None
+    accepted: bool = False  # the model server has answered a request
 
 
 Order = Open | Limit | Close

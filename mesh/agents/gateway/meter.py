@@ -17,6 +17,8 @@ from typing import Any
 
 import msgspec
 
+from mesh.agents.gateway.endings import Ending
+
 BYTES_PER_TOKEN = 3  # code and English have 3 to 4, so an estimate is rather too high
 TOKENS_PER_SECOND = 100  # that a model may write unseen: as reasoning, or in an answer that is not streamed
 
@@ -38,6 +40,7 @@ class Meter:
     def __init__(self, prompt_bytes: int, *, hide_usage: bool = False) -> None:
         self.streamed = False  # the answer consists of server-sent events
         self.error: dict[str, Any] = {}
+        self.ending = Ending()
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
         self._unread = bytearray()
@@ -93,10 +96,11 @@ class Meter:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return None
         for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too
+            self.ending.read(event)
             answer = as_object(event.get("message")) or as_object(event.get("response")) or event
             self._count(as_object(answer.get("usage") or answer.get("usageMetadata")))
             if answer.get("error") or event.get("type") == "error":
-                self.error = as_object(answer.get("error")) or event
+                self.error = as_object(answer.get("error")) or {"message": answer.get("error"), **event}
         return value
 
     def _count(self, usage: dict[str, Any]) -> None:

@@ -29,6 +29,7 @@ Json = dict[str, Any]
 _HEADERS = (b"accept", b"user-agent", b"anthropic-version", b"anthropic-beta", b"openai-beta")
 _QUERIES = ("alt=sse", "beta=true")
 _VERSION = re.compile(r"/v\d\w*(/|$)")
+_ENDPOINT = re.compile(r"/(messages|chat/completions|responses)$")
 
 # Fields of a request that use what the lender's account stores, choose other models, or escape the count.
 _ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "container", "thread", "resumption")
@@ -58,6 +59,8 @@ class Upstream:
     body: bytes
     most_tokens: int
     hide_usage: bool  # the gateway asked for a last event with the usage, and the agent does not expect it
+    model: str = ""
+    offers_tools: bool = False  # the model may call the agent's own tools, and answers in free text
 
 
 def check_request(request: h11.Request, content: bytes, access: Access) -> Upstream:
@@ -71,7 +74,10 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     if request.method != b"POST" or route is None:
         raise Refused(f"only requests for inference of the {access.api} API are lent", 404)
     body = _decode(content)
-    _check_model(route.groupdict().get("model", body.get("model")), access)
+    model = route.groupdict().get("model", body.get("model"))
+    if access.preset and access.models and model not in access.models:
+        model, path = access.models[0], _with_model(access.models[0], route, body)
+    _check_model(model, access)
     answer = _check_options(body, access)
     media = _check_content(body, access)
     hide_usage = False
@@ -84,25 +90,60 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     _fields(body)  # what was just set has no second spelling
     headers = {name: value for name, value in request.headers if name in _HEADERS}
     headers |= {b"content-type": b"application/json", b"accept-encoding": b"identity"}
-    if access.key:
-        headers[api.key_header.encode()] = (api.key_prefix + access.key).encode()
+    headers |= {name.encode(): value.encode() for name, value in _lenders_headers(access).items()}
     encoded = msgspec.json.encode(body)
     prompt = LONGEST_PROMPT if media else len(encoded) + PROMPT_OVERHEAD  # a token has at least one byte
     return Upstream(
-        url=_url(access.url, path, query),
+        url=_url(access, path, query),
         headers=headers,
         body=encoded,
         most_tokens=0 if counting else prompt + answer,
         hide_usage=hide_usage,
+        model=str(model or ""),
+        offers_tools=_offers_tools(body),
     )
 
 
-def _url(base: str, path: str, query: str) -> str:
-    """People write the address of a model server with and without its /v1."""
-    if _VERSION.search(urlsplit(base).path):
+def _with_model(model: str, route: re.Match[str], body: Json) -> str:
+    """Have `model` answer a request, and return its path. Agents choose models for sub-agents and summaries by
+    themselves, and replace names by those of newer versions. No setting of theirs reaches all these places."""
+    if "model" not in route.groupdict():
+        body["model"] = model
+        return route.string
+    thinking = _fields(body.get("generationConfig")).get("thinkingconfig")
+    if isinstance(thinking, dict):  # each generation of Gemini refuses some values of the others
+        thinking.pop("thinkingLevel", None)
+        thinking.pop("thinkingBudget", None)
+    return route.string[: route.start("model")] + model + route.string[route.end("model") :]
+
+
+def _lenders_headers(access: Access) -> dict[str, str]:
+    api, headers = APIS[access.api], {}
+    if access.key:
+        headers[api.key_header] = api.key_prefix + access.key
+    if access.key and access.api == "anthropic" and not api.is_vendor(access.url):
+        headers["authorization"] = f"Bearer {access.key}"  # vLLM and Ollama read only this one
+    for name, _, value in (header.partition(":") for header in access.headers):
+        headers[name.lower()] = value.strip()
+    return headers
+
+
+def _offers_tools(body: Json) -> bool:
+    items = body["input"] if isinstance(body.get("input"), list) else []  # Codex has its tools in one of them
+    offers = [part.get("tools") for part in (body, *items) if isinstance(part, dict)]
+    has_tools = any(any(map(_runs_at_the_agent, tools)) for tools in offers if isinstance(tools, list))
+    return has_tools and _fields(_fields(body.get("text")).get("format")).get("type") != "json_schema"
+
+
+def _url(access: Access, path: str, query: str) -> str:
+    """People write an address with and without its /v1, or paste a whole endpoint. An address for OpenAI's libraries
+    has its version anywhere, as in /v1beta/openai. For the other APIs, a version in the middle is a proxy's own."""
+    server = urlsplit(access.url)
+    base = _ENDPOINT.sub("", server.path.rstrip("/"))
+    if _VERSION.search(base if access.api == "openai" else base[base.rfind("/") :]):
         path = _VERSION.sub("/", path, count=1)
     kept = "&".join(word for word in _QUERIES if word in query.split("&"))
-    return base.rstrip("/") + path + (f"?{kept}" if kept else "")
+    return f"{server.scheme}://{server.netloc}{base}{path}" + (f"?{kept}" if kept else "")
 
 
 def _decode(content: bytes) -> Json:

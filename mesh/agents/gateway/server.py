@@ -82,7 +82,7 @@ async def _serve_run(order: Open, scope: trio.CancelScope, budget: Budget) -> No
             while not scope.cancel_called:
                 await free.acquire()
                 nursery.start_soon(_serve_connection, await listener.accept(), model, order.access.hosts, free)
-    _report(Closed(run=run, trouble=model.trouble))
+    _report(Closed(run=run, trouble=model.trouble, accepted=model.progress.accepted))
 
 
 def _listen(directory: bytes) -> trio.SocketListener:

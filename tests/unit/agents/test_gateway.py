@@ -21,7 +21,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.connection import MAX_BODY
 from mesh.agents.gateway.control import key_problem
-from mesh.agents.gateway.inference import MAX_FAILURES, MAX_REQUESTS
+from mesh.agents.gateway.inference import MAX_REQUESTS
+from mesh.agents.gateway.progress import MAX_FAILURES
 from mesh.protocol.agent_io import Pool
 from tests.support.gateways import gateway
 from tests.support.processes import patiently
@@ -32,6 +33,7 @@ ONE = (INPUT_TOKENS, OUTPUT_TOKENS)
 CHAT = "/v1/chat/completions"
 ASK = {"model": "small", "messages": [{"role": "user", "content": "Hello"}]}
 STREAM = {**ASK, "stream": True}
+WORK = {**ASK, "tools": [{"type": "function", "function": {"name": "bash"}}]}
 
 
 @pytest.fixture(scope="module")
@@ -229,15 +231,14 @@ def test_an_agent_may_try_again_a_few_times(open_run, model, failures, recovers)
 
 
 def test_a_title_neither_mends_nor_spoils_the_work(open_run, model):
-    work = {**ASK, "system": "Long instructions. " * 100}
     run = open_run()
     model.queue.append(failure(429))
-    assert [run.http.post(CHAT, json=body).status_code for body in (work, ASK)] == [429, 200]
+    assert [run.http.post(CHAT, json=body).status_code for body in (WORK, ASK)] == [429, 200]
     assert "429" in run.close().reason
 
     run = open_run()
     model.queue.extend([lambda _: Say(f"title: {run.http.post(CHAT, json=ASK).status_code}"), failure(404)])
-    assert "title: 404" in run.http.post(CHAT, json=work).text
+    assert "title: 404" in run.http.post(CHAT, json=WORK).text
     assert run.close() is None
 
 

@@ -1,0 +1,70 @@
+"""Find the API key in a file as people save it, or say what is wrong with the file. No error quotes the file."""
+
+from __future__ import annotations
+
+import os
+import re
+
+from mesh.agents.gateway.apis import APIS
+from mesh.protocol.agent_io import Pool
+from wire.text import saved_text
+
+MAX_KEY_BYTES = 16 * 1024
+
+_KEY = re.compile(r"[!-~]+")  # what an HTTP header can carry
+_INVISIBLE = dict.fromkeys(map(ord, "\u200b\u200c\u200d\u2060\ufeff"))  # web pages put them into long words
+_QUOTES = "\"'`\u2018\u2019\u201c\u201d"
+# A line of a .env file, a shell, PowerShell, YAML, TOML or JSON.
+_ASSIGNMENT = re.compile(
+    r"""(?:export\s+|set\s+|\$env:|\{\s*)?"?(?P<name>[\w-]*(?:key|token))"?\s*[=:]\s*(?P<value>[^\s=].*?)[\s,}]*(?:\s#.*)?""",
+    re.IGNORECASE,
+)
+_NOT_KEYS = {
+    r"\{\\rtf.*": "is rich text: save it as plain text",
+    r".*\"private_key\".*": "holds a service account of Google Cloud: use a key of the Gemini API",
+    r".*(sk-ant-oat|\"(access_token|accessToken)\").*": "holds a subscription login: use an API key",
+    r"\W*sk-(ant-)?admin.*": "holds an admin key, which cannot use models: use an API key",
+    r"\S+(\.\.\.|\u2026|\*\*\*)\S*": "holds a shortened key: the vendor shows the whole key only when you create it",
+}
+_VENDORS = {"sk-ant-": "anthropic", "sk-proj-": "openai", "sk-svcacct-": "openai", "AIza": "gemini", "sk-or-": ""}
+
+
+def read_key(pool: Pool) -> str:
+    """The key of `pool`; empty if it needs none. Raises ValueError with a message for the lender."""
+    if pool.key_file:
+        source = f"the key file {pool.key_file}"
+        try:
+            with open(os.path.expanduser(pool.key_file), "rb") as file:
+                text = saved_text(file.read(MAX_KEY_BYTES))
+        except OSError as error:
+            raise ValueError(f"{source} cannot be read: {error.strerror}") from None
+        except UnicodeDecodeError:
+            raise ValueError(f"{source} is not text") from None
+    elif pool.key_env:
+        source, text = f"the variable {pool.key_env}", os.environ.get(pool.key_env, "")
+    else:
+        return ""
+    try:
+        return _key_in(text.translate(_INVISIBLE), pool)
+    except ValueError as error:
+        raise ValueError(f"{source} {error}") from None
+
+
+def _key_in(text: str, pool: Pool) -> str:
+    api = APIS.get(pool.model_api)
+    at_vendor = api is not None and api.is_vendor(pool.model_url)
+    lines = [line for line in map(str.strip, text.splitlines()) if line.strip("{}") and not line.startswith("#")]
+    assigned = {found["name"]: found["value"] for found in map(_ASSIGNMENT.fullmatch, lines) if found}
+    if api and at_vendor and api.key_variable in assigned:  # the other lines may hold secrets for other servers
+        lines = [assigned[api.key_variable]]
+    elif len(lines) == 1 and assigned:
+        lines = [*assigned.values()]
+    key = "\n".join(lines).strip(_QUOTES).removeprefix("Bearer ")
+    for pattern, problem in _NOT_KEYS.items():
+        if re.fullmatch(pattern, key, re.DOTALL):
+            raise ValueError(problem)
+    if not _KEY.fullmatch(key):
+        raise ValueError("must hold one API key and nothing else" if key else "is empty")
+    if at_vendor and any(key.startswith(start) and name != pool.model_api for start, name in _VENDORS.items()):
+        raise ValueError(f"holds a key that is not for {pool.model_url}: name its server with --model-url")
+    return key

@@ -1,0 +1,102 @@
+"""Judge from the results of its requests whether a run can go on, and whether it may count as done.
+
+Agents cannot be trusted to report that their model failed: some call it a success, others try again for ever.
+
+A request that offers the agent's tools is *work*. The others are *helpers*: they ask for a title, a summary or the
+choice of a model. A helper's success mends nothing. Its failure counts only if the work then stops unfinished.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from mesh.agents.gateway.endings import Ending
+from mesh.agents.gateway.failures import CUT
+from mesh.agents.gateway.messages import Access, Trouble
+
+MAX_FAILURES = 5  # of the lender's server, one after the other, before the run ends
+MAX_REFUSALS = 8  # of a coding agent's work; Claude Code takes a few to learn what a server accepts
+MAX_HELPER_FAILURES = 50  # without any progress of the work
+PATIENCE_S = 30  # the run also ends if the server asks for a longer pause
+
+NOT_ASKED = Trouble(reason="the agent ended its turn without an answer from its model", of_task=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """A request under way."""
+
+    is_work: bool
+    model: str
+    failures_before: int
+
+
+class Progress:
+    """The results of one run's requests. `on_failed` is called once, when the run cannot go on."""
+
+    def __init__(self, access: Access, on_failed: Callable[[Trouble], None]) -> None:
+        self.final: Trouble | None = None  # why the run cannot go on
+        self.accepted = False  # the server has answered a request
+        self._takes_turns = access.takes_turns
+        self._uses_tools = access.preset  # the work of a program without tools is all that it asks
+        self._on_failed = on_failed
+        self._answered = False  # the last request of the work got an answer that can end a turn
+        self._of_work: Trouble | None = NOT_ASKED if access.takes_turns else None
+        self._of_helper: Trouble | None = None
+        self._failed_model = ""
+        self._failures = self._in_a_row = self._helpers_in_a_row = 0
+
+    @property
+    def trouble(self) -> Trouble | None:
+        """Why the run must not count as done if it ends now."""
+        if self.final or self._answered or self._of_helper is None:
+            return self.final or self._of_work
+        if self._of_work in (None, NOT_ASKED) or not self._of_helper.of_task:
+            return self._of_helper  # such as a summary that the work needed
+        return self._of_work
+
+    def begin(self, *, offers_tools: bool, model: str) -> Asked:
+        """A request starts."""
+        self._uses_tools |= offers_tools
+        return Asked(offers_tools or not self._uses_tools, model, self._failures)
+
+    def answered(self, asked: Asked, ending: Ending) -> None:
+        """The server has answered a request without an error."""
+        self.accepted = True
+        if self._takes_turns and asked.is_work and (ending.flaw or not ending.reason):
+            self.failed(asked, Trouble(reason=ending.flaw, of_task=True) if ending.reason else CUT)
+        elif asked.is_work:
+            self._answered, self._of_helper = not ending.calls_tool, None
+            self._in_a_row = self._helpers_in_a_row = 0
+            if asked.failures_before == self._failures or asked.model != self._failed_model:
+                self._of_work = None  # else it ran beside the request that failed, and is not its retry
+
+    def failed(self, asked: Asked, trouble: Trouble) -> None:
+        """A request has no answer that the agent can use."""
+        if trouble.of_task and not self._takes_turns:  # other programs answer for their own requests
+            return
+        if not asked.is_work:
+            self._of_helper = trouble
+            self._helpers_in_a_row += 1
+            if self._helpers_in_a_row >= MAX_HELPER_FAILURES:
+                self.give_up(trouble)
+            return
+        self._in_a_row += asked.failures_before == self._failures  # requests that fail together count once
+        self._failures += 1
+        self._answered, self._of_work, self._failed_model = False, trouble, asked.model
+        if (
+            self._in_a_row >= (MAX_REFUSALS if trouble.of_task else MAX_FAILURES)
+            or trouble.retry_after_s > PATIENCE_S
+        ):
+            self.give_up(trouble)
+
+    def refused(self, why: str) -> None:
+        """The gateway itself has refused a request. It cannot tell what for, so that counts as a helper."""
+        self.failed(Asked(False, "", 0), Trouble(reason=f"the lender refused a request: {why}", of_task=True))
+
+    def give_up(self, trouble: Trouble) -> None:
+        """End the run."""
+        if not self.final:
+            self.final = trouble
+            self._on_failed(trouble)
