@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from mesh.protocol.commands import Operation
 from mesh.protocol.core.context import Context
@@ -17,6 +17,10 @@ from mesh.protocol.legacy.handover import Wait
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.status import Status
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.lease import BorrowedLease
+from mesh.protocol.work.borrower.offers import Want
+from mesh.protocol.work.messages import LeaseRefusal
+from wire.ids import PeerId
 from wire.time import Instant
 
 if TYPE_CHECKING:
@@ -35,6 +39,16 @@ class Operations:
 
     def execute(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
         out.effects.extend(self._node.handle(Command(request_id=request_id, operation=operation), now))
+
+
+class User(Protocol):
+    """The methods by which `Tasks` hears of leases. Today notices call them."""
+
+    def may_begin(self, now: Instant, out: Outbox) -> None: ...
+    def granted(self, loan: BorrowedLease, want: Want, now: Instant, out: Outbox) -> None: ...
+    def declined(self, want: Want, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None: ...
+    def lost(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None: ...
+    def moved(self, loan: BorrowedLease, to: PeerId, now: Instant, out: Outbox) -> None: ...
 
 
 def may_have_agents(world: World, host: Host) -> bool:

@@ -227,7 +227,17 @@ NAMES = {
     "mesh.protocol.replication.quorum_contact": {"Fence": "QuorumContact"},
     "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
     "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
-    "mesh.protocol.work.borrower.borrowing": {"Loan": "BorrowedLease", "LoanState": "BorrowedState"},
+    "mesh.protocol.work.borrower.borrowing": {
+        "Loan": "BorrowedLease",
+        "LoanState": "BorrowedState",
+        "LOANS": "mesh.protocol.work.borrower.lease.LOANS",
+        "User": "bootstrap._earlier.User",
+        "milli": "mesh.protocol.work.borrower.offers.milli",
+        **{
+            name: f"mesh.protocol.work.borrower.requests.{name}"
+            for name in ("SILENT", "REQUEST_ENDS", "MAX_REQUESTS", "TOLD_AT_MOST")
+        },
+    },
     "mesh.protocol.work.borrower.offers": {"Offers": "ReceivedOffers"},
     "mesh.protocol.work.lender.offers": {"Offers": "OwnOffers"},
     "mesh.protocol.work.lender.roster": {"Loan": "LentLease", "LoanState": "LentState"},
@@ -307,6 +317,9 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Node.writer": _service("replication.writer.Writer"),
     },
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
+    "mesh.protocol.work.borrower.borrowing": {
+        f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")
+    },
 }
 
 

@@ -1,7 +1,7 @@
 """A package index on loopback for pip, uv and npm. It counts what is downloaded.
 
     with Index() as index:
-        index.add_wheel("greet")     # pip install --index-url {index.pypi} greet
+        index.add_wheel("greet")     # pip install -i {index.pypi} greet
         index.add_npm("wave")        # npm install --registry {index.npm} wave
         ...
         assert index.downloads == {"greet": 1, "wave": 1}

@@ -15,6 +15,10 @@ from mesh.protocol.work.borrower.deadlocks import Deadlocks
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.operations import TaskOperations
 from mesh.protocol.work.borrower.reports import Reports
+from mesh.protocol.work.borrower.requests import (
+    LeaseRequests,
+)
+from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -42,8 +46,7 @@ def work_services(context: Context, memory: Mapping[type, OnCommand], archive: T
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
     lender = parts.keys, parts.conversations, parts.destinations, runs, lending
-    status = WorkStatus(context, lending, borrowing)
-    return [files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining, status]
+    return [files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining]
 
 
 def borrower_services(
@@ -55,12 +58,16 @@ def borrower_services(
     memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
 ) -> tuple[Borrowing, *tuple[Service, ...]]:
-    """The services of the borrower."""
+    """The services of the borrower, and the status that shows its leases beside the lender's."""
     store, offers = TaskStore(context, archive), ReceivedOffers(context, direct)
-    tasks = Tasks(context, direct, lending.problem, files, store, offers)
+    requests = LeaseRequests(context, direct, offers)
+    borrowing = Borrowing(context, direct, lending.problem, offers, requests)
+    reservations = Reservations(context, offers, borrowing)
+    tasks = Tasks(context, direct, borrowing, files, store, offers)
     answers = Answers(store, tasks)
     submission = Submission(context, store, offers, tasks, answers)
     operations = TaskOperations(context, store, tasks, answers)
     reports = Reports(context, direct, files, ledger, store, tasks)
     calls = Calls(context, direct, store, submission, operations, Deadlocks(context, offers, tasks), memory)
-    return tasks.borrowing, store, tasks, reports, submission, operations, calls
+    status = WorkStatus(context, lending, offers, reservations)
+    return borrowing, requests, reservations, store, tasks, reports, submission, operations, calls, status

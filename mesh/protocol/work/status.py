@@ -8,7 +8,8 @@ from mesh.protocol.commands import Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.offers import ReceivedOffers
+from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.commands import GetAgents, GetLeases
 from mesh.protocol.work.lender.lending import Lending
 from wire.time import Instant
@@ -17,10 +18,13 @@ from wire.time import Instant
 class WorkStatus(Service):
     """Reads both sides, and changes nothing."""
 
-    def __init__(self, context: Context, lending: Lending, borrowing: Borrowing) -> None:
+    def __init__(
+        self, context: Context, lending: Lending, offers: ReceivedOffers, reservations: Reservations
+    ) -> None:
         self._context = context
         self._lending = lending
-        self._borrowing = borrowing
+        self._offers = offers
+        self._reservations = reservations
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {GetAgents: at_once(self._agents), GetLeases: at_once(self._leases)}
@@ -37,7 +41,8 @@ class WorkStatus(Service):
                 "paused": offer.paused or None,
                 "resumes_ms": offer.resumes_ms or None,
             }
-            for peer, offer in self._borrowing.offered()
+            for peer, offer in self._offers
+            if peer != self._context.me.peer
         ]
         result = {
             "agents": [{"swarm": self._context.me.name, **row} for row in self._lending.rows()],
@@ -48,4 +53,4 @@ class WorkStatus(Service):
         return Success(result=result)
 
     def _leases(self, operation: GetLeases, now: Instant, out: Outbox) -> Outcome:
-        return Success(result={"leases": self._borrowing.held(), "lent": self._lending.loans(now)})
+        return Success(result={"leases": self._reservations.rows(), "lent": self._lending.loans(now)})

@@ -263,3 +263,8 @@ def unknown_swarm(context: Context, name: str) -> Failure | None:
     names = ", ".join(sorted(member.name for member in context.chain.members()))
     message = f"no member of the federation is called {name!r}; there are: {names}"
     return Failure(kind=FailureKind.USAGE, message=message)
+
+
+def milli(cost: float | None) -> int | None:
+    """A cost as it travels."""
+    return None if cost is None else round(cost * 1000)

@@ -13,8 +13,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
-from mesh.protocol.work.borrower.borrowing import milli
-from mesh.protocol.work.borrower.offers import ReceivedOffers, unknown_swarm
+from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import want_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task

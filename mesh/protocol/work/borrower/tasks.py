@@ -12,18 +12,27 @@ back before that, the task takes up its run again. The first good result counts,
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Mapping
+
+from msgspec import Struct
 
 from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import Service
+from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.borrower.borrowing import BorrowedLease, Borrowing
+from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.lease import BorrowedLease, LeaseLost, LeaseMoved
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
 from mesh.protocol.work.borrower.queue import Group, Queue, want_of
+from mesh.protocol.work.borrower.requests import (
+    AgentsMayBeFree,
+    Declined,
+    Granted,
+    OffersChanged,
+)
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, TASKS, Attempt, Effect, Task, task_of
 from mesh.protocol.work.borrower.waiters import Waiters
@@ -56,7 +65,7 @@ class Tasks(Service):
         self,
         context: Context,
         direct: Direct,
-        own_problem: Callable[[str], str],
+        borrowing: Borrowing,
         files: Files,
         store: TaskStore,
         offers: ReceivedOffers,
@@ -66,7 +75,7 @@ class Tasks(Service):
         self._files = files
         self._store = store
         self._offers = offers
-        self.borrowing = Borrowing(context, direct, own_problem, offers, self)
+        self.borrowing = borrowing
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
         self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
@@ -145,7 +154,7 @@ class Tasks(Service):
 
     def may_begin(self, now: Instant, out: Outbox) -> None:
         """Find agents for the tasks that wait, the most urgent first."""
-        asked = self.borrowing.asked_for()
+        asked = self.borrowing.requests.asked_for()
         for group in self.queue.groups():
             while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
                 want = group.want._replace(name=task.id)
@@ -155,7 +164,7 @@ class Tasks(Service):
                     asked.add(task.id)
                 else:
                     self._explain(group, now, out)
-                    self.borrowing.wait(want, now, out)
+                    self.borrowing.requests.wait(want, now, out)
                     break
         self._plan_look(now)
 
@@ -176,7 +185,7 @@ class Tasks(Service):
             if group.tasks and (why := self._hopeless(group)):
                 for task in list(group.tasks):
                     self.terminate(task, TaskState.FAILED, why, now, out)
-        self.borrowing.look_again()
+        self.borrowing.requests.look_again()
         self.may_begin(now, out)
 
     def _hopeless(self, group: Group) -> str:
@@ -215,7 +224,25 @@ class Tasks(Service):
                 left = self._context.config.profile.contact_window
             self._context.timers.set(("deadline", task.id), now + max(1, left), passed)
 
-    # what `Borrowing` reports
+    # notices about leases
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {
+            OffersChanged: lambda notice, now, out: self.may_begin(now, out),
+            AgentsMayBeFree: lambda notice, now, out: self.may_begin(now, out),
+            Granted: self._on_granted,
+            Declined: self._on_declined,
+            LeaseLost: lambda notice, now, out: self.lost(notice.loan, notice.why, now, out),
+            LeaseMoved: lambda notice, now, out: self.moved(notice.loan, notice.to, now, out),
+        }
+
+    def _on_granted(self, notice: Granted, now: Instant, out: Outbox) -> None:
+        for loan in notice.loans if notice.request.for_task else ():
+            self.granted(loan, notice.request.want, now, out)
+
+    def _on_declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
+        if notice.request.for_task:
+            self.declined(notice.request.want, notice.refusal, now, out)
 
     def granted(self, loan: BorrowedLease, want: Want, now: Instant, out: Outbox) -> None:
         """Run the task that the agent was asked for, or the next one that fits. Without one, give it back."""

@@ -38,7 +38,8 @@ from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.borrower.borrowing import Borrowing, Want
+from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.offers import Want
 from mesh.protocol.work.commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.parts import Parts

@@ -11,7 +11,7 @@ from mesh.protocol.core import pacing
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command, PeerDown
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.requests import LeaseRequests
 from mesh.protocol.work.commands import (
     GetLeases,
     ReleaseAgent,
@@ -133,7 +133,7 @@ def test_requests_are_bounded_and_still_fill_a_large_pool() -> None:
     town, agents = town_of({"alpha": (pool(count=100),)})
     agents.takes = 10 * SECOND
     ask(town, "alpha", batch(100))
-    assert len(town.node("alpha").services.find(Borrowing).asked_for()) < 70
+    assert len(town.node("alpha").services.find(LeaseRequests).asked_for()) < 70
     town.world.run(SECOND // 2)
     assert len(agents.runs) == 100
 

@@ -1,0 +1,94 @@
+"""A lease as its borrower sees it: its states, its runs, and the notices about its end."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from msgspec import Struct
+
+from mesh.protocol.messages import Bytes16, Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.messages import (
+    Lease,
+)
+from mesh.protocol.work.transitions import Transitions
+from wire.ids import PeerId
+from wire.time import Instant
+
+
+class BorrowedState(StrEnum):
+    """What an agent that this node has is doing."""
+
+    IDLE = "IDLE"
+    BUSY = "BUSY"
+    ENDED = "ENDED"
+
+
+LOANS = Transitions[BorrowedState](
+    TraceKind.LEASE,
+    {
+        None: (BorrowedState.IDLE,),
+        BorrowedState.IDLE: (BorrowedState.BUSY, BorrowedState.ENDED),
+        BorrowedState.BUSY: (BorrowedState.IDLE, BorrowedState.ENDED),
+    },
+)
+
+
+class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
+    """A lease that `zenmesh request` got; the body of a LEASE record. With `ends_ms` 0 it is over."""
+
+    lease: Lease
+    lender: str
+    type: str
+    ends_ms: Natural
+    decision: Bytes16 | None = None  # the queens gave it to this swarm
+
+
+@dataclass(slots=True, eq=False)
+class BorrowedLease:
+    """An agent that this node has. `run`: what it works on."""
+
+    lease: Lease
+    lender: PeerId
+    type: str
+    granted: Instant
+    renewed: Instant  # when the last renewal that was answered was sent
+    asked: Instant  # when the last one was sent
+    run: str = ""
+    held: HeldLease | None = None  # it was asked for by name, and is kept when idle
+    adopted: bool = False  # after a restart or a move: its terms are not known
+    in_series: bool = False  # it was requested right after another task had ended
+    state: BorrowedState | None = None
+    ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender
+    returnable: set[str] = field(default_factory=set)  # runs that were ahead: the lender may give them back
+    spent: bool = False  # it gets no more tasks
+
+    @property
+    def runs(self) -> list[str]:
+        return [self.run, *self.ahead] if self.run else []
+
+    def drop(self, run: str) -> None:
+        self.returnable.discard(run)
+        if run == self.run:
+            self.run = self.ahead.pop(0) if self.ahead else ""
+        else:
+            self.ahead.remove(run)
+
+    def step(self, state: BorrowedState, out: Outbox, **fields: str) -> None:
+        self.state = LOANS.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)
+
+
+class LeaseLost(Struct, frozen=True):
+    """Notice: the agent is gone, with the runs that it had."""
+
+    loan: BorrowedLease
+    why: str
+
+
+class LeaseMoved(Struct, frozen=True):
+    """Notice: the lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
+
+    loan: BorrowedLease
+    to: PeerId

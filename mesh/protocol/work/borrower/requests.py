@@ -1,0 +1,218 @@
+"""Requests for leases: whom this node asks, and which answers it awaits.
+
+This node's own agents are lent to it by the same messages as all others (`mesh.protocol.core.direct`), and go first.
+Else two lenders that have a free agent are drawn, and the better of them is asked; one that is silent for 50 ms is
+not the only one asked. While all agents of a type are busy, lenders that refused say so as soon as one is free.
+
+Each request ends with one notice, `Granted` or `Declined`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from consensus.governance.proposals import ProposalId
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.work.borrower.lease import BorrowedLease
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
+from mesh.protocol.work.borrower.task import YEAR_S
+from mesh.protocol.work.messages import (
+    AgentOffers,
+    LeaseGrant,
+    LeaseRefusal,
+    LeaseRequest,
+)
+from mesh.protocol.work.senders import Sender, guarded
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MessageType
+
+SILENT = seconds(0.05)
+REQUEST_ENDS = seconds(5)
+MAX_REQUESTS = 64  # without an answer: a lender may claim any number of free agents
+TOLD_AT_MOST = 4  # lenders are told that we wait
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A LEASE_REQUEST that was sent."""
+
+    peer: PeerId
+    want: Want
+    sent: Instant
+    count: int = 1
+    command: int | None = None  # the request id of the `zenmesh request` that it serves
+    decision: ProposalId | None = None  # the queens gave these agents to this swarm
+
+    @property
+    def for_task(self) -> bool:
+        return self.command is None and self.decision is None
+
+
+class Granted(Struct, frozen=True):
+    """Notice: a lender gave these agents. The service that asked uses, holds or releases each of them at once."""
+
+    request: Request
+    loans: list[BorrowedLease]
+
+
+class Declined(Struct, frozen=True):
+    """Notice: a lender refused, or did not answer."""
+
+    request: Request
+    why: str
+    refusal: LeaseRefusal | None = None
+
+
+class OffersChanged(Struct, frozen=True):
+    """Notice: a lender sent new offers."""
+
+
+class AgentsMayBeFree(Struct, frozen=True):
+    """Notice: waiting tasks may get an agent now, although no offer changed."""
+
+
+class LeaseRequests(Service):
+    """Hears offers, and asks lenders. `Borrowing` takes their grants."""
+
+    def __init__(self, context: Context, direct: Direct, offers: ReceivedOffers) -> None:
+        self._context = context
+        self._direct = direct
+        self._offers = offers
+        self._requests: dict[bytes, Request] = {}  # by correlation id
+        self._waits_at: dict[tuple[PeerId, str, str], int] = {}  # by type and conversation: the priority it was told
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {
+            MessageType.AGENT_OFFERS: Heard(AgentOffers, self._on_offers),
+            MessageType.LEASE_REFUSAL: Heard(LeaseRefusal, self._on_refusal),
+        }
+        return self._direct.table(guarded(self._context, heard, {Sender.ASKED: self.was_asked}))
+
+    def was_asked(self, peer: PeerId, answer: LeaseGrant | LeaseRefusal) -> bool:
+        return answer.correlation in self._requests and self._requests[answer.correlation].peer == peer
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._offers.unlinked(link.peer)
+        self._forget_waits(link.peer)
+        for correlation in [key for key, request in self._requests.items() if request.peer == link.peer]:
+            self._give_up(correlation, "the link to it broke", out)
+
+    def _on_offers(self, peer: PeerId, message: AgentOffers, now: Instant, out: Outbox) -> None:
+        self._offers.update(peer, message.offers)
+        self._forget_waits(peer)
+        out.notify(OffersChanged())
+
+    # for tasks
+
+    def ask(self, want: Want, now: Instant, out: Outbox) -> bool:
+        """Ask a lender that has a free agent. Return False if none has."""
+        refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
+        peer = (
+            None
+            if want.lease is not None or refused or len(self._requests) >= MAX_REQUESTS
+            else self._offers.choose(want)
+        )
+        if peer is None:
+            return False
+        correlation = self._request_one(peer, want, now, out)
+
+        def silent(then: Instant, outbox: Outbox) -> None:
+            if (second := self._offers.choose(want, without=peer)) is not None:
+                self._request_one(second, want, then, outbox)
+
+        if peer != self._context.me.peer:
+            self._context.timers.set(("silent", correlation), now + SILENT, silent)
+        return True
+
+    def wait(self, want: Want, now: Instant, out: Outbox) -> None:
+        """No agent seems free. Ask some lenders all the same: they send offers as soon as one is."""
+        lenders = [PeerId(want.keeper)] if want.keeper else list(self._offers.candidates(want))[:TOLD_AT_MOST]
+        for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
+            if self._tell_priority(peer, want):
+                self._request_one(peer, want, now, out)
+
+    def _tell_priority(self, peer: PeerId, want: Want) -> bool:
+        """Note that the lender knows that we wait. Return True if that is news, or more urgent than before."""
+        told = self._waits_at.get((peer, want.type, want.conversation), -1)
+        self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
+        return want.priority > told
+
+    def _forget_waits(self, peer: PeerId) -> None:
+        self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
+
+    def look_again(self) -> None:
+        """Forget who knows that we wait: a message may have been lost."""
+        self._waits_at.clear()
+
+    def asked_for(self) -> set[str]:
+        """The names of the wants whose request has no answer yet."""
+        return {request.want.name for request in self._requests.values()}
+
+    def asks_by(self, decision: ProposalId) -> bool:
+        """Return True if a request for the agents of this decision has no answer yet."""
+        return any(request.decision == decision for request in self._requests.values())
+
+    # from a request to its answer
+
+    def _request_one(self, peer: PeerId, want: Want, now: Instant, out: Outbox) -> bytes:
+        offer = self._offers.of(peer, want.type)
+        duration_s = YEAR_S if offer is None else max(1, min(YEAR_S, offer.max_duration_s))
+        return self.send(Request(peer, want, now), duration_s, now, out)
+
+    def send(self, request: Request, duration_s: int, now: Instant, out: Outbox) -> bytes:
+        """Send a request, and return its correlation id."""
+        correlation, want = self._context.rng.bytes(16), request.want
+        self._requests[correlation] = request
+        self._offers.adjust(request.peer, want.type, -request.count)
+        message = LeaseRequest(
+            correlation=correlation,
+            type=want.type,
+            count=request.count,
+            duration_s=duration_s,
+            budget_milli=want.budget_milli,
+            decision=request.decision,
+            priority=want.priority,
+            conversation=want.conversation,
+        )
+        self._direct.send(request.peer, MessageType.LEASE_REQUEST, message, now, out)
+
+        def unanswered(then: Instant, outbox: Outbox) -> None:
+            self._give_up(correlation, "it did not answer", outbox)
+
+        self._context.timers.set(("request", correlation), now + REQUEST_ENDS, unanswered)
+        return correlation
+
+    def _answered(self, correlation: bytes) -> Request:
+        self._context.timers.cancel(("request", correlation))
+        self._context.timers.cancel(("silent", correlation))
+        return self._requests.pop(correlation)
+
+    def _give_up(self, correlation: bytes, why: str, out: Outbox) -> None:
+        out.notify(Declined(self._answered(correlation), why))
+
+    def _on_refusal(self, peer: PeerId, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
+        request = self._answered(refusal.correlation)
+        self._tell_priority(peer, request.want)
+        if not (refusal.moved_to or refusal.gone) or not request.want.conversation:
+            self._offers.refused(peer, request.want.type, "" if refusal.busy else refusal.reason)
+        out.notify(Declined(request, refusal.reason, refusal))
+
+    def granted(self, grant: LeaseGrant) -> Request:
+        """Close the request that this grant answers, and return it."""
+        request = self._answered(grant.correlation)
+        if request.want.conversation:  # its next turn may ask at once
+            self._waits_at.pop((request.peer, request.want.type, request.want.conversation), None)
+        return request
+
+    @property
+    def were_at_limit(self) -> bool:
+        """True if the last answer made room for a request that `ask` may have held back."""
+        return len(self._requests) >= MAX_REQUESTS - 1

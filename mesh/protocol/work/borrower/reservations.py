@@ -1,0 +1,179 @@
+"""Agents that this node holds without a task: after `zenmesh request`, or because the queens allocated them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+
+from consensus.governance.actions import AllocateAgents, read_directive
+from consensus.governance.proposals import ProposalId
+from consensus.governance.standing import directive_table
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.lease import BorrowedLease, LeaseLost
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, milli
+from mesh.protocol.work.borrower.requests import (
+    AgentsMayBeFree,
+    Declined,
+    Granted,
+    OffersChanged,
+    Request,
+)
+from mesh.protocol.work.borrower.task import task_of
+from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant
+
+
+@dataclass(slots=True)
+class _Order:
+    """`zenmesh request`, until it is answered."""
+
+    request_id: int
+    operation: RequestAgents
+    asked: list[PeerId] = field(default_factory=list)
+    got: list[BorrowedLease] = field(default_factory=list)
+    refusals: list[str] = field(default_factory=list)
+
+    @property
+    def want(self) -> Want:
+        wanted = self.operation
+        return Want("", wanted.type, milli(wanted.budget), wanted.swarm)
+
+
+class Reservations(Service):
+    """Asks for such agents, and has `Borrowing` hold them."""
+
+    def __init__(self, context: Context, offers: ReceivedOffers, borrowing: Borrowing) -> None:
+        self._context = context
+        self._offers = offers
+        self._borrowing = borrowing
+        self._requests = borrowing.requests
+        self._orders: dict[int, _Order] = {}  # by request id, while a lender is asked
+        self._followed = directive_table()  # what was decided when it was looked at last
+        self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # to this swarm, and until when
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {RequestAgents: self._request_agents, ReleaseAgent: self._release_agent}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {
+            Granted: self._granted,
+            Declined: self._declined,
+            OffersChanged: lambda notice, now, out: self.chain_grew(now, out),
+            LeaseLost: lambda notice, now, out: self.chain_grew(now, out),  # the queens may have allocated it
+        }
+
+    def _granted(self, notice: Granted, now: Instant, out: Outbox) -> None:
+        request = notice.request
+        if request.for_task:
+            return
+        for loan in notice.loans:
+            self._borrowing.hold(loan, now, out, request.decision)
+        if request.command is None:
+            out.notify(AgentsMayBeFree())
+        else:
+            order = self._orders.pop(request.command)
+            order.got += notice.loans
+            self._go_on_asking(order, now, out)
+
+    def _declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
+        """An order turns to the next lender. An allocation is asked for again when its lender sends offers."""
+        if notice.request.command is not None:
+            order = self._orders.pop(notice.request.command)
+            order.refusals.append(f"{self._context.name_of_peer(notice.request.peer)}: {notice.why}")
+            self._go_on_asking(order, now, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """The queens may have given agents to this swarm: ask their owner for what is missing."""
+        context = self._context
+        directives = context.chain.standing.directives
+        for proposal in directives.since(self._followed):
+            details = read_directive(directives[proposal])
+            if isinstance(details, AllocateAgents) and details.borrower == context.me.swarm.hex():
+                self._given[proposal] = details, directives[proposal].time_ms + details.duration_ms
+        self._followed = directives
+        self._given = {
+            proposal: given
+            for proposal, given in self._given.items()
+            if proposal in directives and given[1] > context.chain.time_ms
+        }
+        for proposal, (details, ends_ms) in self._given.items():
+            lender = context.chain.member(SwarmId(bytes.fromhex(details.lender)))
+            left_ms = ends_ms - context.chain_ms(now)
+            held = sum(1 for loan in self._borrowing.held() if loan.held and loan.held.decision == proposal)
+            asked = self._requests.asks_by(proposal)
+            offered = lender is not None and self._offers.of(lender.peer, details.agent_type) is not None
+            if lender is not None and offered and left_ms >= 1000 and held < details.count and not asked:
+                request = Request(
+                    lender.peer, Want("", details.agent_type), now, details.count - held, decision=proposal
+                )
+                self._requests.send(request, left_ms // 1000, now, out)
+
+    # commands
+
+    def rows(self) -> list[dict[str, object]]:
+        """The leases that are held, for people."""
+        return [self._row(loan) for loan in self._borrowing.held()]
+
+    def _row(self, loan: BorrowedLease) -> dict[str, object]:
+        return {
+            "lease": loan.lease.id.hex(),
+            "type": loan.type,
+            "swarm": self._context.name_of_peer(loan.lender),
+            "agent": loan.lease.agent,
+            "task": task_of(loan.run) or None,
+            "cost": loan.lease.cost_milli / 1000,
+            "ends_ms": None if loan.held is None else loan.held.ends_ms,
+        }
+
+    def _request_agents(self, request_id: int, operation: RequestAgents, now: Instant, out: Outbox) -> None:
+        refusal = self._borrowing.refusal(operation.type, operation.swarm, now)
+        if refusal is not None:
+            out.reply(request_id, refusal)
+        else:
+            self._borrowing.release_spare(now, out)
+            self._go_on_asking(_Order(request_id, operation), now, out)
+
+    def _go_on_asking(self, order: _Order, now: Instant, out: Outbox) -> None:
+        """Ask the next lender for what is missing; at the end, say what there is."""
+        wanted, missing = order.operation, order.operation.count - len(order.got)
+        others = [(peer, offer) for peer, offer in self._offers.matching(order.want) if peer not in order.asked]
+        if missing > 0 and others:
+            me = self._context.me.peer
+            peer, _ = min(
+                others, key=lambda one: (one[0] != me, -one[1].free, self._offers.terms(one[0], wanted.type))
+            )
+            order.asked.append(peer)
+            self._orders[order.request_id] = order
+            self._requests.send(
+                Request(peer, order.want, now, missing, order.request_id), wanted.duration_s, now, out
+            )
+            return
+        outcome: Outcome = Success(result={"leases": [self._row(loan) for loan in order.got]})
+        if not order.got:
+            why = "; ".join(order.refusals) or self._borrowing.why_waiting(order.want)
+            message = f"no agent of type {wanted.type} could be had: {why}"
+            outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
+        out.reply(order.request_id, outcome)
+        out.notify(AgentsMayBeFree())
+
+    def _release_agent(self, request_id: int, operation: ReleaseAgent, now: Instant, out: Outbox) -> None:
+        loan = self._borrowing.find_held(operation.lease)
+        outcome: Outcome
+        if loan is None:
+            message = f"no lease {operation.lease} is held here: see `zenmesh leases`"
+            outcome = Failure(kind=FailureKind.USAGE, message=message)
+        elif loan.run:
+            task = loan.run[:8]
+            message = f"task {task} runs on it: wait for it, or `zenmesh task cancel {task}`"
+            outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
+        else:
+            outcome = Success(result=self._row(loan))
+            self._borrowing.release(loan, now, out)
+        out.reply(request_id, outcome)
