@@ -97,12 +97,34 @@ class TaskOutput(TypedDict):
     warnings: list[str]
 
 
+class Todo(TypedDict):
+    """One item of an agent's to-do list."""
+
+    text: str
+    status: Literal["pending", "in_progress", "completed"]
+
+
 class TaskEvent(TypedDict):
-    """One piece of live output."""
+    """One event of a task. Its kind says which of the optional fields it has. Skip kinds that you do not know."""
 
     seq: Annotated[int, _doc("rises, with gaps")]
     kind: str
-    text: str
+    text: Annotated[str, _doc("a line, the title of a tool call, the hunks of a diff, or details of a wait")]
+    call: NotRequired[Annotated[str, _doc("tool_start, tool_output, tool_end, diff: names the tool call")]]
+    action: NotRequired[Annotated[str, _doc("tool_start: read, edit, execute, search, …")]]
+    command: NotRequired[Annotated[str, _doc("tool_start: the shell command, or empty")]]
+    path: NotRequired[Annotated[str, _doc("tool_start, diff: the file, or empty")]]
+    output: NotRequired[Annotated[str, _doc("tool_output, tool_end: the end of the output so far")]]
+    lines: NotRequired[Annotated[int, _doc("tool_output, tool_end: how many lines the whole output has")]]
+    failed: NotRequired[Annotated[bool, _doc("tool_end: if true, `output` says why")]]
+    exit_status: NotRequired[Annotated[int | None, _doc("tool_end: of a command, if the agent tells it")]]
+    added: NotRequired[Annotated[int, _doc("diff: lines")]]
+    removed: NotRequired[Annotated[int, _doc("diff: lines")]]
+    items: NotRequired[Annotated[list[Todo], _doc("todos: the whole list")]]
+    what: NotRequired[Annotated[str, _doc("wait: setup, model, rate_limit or check")]]
+    over: NotRequired[Annotated[bool, _doc("wait: it has ended")]]
+    input_tokens: NotRequired[Annotated[int, _doc("cost: of this attempt so far")]]
+    output_tokens: NotRequired[Annotated[int, _doc("cost: of this attempt so far")]]
 
 
 class TaskEvents(TypedDict):

@@ -5,6 +5,7 @@
     node  → {"op": "task", "id": "t1", "key": "k1", "input": {…}, "dir": "…", "out": "…", "state": "…"}
     agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
     agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  the borrower sees it at once
+    agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} the same for `mesh.protocol.task_events`
     agent → {"op": "effect", "key": "mail-17"}                           may I do this once-only thing?
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
     agent → {"op": "done", "key": "mail-17"}
@@ -36,6 +37,7 @@ from mesh.agents.place import MAX_VALUE, QUIET_S, Place, is_json
 from mesh.agents.processes import READ_BYTES, Ended, Process
 from mesh.agents.run import Run
 from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, EffectDone, RunEnded, RunProgress
+from mesh.protocol.task_events import LINES, OF_AGENTS, as_line, decode, encode
 
 MAX_RESULT = 16 << 20  # bytes, where the borrower takes it as a file: it passes through the node's memory
 AROUND_RESULT = 4096  # bytes of a line beside its result
@@ -47,7 +49,7 @@ MAX_ASKED = 1000  # effects that wait for their answers
 MAX_UNREAD = 32 << 20  # bytes of the node that wait for the agent to read them
 MAX_RETRY_AFTER_S = 24 * 3600
 MAX_DEPENDENCIES = 16  # of each kind
-KINDS = ("text", "thought", "tool", "stdout", "stderr")
+KINDS = LINES  # of `output`
 
 
 class _Line(msgspec.Struct):
@@ -271,6 +273,17 @@ class Dialogue:
             text = _text(said.text).removesuffix("\n")
             self._log(said.kind if said.kind in KINDS else "text", f"{text}\n".encode())
 
+    def _on_event(self, said: _Line) -> None:
+        if self._run is None or said.task not in ("", self._run.order.task):
+            return
+        event = decode(said.kind, bytes(said.value)) if said.kind in OF_AGENTS else None
+        if event is None:
+            self._place.log.note(f"ignored: an event of kind {_text(said.kind)[:32]} is unknown or has wrong fields")
+            return
+        self._run.live.emit(event)
+        if line := as_line(*encode(event)):
+            self._place.log.write(f"{line[1]}\n".encode())
+
     def _on_progress(self, said: _Line) -> None:
         if self._run is None:
             return
@@ -353,6 +366,7 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "ready": Dialogue._on_ready,
     "progress": Dialogue._on_progress,
     "output": Dialogue._on_output,
+    "event": Dialogue._on_event,
     "effect": Dialogue._on_effect,
     "done": Dialogue._on_done,
     "result": Dialogue._on_result,

@@ -1,13 +1,24 @@
-"""The live output of one run: whole lines, safe for a terminal, in batches of bounded size."""
+"""The events of one run on their way to the node: safe for a terminal, in order, in batches of bounded size.
+
+`mesh.protocol.task_events` has their types. All code of the lender reports through `run.live`:
+
+    with run.live.waiting("setup", "npm ci"):  # the borrower sees what the run waits for, until the block ends
+        run.live.write("stdout", data)         # output, in pieces of any size
+    run.live.emit(Cost(input_tokens=9, output_tokens=1))
+
+A command with an outcome can also be shown as a tool call: emit `ToolStart`, then `ToolEnd` with the same `call`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import trio
 
 from mesh.agents.log import LINE_BYTES, plain
 from mesh.protocol.agent_io import RunOutput
+from mesh.protocol.task_events import Awaited, Event, Wait, encode
 
 BATCH_S = 0.1  # between two reports
 BATCH_LINES = 2000
@@ -24,6 +35,25 @@ class LiveOutput:
         self._lines: list[tuple[str, str]] = []
         self._chars = self._left_out = 0
         self._more = trio.Event()
+        self._batching = False  # `send` runs
+
+    def emit(self, event: Event) -> None:
+        """Take a typed event."""
+        if self._is_full():
+            self._left_out += 1
+        else:
+            self._add(*encode(event))
+        if not self._batching:
+            self._send()
+
+    @contextmanager
+    def waiting(self, what: Awaited, text: str = "") -> Iterator[None]:
+        """Tell the borrower that the run waits for `what` during this block."""
+        self.emit(Wait(what=what, text=text))
+        try:
+            yield
+        finally:
+            self.emit(Wait(what=what, text=text, over=True))
 
     def write(self, kind: str, data: bytes) -> None:
         """Take more output of one kind."""
@@ -33,26 +63,37 @@ class LiveOutput:
         elif begun:
             self._begun[kind] = begun
         for number, line in enumerate(lines):
-            if len(self._lines) >= BATCH_LINES or self._chars >= BATCH_CHARS:
+            if self._is_full():
                 self._left_out += len(lines) - number
                 break
             text = plain(line[:BATCH_CHARS])
-            self._lines += [(kind, text[at : at + LINE_BYTES]) for at in range(0, len(text) or 1, LINE_BYTES)]
-            self._chars += len(text)
-            self._more.set()
+            for start in range(0, len(text) or 1, LINE_BYTES):
+                self._add(kind, text[start : start + LINE_BYTES])
 
     async def send(self) -> None:
-        """Report lines as they come, until cancelled."""
-        while True:
-            await self._more.wait()
-            self._send()
-            await trio.sleep(BATCH_S)
+        """Report lines as they come, until cancelled. Without this, they wait for the next `emit` or `flush`."""
+        self._batching = True
+        try:
+            while True:
+                await self._more.wait()
+                self._send()
+                await trio.sleep(BATCH_S)
+        finally:
+            self._batching = False
 
     def flush(self) -> None:
         """Report all that is left, with lines that have no end."""
         for kind in list(self._begun):
             self.write(kind, b"\n")
         self._send()
+
+    def _is_full(self) -> bool:
+        return len(self._lines) >= BATCH_LINES or self._chars >= BATCH_CHARS
+
+    def _add(self, kind: str, text: str) -> None:
+        self._lines.append((kind, text))
+        self._chars += len(text)
+        self._more.set()
 
     def _send(self) -> None:
         if self._left_out:

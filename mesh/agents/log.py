@@ -9,12 +9,13 @@ import os
 import re
 from pathlib import Path
 
+from mesh.protocol.task_events import escaped as escaped
+
 FILE_BYTES = 1024 * 1024  # then it becomes `NAME.log.1`, and a new one begins
 LINE_BYTES = 4096  # a line that is longer may be cut
 TAIL_CHARS = 8 * 1024
 LAST_CHARS = 200
 
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 _STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours, and moves of the cursor
 
 
@@ -26,11 +27,6 @@ def plain(line: bytes) -> str:
 
 def _seen(line: bytes) -> str:
     return plain(line)[:LAST_CHARS].strip()
-
-
-def escaped(text: str) -> str:
-    """`text` with its control characters as `\\x1b`, but for tabs and ends of lines."""
-    return _CONTROL.sub(lambda found: found.group().encode("unicode_escape").decode(), text)
 
 
 class AgentLog:

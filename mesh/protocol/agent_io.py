@@ -221,7 +221,7 @@ class RunProgress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """Live output as (kind, line without its end). Kinds: stdout, stderr, text, thought, tool."""
+    """Events as pairs of kind and text: see `mesh.protocol.task_events`."""
 
     run: str
     lines: tuple[tuple[str, str], ...]

@@ -24,6 +24,7 @@ class Feature(StrEnum):
     DEPENDENCIES = "dependencies"  # checks what a moving agent needs
     REPORTS = "reports"  # answers REPORT_REQUEST
     RESTING_LINKS = "resting-links"  # needs no regular pings, and sends and heeds PROBE_ALARM
+    EVENTS = "events"  # takes typed events in TASK_OUTPUT, not only lines
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

@@ -8,12 +8,14 @@ import json
 import logging
 import sys
 import tempfile
+from functools import partial
 from typing import Any
 
 import acp
 
 from mesh.agents.acp.transcript import Transcript
 from mesh.agents.acp.turn import MAX_MESSAGE, Agent, TurnFailed, started, take_turn
+from mesh.protocol.task_events import LINES
 
 CHECK_S = 60.0
 
@@ -33,6 +35,13 @@ def _say(op: str, **fields: object) -> None:
     line = json.dumps({"op": op, **fields}, ensure_ascii=False)
     sys.stdout.buffer.write(line.encode(errors="replace") + b"\n")  # JavaScript may send half of a character
     sys.stdout.buffer.flush()
+
+
+def _show(task: str, kind: str, text: str) -> None:
+    if kind in LINES:
+        _say("output", task=task, kind=kind, text=text)
+    else:
+        _say("event", task=task, kind=kind, value=json.loads(text))
 
 
 async def _serve(name: str, agent: Agent) -> None:
@@ -64,7 +73,7 @@ async def _interrupt(turn: asyncio.Task[None] | None) -> bool:
 
 async def _work(agent: Agent, order: dict[str, Any]) -> None:
     task = order["id"]
-    transcript = Transcript(lambda kind, text: _say("output", task=task, kind=kind, text=text))
+    transcript = Transcript(partial(_show, task), order["dir"])
     try:
         prompt = _prompt_of(order.get("input"))
         answer = await take_turn(agent, transcript, task=task, prompt=prompt, work=order["dir"], home=order["state"])

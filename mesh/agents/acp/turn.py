@@ -37,8 +37,10 @@ UNKNOWN_OUTCOME = (
     "Your last turn was interrupted, and all processes that it had started have ended. If a tool call was under way, "
     "its outcome is unknown, whatever its result says: check the files before you repeat it."
 )
-# Without this, agents put their warnings into the answer.
-_CLIENT = schema.ClientCapabilities(session=schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities()))
+_CLIENT = schema.ClientCapabilities(
+    session=schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities()),  # else warnings are in the answer
+    field_meta={"terminal_output": True},  # the output of commands while they run, and their exit status
+)
 _UNFINISHED = {
     "max_tokens": "the model's answer reached its length limit",
     "max_turn_requests": "the agent reached its limit of model requests in one turn",

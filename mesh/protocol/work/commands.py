@@ -153,11 +153,13 @@ class TaskGetOutput(ServiceOperation):
 @operation("task/events")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskEvents(ServiceOperation):
-    """The live output of a task after the cursor `after`. Waits up to `wait_s` for a line or a change of the task."""
+    """The events of a task after the cursor `after`. Waits up to `wait_s` for an event or a change of the task.
+    Without `typed`, all events are plain lines."""
 
     task: Id
     after: Cursor = 0
     wait_s: Wait = 0
+    typed: bool = False
 
     def patience_s(self) -> float:
         return float(self.wait_s)

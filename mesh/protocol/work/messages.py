@@ -22,13 +22,14 @@ from msgspec import Meta, Struct
 
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
+from mesh.protocol.task_events import MAX_EVENT
 from wire.time import seconds
 
 MAX_VALUE = 1024 * 1024  # bytes of a task's input, and of its result
 MAX_LOG = 32 * 1024  # characters of an agent's log that come with its result
 MAX_LEASES = 1000  # agents in one request
 MAX_PERMIT = 2048  # bytes
-MAX_LINE = 8192  # characters in one line of live output; a longer line is split
+MAX_LINE = MAX_EVENT  # characters in one line of live output; a longer line is split
 MAX_LINES = 10_000  # in one TASK_OUTPUT
 MAX_AHEAD = 32  # tasks that wait on one lease
 MAX_AHEAD_INPUT = 16 * 1024  # bytes of each
@@ -273,7 +274,7 @@ class EffectAnswer(Struct, frozen=True, array_like=True):
 
 
 class OutputLine(Struct, frozen=True, array_like=True):
-    """One line of live output. Kinds: stdout, stderr, text, thought, tool."""
+    """One event of a run: see `mesh.protocol.task_events`."""
 
     kind: Annotated[str, Meta(max_length=16)]
     text: Annotated[str, Meta(max_length=MAX_LINE)]

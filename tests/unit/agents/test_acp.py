@@ -29,9 +29,9 @@ class Adapter(subprocess.Popen):
         self.stdin.flush()
         self.shown = []
         for line in map(json.loads, self.stdout):
-            if line["op"] != "output" or line["text"] == "waiting":
+            if line["op"] not in ("output", "event") or line.get("text") == "waiting":
                 return f"error: {line['message']}" if line["op"] == "error" else line.get("value")
-            self.shown.append((line["kind"], line["text"]))
+            self.shown.append((line["kind"], line.get("value", line)["text"]))
         return None
 
     def turn(self, state, prompt, task=""):
@@ -47,7 +47,7 @@ def adapter():
 def test_a_second_turn_knows_the_first_and_shows_only_its_own_lines(adapter, tmp_path):
     assert adapter.turn(tmp_path, "grüße") == "grüße"
     assert adapter.turn(tmp_path, "again") == "grüße\nagain"
-    said = [("text", "Let me look."), ("text", "One moment ?"), ("tool", "cat history")]
+    said = [("text", "Let me look."), ("text", "One moment ?"), ("tool_start", "cat history")]
     assert adapter.shown == [*said, ("text", "grüße"), ("text", "again")]
 
 

@@ -1,12 +1,14 @@
-"""The progress and the live output of a task that has not ended."""
+"""The progress and the events of a task that has not ended. A `Line` is any of `mesh.protocol.task_events`."""
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from msgspec import Struct
+from msgspec import Struct, to_builtins
 
+from mesh.protocol.task_events import KINDS, Restart, as_line, checked, decode, encode, subject
 from mesh.protocol.work.borrower.task import Line
 from mesh.protocol.work.messages import TaskOutput
 
@@ -32,30 +34,34 @@ class Live:
     note: str = ""
     fetching: list[bytes] = field(default_factory=list)  # the directories of a result that has arrived
     seq: int = 0  # of the last line
-    _lines: deque[Line] = field(default_factory=deque)
+    _lines: OrderedDict[int, Line] = field(default_factory=OrderedDict)  # by seq
+    _newest: dict[str, int] = field(default_factory=dict)  # by subject: the seq of its line
+    _dropped: int = 0  # the seq of the last line that had to make room
     _size: int = 0
     _next: dict[tuple[str, int], int] = field(default_factory=dict)
 
     def take(self, output: TaskOutput) -> None:
-        """Add the lines that are new. A lender repeats lines until they are acknowledged."""
+        """Add the lines that are new and valid. A lender repeats lines until they are acknowledged."""
         stream = output.run, output.stream
+        if self._next and stream not in self._next:
+            self._add(Line(self.seq + 1, *encode(Restart())))
         expected = self._next.pop(stream, 0)
         if output.first > expected:
             self._add(Line(self.seq + 1, NOTICE, f"[{output.first - expected} line(s) were not kept]"))
         for line in output.lines[max(0, expected - output.first) :]:
-            self._add(Line(self.seq + 1, line.kind, line.text))
+            if pair := checked(line.kind, line.text):
+                self._add(Line(self.seq + 1, *pair))
         self._next[stream] = max(expected, next_line(output))
         if len(self._next) > MAX_STREAMS:
             del self._next[next(iter(self._next))]
 
     def lines(self) -> tuple[Line, ...]:
         """The lines that are kept. A notice takes the place of the last one that was dropped."""
-        if not self._lines or self._lines[0].seq == 1:
-            return tuple(self._lines)
-        return Line(self._lines[0].seq - 1, NOTICE, "[earlier lines were not kept]"), *self._lines
+        notice = [Line(self._dropped, NOTICE, "[earlier lines were not kept]")] if self._dropped else []
+        return *notice, *self._lines.values()
 
     def saved(self, task: str, after: int) -> SavedOutput:
-        return SavedOutput(task, tuple(line for line in self._lines if line.seq > after), tuple(self._next.items()))
+        return SavedOutput(task, tuple(line for line in self.lines() if line.seq > after), tuple(self._next.items()))
 
     def restore(self, saved: SavedOutput) -> None:
         for line in saved.lines:
@@ -65,11 +71,37 @@ class Live:
             self._next = dict(saved.streams)
 
     def _add(self, line: Line) -> None:
-        self.seq = line.seq
-        self._lines.append(line)
+        if line.kind == "restart":  # the new attempt may give its calls the same names
+            self._newest.clear()
+        elif about := subject(line.kind, line.text):
+            if about in self._newest:
+                self._remove(self._newest[about])
+            self._newest[about] = line.seq
+        self.seq, self._lines[line.seq] = line.seq, line
         self._size += len(line.text) + LINE_COST
         while self._size > MAX_CHARACTERS:
-            self._size -= len(self._lines.popleft().text) + LINE_COST
+            self._dropped = next(iter(self._lines))
+            self._remove(self._dropped)
+
+    def _remove(self, seq: int) -> None:
+        line = self._lines.pop(seq)
+        self._size -= len(line.text) + LINE_COST
+        if self._newest.get(about := subject(line.kind, line.text)) == seq:
+            del self._newest[about]
+
+
+def plain_lines(lines: Iterable[Line]) -> Iterator[Line]:
+    """The events for a client that knows only lines."""
+    return (Line(line.seq, *pair) for line in lines if (pair := as_line(line.kind, line.text)))
+
+
+def event_rows(lines: Iterable[Line]) -> Iterator[dict[str, object]]:
+    """The events as `zenmesh.results.TaskEvent`."""
+    for line in lines:
+        if line.kind not in KINDS:
+            yield {"seq": line.seq, "kind": line.kind, "text": line.text}
+        elif (event := decode(line.kind, line.text)) is not None:
+            yield {"seq": line.seq, "kind": line.kind, "text": "", **to_builtins(event)}
 
 
 def next_line(output: TaskOutput) -> int:

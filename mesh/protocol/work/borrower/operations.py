@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from mesh.protocol.archive_io import ArchiveWritten, Retention, Search
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
@@ -14,6 +14,7 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
+from mesh.protocol.work.borrower.live import event_rows, plain_lines
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, Line, Task
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -109,7 +110,8 @@ class TaskOperations(Service):
 
     def _logs(self, request_id: int, operation: TaskLogs, now: Instant, out: Outbox) -> None:
         task = self._answers.whole(self._answers.find(operation.task))
-        lines = "".join(f"{line.text}\n" for line in self._lines(task) if line.kind != "stdout" or not task.ended)
+        shown = (line for line in plain_lines(self._lines(task)) if line.kind != "stdout" or not task.ended)
+        lines = "".join(f"{line.text}\n" for line in shown)
         log = (task.log or lines) if task.ended else (lines or task.log)
         self._answers.reply(request_id, {"id": task.id, "log": log}, now, out)
 
@@ -130,7 +132,7 @@ class TaskOperations(Service):
             lines = [line for line in self._lines(task) if line.seq > operation.after]
             return {
                 "id": task.id,
-                "events": [asdict(line) for line in lines],
+                "events": list(event_rows(lines if operation.typed else plain_lines(lines))),
                 "next": lines[-1].seq if lines else operation.after,
                 "ended": task.ended,
                 "task": self._answers.row(task, then, results=False),

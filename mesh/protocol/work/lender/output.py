@@ -1,7 +1,8 @@
 """Live output on its way to the borrower: numbered, bounded, and repeated until it is acknowledged.
 
 One TASK_OUTPUT for each run is in flight. Lines that come meanwhile travel together in the next one, so a talkative
-agent cannot flood the link. When the borrower falls too far behind, the oldest lines are dropped.
+agent cannot flood the link. When the borrower falls too far behind, the oldest lines are dropped. A line here is any
+event; a borrower that knows only plain lines gets those.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import as_line, subject
 from mesh.protocol.work.lender.roster import Run, run_name
 from mesh.protocol.work.messages import MAX_LINE, MAX_LINES, OutputAck, OutputLine, TaskOutput
 from wire.ids import PeerId
@@ -38,12 +40,22 @@ class _Stream:
     first: int = 0  # the number of lines[0]
     size: int = 0
     awaited: int = 0  # the acknowledgement of the message in flight; 0: there is none
+    sent: int = 0  # the number of the first line that no message has carried
+    subject: str = ""  # of the last line
 
     def append(self, line: OutputLine) -> None:
+        before, self.subject = self.subject, subject(line.kind, line.text)
+        if before and before == self.subject and self.first + len(self.lines) > max(self.sent, self.first):
+            self.size -= len(self.lines.pop().text.encode())  # a long command must not push out the agent's words
         self.lines.append(line)
         self.size += len(line.text.encode())
         while self.size > MAX_BUFFERED or len(self.lines) > MAX_LINES:
             self.drop_before(self.first + 1)
+
+    def keep_plain_lines(self) -> None:
+        pairs = filter(None, (as_line(line.kind, line.text) for line in self.lines))
+        self.lines, self.subject = deque(OutputLine(kind, text[:MAX_LINE]) for kind, text in pairs), ""
+        self.size = sum(len(line.text.encode()) for line in self.lines)
 
     def drop_before(self, number: int) -> None:
         while self.lines and self.first < number:
@@ -108,8 +120,12 @@ class LiveOutput:
 
     def _send(self, stream: _Stream, now: Instant, out: Outbox) -> None:
         self._context.timers.cancel(("output", stream.id))
+        reached = self._direct.reaches(stream.borrower)
+        if reached and not self._direct.knows(stream.borrower, Feature.EVENTS):
+            stream.keep_plain_lines()
         stream.awaited = stream.first + len(stream.lines) if stream.lines else 0
-        if stream.lines:
+        if stream.lines and reached:
+            stream.sent = stream.awaited
             message = TaskOutput(stream.run, stream.id, stream.first, tuple(stream.lines))
             if self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, message, now, out):
                 self._context.timers.set(("output", stream.id), now + AGAIN, partial(self._send, stream))

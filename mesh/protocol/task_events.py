@@ -1,0 +1,194 @@
+"""Task events: what happens in a run, as its borrower sees it.
+
+An event travels and is stored as a pair of kind and text. For a line (`LINES`), the text is the line. For the other
+kinds (`KINDS`), it is the JSON of a class below. Old nodes and old clients know only lines, and get `as_line`.
+
+A lender does not trust its agent, nor a borrower its lender: each decodes an event, and encodes it again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta
+
+MAX_EVENT = 8192  # characters of a line, or of JSON
+MAX_TODOS = 50
+
+Count = Annotated[int, Meta(ge=0, le=1 << 53)]
+Call = Annotated[str, Meta(min_length=1, max_length=64)]  # names a tool call within one attempt
+Action = Literal["read", "edit", "delete", "move", "search", "execute", "think", "fetch", "other"]
+Awaited = Literal["setup", "model", "rate_limit", "check"]
+Pair = tuple[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ToolStart:
+    """A tool call begins. `text` is its title."""
+
+    call: Call
+    text: str
+    action: Action = "other"
+    command: str = ""
+    path: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ToolOutput:
+    """The end of what a running call has printed, and how many lines it has printed in all."""
+
+    call: Call
+    output: str
+    lines: Count = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ToolEnd:
+    """A tool call has ended. `text` is its title. If it failed, `output` says why."""
+
+    call: Call
+    text: str
+    failed: bool = False
+    exit_status: Annotated[int, Meta(ge=-255, le=255)] | None = None
+    output: str = ""
+    lines: Count = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Diff:
+    """A tool call has changed a file. `text` is the beginning of the hunks; the counts are of all."""
+
+    call: Call
+    path: str
+    text: str
+    added: Count = 0
+    removed: Count = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Todo:
+    """One item of a to-do list."""
+
+    text: str
+    status: Literal["pending", "in_progress", "completed"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Todos:
+    """The agent's whole to-do list."""
+
+    items: Annotated[tuple[Todo, ...], Meta(max_length=MAX_TODOS)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wait:
+    """The lender begins to wait for something, or the wait is `over`. `text` has details, such as a command."""
+
+    what: Awaited
+    text: str = ""
+    over: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cost:
+    """What the attempt has spent so far."""
+
+    input_tokens: Count
+    output_tokens: Count
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restart:
+    """The task goes on in another process. Calls and waits that were open will not end."""
+
+
+Event = ToolStart | ToolOutput | ToolEnd | Diff | Todos | Wait | Cost | Restart
+
+KINDS: Mapping[str, type[Event]] = {
+    "tool_start": ToolStart,
+    "tool_output": ToolOutput,
+    "tool_end": ToolEnd,
+    "diff": Diff,
+    "todos": Todos,
+    "wait": Wait,
+    "cost": Cost,
+    "restart": Restart,
+}
+LINES = ("text", "thought", "tool", "stdout", "stderr")
+OF_AGENTS = (*LINES, "tool_start", "tool_output", "tool_end", "diff", "todos")
+OF_LENDERS = (*OF_AGENTS, "wait", "cost")
+
+_NAMES = {type_: kind for kind, type_ in KINDS.items()}
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+_CUT = "…"
+
+
+def escaped(text: str) -> str:
+    """`text` with its control characters as `\\x1b`, but for tabs and ends of lines."""
+    return _CONTROL.sub(lambda found: found.group().encode("unicode_escape").decode(), text)
+
+
+def encode(event: Event) -> Pair:
+    """Return the kind and the JSON of an event. Its texts are escaped, and shortened until it fits."""
+    fields, most = msgspec.to_builtins(event), MAX_EVENT
+    while len(text := msgspec.json.encode(_fitted(fields, most)).decode()) > MAX_EVENT:
+        most = most * 3 // 4
+    return _NAMES[type(event)], text
+
+
+def decode(kind: str, text: str | bytes) -> Event | None:
+    """Return the event of a pair. None: it is a line, or not valid."""
+    try:
+        return msgspec.json.decode(text, type=KINDS[kind]) if kind in KINDS else None
+    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+        return None
+
+
+def checked(kind: str, text: str) -> Pair | None:
+    """Return a lender's pair as it may be kept. None: a lender has no such kind, or its fields are not valid."""
+    if kind not in OF_LENDERS:
+        return None
+    if kind in LINES:
+        return kind, escaped(text)[:MAX_EVENT]
+    event = decode(kind, text)
+    return None if event is None else encode(event)
+
+
+def as_line(kind: str, text: str) -> Pair | None:
+    """Return the line for a reader that knows only lines. Most kinds have none."""
+    match decode(kind, text):
+        case ToolStart(text=title):
+            return "tool", title
+        case ToolEnd(text=title, failed=True):
+            return "tool", f"failed: {title}"
+    return None if kind in KINDS else (kind, text)
+
+
+def subject(kind: str, text: str) -> str:
+    """Name the state that an event reports, or nothing. Of the events with one subject, only the newest matters."""
+    match decode(kind, text):
+        case ToolOutput(call=call) | ToolEnd(call=call):
+            return f"call {call}"
+        case Wait(what=what):
+            return f"wait {what}"
+        case Cost():
+            return "cost"
+    return ""
+
+
+def _fitted(value: Any, most: int, name: str = "") -> Any:
+    if isinstance(value, dict):
+        return {key: _fitted(one, most, key) for key, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [_fitted(one, most) for one in value]
+    if not isinstance(value, str):
+        return value
+    if name == "call":
+        return _CONTROL.sub("?", value)
+    if len(text := escaped(value)) <= most:
+        return text
+    return _CUT + text[-most:] if name == "output" else text[:most] + _CUT
