@@ -19,12 +19,13 @@ MINUTES ?= 45
 # Modules are compiled when they are first used, and each node would do that again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test interop check lint bench soak mutants clean
+.PHONY: help run test test-root interop check lint bench soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: three swarms find each other, share state, survive a crash"
 	@echo "make check    lint, types, import contract, and the fast tests with few examples"
 	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
+	@echo "make test-root  the tests that need root: network namespaces, files of other users"
 	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, old nodes"
 	@echo "make bench    every performance claim, as ratios against baselines of the same run"
 	@echo "make soak     the tests with their full counts"
@@ -60,7 +61,13 @@ test: lint
 	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
-	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder tests $(addprefix --ignore=,$(CORE) tests/interop)
+	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 \
+		tests $(addprefix --ignore=,$(CORE) tests/interop)
+
+# `make test` skips these for an ordinary user.
+test-root: $(READY)
+	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-skips -m "(root or netns) and not soak" \
+		tests --ignore=tests/interop
 
 interop: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop

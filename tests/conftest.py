@@ -59,6 +59,10 @@ def _no_soak() -> str | None:
     return None if SOAK else "only with ZENMESH_SOAK=1"
 
 
+def _no_root() -> str | None:
+    return None if os.geteuid() == 0 else "this user is not root"
+
+
 def _no_tools(*tools: str) -> str | None:
     absent = [tool for tool in tools if shutil.which(tool) is None]
     return f"not installed: {', '.join(absent)}" if absent else None
@@ -71,7 +75,10 @@ def _no_transformers() -> str | None:
 NEEDS: dict[str, Need] = {
     "soak": Need("full counts", "make soak", _no_soak),
     "history": Need("the commit before this one", "git fetch --unshallow", functools.cache(earlier.missing)),
-    "netns": Need("network namespaces", "run as root; on Debian: apt install iproute2 nftables", netns.missing),
+    "root": Need("the rights of root", "make test-root, as root", _no_root),
+    "netns": Need(
+        "network namespaces", "make test-root, as root; on Debian: apt install iproute2 nftables", netns.missing
+    ),
     "node": Need("Node.js and npm", "on Debian: apt install nodejs npm", functools.partial(_no_tools, "node", "npm")),
     "chromium": Need("Chromium", "on Debian: apt install chromium", functools.partial(_no_tools, "chromium")),
     "java": Need("Java", "on Debian: apt install default-jre-headless", functools.partial(_no_tools, "java")),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import random
-import shutil
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +15,7 @@ import pytest
 
 import zenmesh
 from benchmarks.lending import ECHO
+from tests.support.archives import extract
 from tests.support.processes import Federation, Home
 
 pytestmark = pytest.mark.processes
@@ -58,7 +58,7 @@ def test_every_result_of_a_batch_is_there_once_after_kills(tmp_path: Path, kills
 
 def test_a_home_from_before_the_archive_opens_with_all_its_tasks(tmp_path: Path) -> None:
     expected = json.loads((EARLIER / "tasks.json").read_text())
-    shutil.unpack_archive(EARLIER / "home.tar.gz", tmp_path, filter="data")
+    extract(EARLIER / "home.tar.gz", tmp_path)
     with Federation(tmp_path) as federation:
         home = federation.home("alpha")
         for directory in (home.directory, home.directory / "keys"):

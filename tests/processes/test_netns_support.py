@@ -11,10 +11,7 @@ from bootstrap.live.lans import Lans
 from bootstrap.live.ways import Way
 from tests.support.processes import patiently
 
-pytestmark = [
-    pytest.mark.netns,
-    pytest.mark.skipif(netns.missing() is not None, reason=netns.missing() or ""),
-]
+pytestmark = pytest.mark.netns
 
 PATIENCE_S = 20.0
 _CONNECT = """

@@ -13,10 +13,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from tests.support.archives import extract
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMIT = "HEAD~1"
@@ -77,8 +78,7 @@ def unpack(directory: Path, commit: str, *paths: str) -> Path:
     """Write the files of a commit, or only `paths`, below `directory`. Return their root."""
     archive, source = directory / "source.tar", directory / "source"
     subprocess.run(["git", "archive", "--output", str(archive), commit, *paths], cwd=ROOT, check=True)
-    with tarfile.open(archive) as files:
-        files.extractall(source, filter="data")
+    extract(archive, source)
     return source
 
 

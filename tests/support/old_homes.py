@@ -26,6 +26,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from tests.support.archives import extract
 from tests.support.processes import Federation, Home, agree
 
 COMMIT = "9f93632"
@@ -47,8 +48,7 @@ _NOT_KEPT = ("lock", "control.sock")
 
 def unpack(directory: Path, *, days: int = 1) -> list[Home]:
     """The homes below `directory`, none of them running; their nodes' clocks show so many days after."""
-    with tarfile.open(_ARCHIVE) as archive:
-        archive.extractall(directory, filter="fully_trusted")  # with the modes of the keys
+    extract(_ARCHIVE, directory)
     path = _clock(directory / "clock", _BEGAN_S + days * _DAY_S)
     launch = functools.partial(subprocess.Popen, env={**os.environ, "PYTHONPATH": path})
     return [Home(directory / name, name, launch) for name in NAMES]

@@ -16,7 +16,6 @@ from tests.support.homes import KEYS, SETTINGS, make_home
 from wire.keys import SigningKey
 
 USER = 4321  # nobody has this number
-only_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
 
 def owners(*places: Path) -> set[int]:
@@ -33,7 +32,7 @@ def theirs(tmp_path: Path) -> Path:
     return place
 
 
-@only_root
+@pytest.mark.root
 def test_what_root_makes_in_a_home_belongs_to_its_user(theirs: Path, tmp_path: Path) -> None:
     home = Home.create(theirs / "alpha", SETTINGS, KEYS)
     assert owners(home.path) == {USER}
@@ -73,7 +72,7 @@ def test_a_home_may_be_moved_from_below_its_process(tmp_path: Path) -> None:
     assert not home.path.exists()
 
 
-@only_root
+@pytest.mark.root
 def test_a_home_that_root_restores_or_copies_belongs_to_its_user(theirs: Path, tmp_path: Path) -> None:
     home = make_home(tmp_path / "alpha")
     assert owners(home.path) == {0}
