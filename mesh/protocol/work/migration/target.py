@@ -3,9 +3,10 @@
     reserved ──the last copy is on disk──► staged ──HANDOFF──► ours, started from that copy ──► its run has ended
         └─── the link breaks, or ABORT ───────┴──► it does not come
 
-A place is reserved first. A staged agent waits for the word of its source, and asks for it: this node starts it after
-HANDOFF alone, and that is durable before the source may forget the agent. When HANDOFF comes late, the borrower may
-have given the agent up and begun its task anew, so it has to ask for the agent first.
+A place is reserved first. Until HANDOFF this node asks the source now and then whether the move goes on, since an
+ABORT may be lost with a link. It starts the agent after HANDOFF alone, and that is durable before the source may
+forget the agent. When HANDOFF comes late, the borrower may have given the agent up and begun its task anew, so it has
+to ask for the agent first.
 
 Only the borrower can have an agent work for it. Its permit says so in advance. A run without one (its borrower or an
 earlier lender is too old) starts only when the borrower asks for it here.
@@ -55,6 +56,8 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
+
+NO_COPY = bytes(32)  # the root in a MOVE_COPIED that only asks whether the move goes on
 
 
 class Stage(StrEnum):
@@ -176,7 +179,7 @@ class Arrivals(Service):
                 self._ask_later(arrival, now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask what became of agents that are staged here: the answer is HANDOFF, or that they do not come."""
+        """Ask what became of the agents that this source announced."""
         for arrival in self._arrivals.values():
             if arrival.source == link.peer:
                 self._ask(arrival, now, out)
@@ -233,6 +236,7 @@ class Arrivals(Service):
         arrival = self._arrivals[request.move] = Arrival(peer, request)
         self._enter(arrival, Stage.RESERVED, out)
         self._expect(arrival, now)
+        self._ask_later(arrival, now)
         if not request.idle_s:
             self._lending.reserve(agent, request.lease, arrival.borrower, now, out)
         if request.dependencies:
@@ -349,8 +353,9 @@ class Arrivals(Service):
         self._direct.send(arrival.source, MessageType.MOVE_COPIED, MoveCopied(copy.move, copy.root, error), now, out)
 
     def _ask(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        if arrival.stage is Stage.STAGED:
-            copied = MoveCopied(move=arrival.request.move, root=arrival.root)
+        """The source answers with ABORT if the move is over."""
+        if not arrival.ours:
+            copied = MoveCopied(arrival.request.move, arrival.root if arrival.stage is Stage.STAGED else NO_COPY)
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)
 
     def _ask_later(self, arrival: Arrival, now: Instant) -> None:

@@ -22,7 +22,7 @@ from mesh.protocol.work.commands import (
     TaskShow,
     TaskWait,
 )
-from mesh.protocol.work.migration.source import Moves, Step
+from mesh.protocol.work.migration.source import PATIENCE, Moves, Step
 from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.transfers import Transfers
 from tests.support.lenders import start_at
@@ -130,6 +130,28 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
     town, _, task = busy_town("beta", "gamma", "delta")
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     assert town[str(finished(town, task)["swarm"])].peer == asked[1]
+
+
+def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The link stays up, and the source has nothing more to say."""
+    town, _, task = busy_town()
+    move = ask(town, "beta", MoveAgent(agent="indexer-1"))
+    with monkeypatch.context() as patch:
+        patch.setattr(Direct, "send", lambda *_: True)
+        ask(town, "beta", CancelMove(move=move["id"]))
+    assert finished(town, task)["swarm"] == "beta"
+    arrivals = town.node("gamma").services.find(Arrivals)
+    assert list(arrivals.under_way())
+    town.world.run(PATIENCE)
+    assert not list(arrivals.under_way())
+    assert submit(town, swarm="gamma", wait_s=30)["state"] == "DONE"
+
+
+def test_a_slow_move_outlives_the_questions_of_its_destination(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.work.migration.target.PATIENCE", SECOND // 1000)
+    town, _, task = busy_town()
+    assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    assert finished(town, task)["swarm"] == "gamma"
 
 
 def step_of(town: Town) -> Step | None:
