@@ -104,10 +104,12 @@ class LinesAgent:
             failure = place.setup.obstacle() or await self._one_life()
             if failure:
                 place.log.note(failure)
+            # A task may have ended the process, and must not keep the agent from the next one.
+            proved = self._was_ready() and (self.run is not None or trio.current_time() - began > PROVED_S)
             if self.run is not None:
                 await self._settle(self.run, failure)
             if failure:
-                pause = backoff.pause(proved=self._was_ready() and trio.current_time() - began > PROVED_S)
+                pause = backoff.pause(proved=proved)
                 LOGGER.warning("agent %s: %s; it is started again in %.1f s", place.name, failure, pause)
                 place.report(AgentGone(agent=place.name, reason=failure))
             await in_thread(place.workspace.reset if self.run is None else place.workspace.mend)

@@ -130,7 +130,7 @@ class RayAgent:
                 await self._use_actor()
             except* (OSError, RemoteError) as group:
                 self._failure = str(first_error(group))
-            proved = self.started and trio.current_time() - began > PROVED_S
+            proved = self.started and (self.run is not None or trio.current_time() - began > PROVED_S)
             await self._after_actor()
             if self._failure:
                 await place.pause(backoff.pause(proved=proved))

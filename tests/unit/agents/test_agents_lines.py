@@ -127,6 +127,18 @@ for line in heard():
         assert (await desk.work("test-1", "live")).value == b"1"
 
 
+async def test_tasks_that_end_an_agent_cause_no_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.agents.place.Backoff.FIRST_S", 3600.0)
+    code = """
+for line in heard():
+    if line["op"] == "task": say("result", task=line["id"], value=len(line["input"]))
+"""
+    async with working(tmp_path, speaker(code)) as desk:
+        for _ in range(3):
+            assert (await desk.work("test-1", None)).lost
+        assert await desk.result("test-1", "good") == 4
+
+
 async def test_an_agent_says_why_it_failed_and_goes_on(tmp_path: Path) -> None:
     code = """
 for line in heard():

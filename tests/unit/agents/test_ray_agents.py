@@ -153,6 +153,17 @@ async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_pat
         assert len(desk.actors) == 2
 
 
+async def test_tasks_that_end_their_worker_cause_no_pause(on_workers, monkeypatch):
+    monkeypatch.setattr(agent.Backoff, "FIRST_S", 3600.0)
+    async with on_workers(speaker(WAITER)) as desk:
+        for _ in range(2):
+            run = await desk.start("test-1")
+            await desk.heard(RunProgress, run=run)
+            desk.actors[-1][1].cancel()
+            assert (await desk.ended(run)).lost
+        await desk.heard(AgentReady)
+
+
 @pytest.mark.parametrize(("order", "ends"), [(DropRun, []), (ThawRun, [True])])
 async def test_a_frozen_run_can_move_on_after_its_worker_is_lost(on_workers, order, ends):
     async with on_workers(speaker(WAITER)) as desk:

@@ -2,10 +2,12 @@
 
 A lender that fails three tasks in a row is passed over while another lender finishes its tasks. After a pause it gets
 tasks again, and each further failure doubles the pause. Where tasks fail everywhere, nobody is passed over.
+A task counts once against a lender, and against none if it also fails at a lender that works well.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -90,6 +92,19 @@ class ReceivedOffers:
 
     def succeeded(self, peer: PeerId, type_: str) -> None:
         self._records[peer, type_] = _Record()
+
+    def attempt_failed(self, task: Task, peer: PeerId, now: Instant) -> None:
+        """Blame the lender, unless the fault is likely the task's. The task lists the attempt as failed already."""
+        failed_at = Counter(PeerId(attempt.lender) for attempt in task.attempts if attempt.failed)
+        if failed_at.pop(peer, 0) > 1:
+            return
+        record = self._records.get((peer, task.type))
+        if not failed_at or record is None or record.failures:
+            self.failed(peer, task.type, now)
+            return
+        for other in filter(None, (self._records.get((lender, task.type)) for lender in failed_at)):
+            other.failures = max(0, other.failures - 1)
+            other.suspect &= other.failures >= FAILURES
 
     def failed(self, peer: PeerId, type_: str, now: Instant) -> None:
         record = self._records.setdefault((peer, type_), _Record())

@@ -56,7 +56,14 @@ class Queue:
 
     def groups(self) -> list[Group]:
         """All groups, the one with the most urgent task first."""
-        return sorted(self._groups.values(), key=lambda group: group.tasks[0].rank)
+        return sorted(self._groups.values(), key=_rank)
+
+
+def _rank(group: Group) -> tuple[int, bool, int]:
+    """A task that has just ended its agent lets the others of its priority go first: it may do that again."""
+    task = group.tasks[0]
+    urgency, number = task.rank
+    return urgency, bool(group.want.failed and task.lost), number
 
 
 def want_of(task: Task, *, picky: bool = False) -> Want:

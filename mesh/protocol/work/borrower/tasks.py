@@ -388,7 +388,7 @@ class Tasks(Service):
         elif not current:
             return
         elif not result.trouble:
-            self._offers.failed(PeerId(stay.lender), task.type, now)
+            self._offers.attempt_failed(task, PeerId(stay.lender), now)
         loan, run = self._loan_of(task), task.run
         task.log = result.log or (task.log if result.lost else "")
         if not current:

@@ -82,6 +82,34 @@ def test_tasks_that_fail_everywhere_close_no_lender() -> None:
     assert submit(town, wait_s=2)["state"] == "DONE"
 
 
+def test_one_bad_task_closes_no_lender() -> None:
+    town, agents = town_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
+    assert submit(town, swarm="beta", wait_s=5)["state"] == "DONE"
+    agents.fails = lambda run: "bad input" * (run.order.input != b"null")
+    assert submit(town, input=b"1", swarm="gamma", retries=3, wait_s=10)["attempt"] == 4
+    assert submit(town, wait_s=2)["swarm"] == "gamma"
+
+
+def test_a_lender_is_not_blamed_for_tasks_that_fail_at_a_good_one_too() -> None:
+    town, agents = town_of({"beta": (pool(cost_milli=1),), "gamma": (pool(count=3),)})
+    assert submit(town, swarm="beta", wait_s=5)["state"] == "DONE"
+    agents.fails = lambda run: "bad input" * (run.order.input != b"null")
+    bad = [submit(town, input=b"1", retries=1) for _ in range(3)]
+    assert [[row["swarm"] for row in wait(town, task)["attempts"]] for task in bad] == [["gamma", "beta"]] * 3
+    assert submit(town, swarm="beta", wait_s=5)["state"] == "DONE"
+    assert submit(town, wait_s=2)["swarm"] == "gamma"
+
+
+def test_tasks_that_end_their_agent_let_a_good_one_go_first() -> None:
+    town, agents = town_of({"beta": (pool(),)})
+    agents.takes = 5 * SECOND
+    agents.ends = lambda run: {} if run.order.input == b"null" else {"error": "it died", "lost": True}
+    for _ in range(3):
+        submit(town, input=b"1")
+    assert submit(town, wait_s=60)["state"] == "DONE"
+    assert [run.order.input for run in agents.runs[:4]] == [b"1", b"1", b"1", b"null"]
+
+
 def test_a_lenders_trouble_uses_no_retry() -> None:
     town, agents = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     agents.ends = lambda run: (
