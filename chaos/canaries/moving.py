@@ -36,7 +36,7 @@ class Eager(Rules):
 
         def start(arrival: Any, now: int) -> None:
             def take(then: int, out: Any) -> None:
-                if arrival.request.move in arrivals._arrivals and not arrival.ours:
+                if arrival.request.move in arrivals._arrivals and arrival.staged is not None and not arrival.ours:
                     staged = structs.replace(arrival.staged, epoch=arrival.request.lease.epoch + 1)
                     arrivals._take(arrival, staged, then, out)
 
