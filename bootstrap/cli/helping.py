@@ -49,6 +49,13 @@ class Command(TyperCommand):
         """All parameters."""
         return validated_late(super().get_params(ctx))
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Refuse a second --type. The parser would keep the last, and the work would go to the wrong agent."""
+        given = self.make_parser(ctx).parse_args(args=list(args))[2]
+        if sum("--type" in one.opts and not one.multiple for one in given) > 1 and not ctx.resilient_parsing:
+            ctx.fail("--type is given more than once, and takes one type")
+        return super().parse_args(ctx, args)
+
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """The rest of the line that begins with `Usage:`."""
         arguments = [_spelled(one) for one in self.get_params(ctx) if one.param_type_name == "argument"]

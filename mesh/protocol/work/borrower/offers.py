@@ -27,6 +27,7 @@ from wire.time import Instant, seconds
 FAILURES = 3  # in a row
 FIRST_PAUSE = seconds(10)
 LONGEST_PAUSE = seconds(160)
+OFFERS_WITHIN = seconds(3)  # after a link is made; a member that lends nothing sends none
 NAMED_AT_MOST = 4  # lenders in one sentence
 
 
@@ -216,7 +217,20 @@ class ReceivedOffers:
         if dear := self.matching(want._replace(budget_milli=None)):
             cheapest = min(offer.cost_milli for _, offer in dear) / 1000
             return f"the agents of type {want.type} cost more than its budget: from {cheapest:g} an hour"
-        return self._too_old(want) or f"{self._nobody(want, 'nobody in reach')} agents of type {want.type}"
+        there = f"; there are: {', '.join(offered)}" if (offered := self._types(want)) else ""
+        return self._too_old(want) or f"{self._nobody(want, 'nobody in reach')} agents of type {want.type}{there}"
+
+    def _types(self, want: Want) -> list[str]:
+        return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
+
+    def are_complete(self, now: Instant) -> bool:
+        """Return False after a start, until each member has had time to send its offers, or counts as away."""
+        context = self._context
+        if now - context.started >= context.config.profile.contact_window:
+            return True
+        others = [member.peer for member in context.chain.members() if member.peer != context.me.peer]
+        links = map(context.links.get, others)
+        return all(link and link.established and now - link.since >= OFFERS_WITHIN for link in links)
 
     def _too_old(self, want: Want) -> str:
         old = [peer for peer, _ in self.matching(want._replace(needs=(), budget_milli=None))]
@@ -226,10 +240,9 @@ class ReceivedOffers:
     def refusal(self, want: Want, now: Instant) -> Failure | None:
         """Why such a task could never run. A node that has just started cannot know that, and refuses nothing."""
         context = self._context
-        fresh = now - context.started < context.config.profile.contact_window and context.population() > 1
-        if fresh or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
+        if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
             return None
-        offered = sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
+        offered = self._types(want)
         there = f"there are: {', '.join(offered)}" if offered else "no agents are offered at all"
         named = [member.peer for member in context.chain.members() if self._is_named(want, member.peer)]
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):

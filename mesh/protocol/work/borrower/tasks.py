@@ -79,6 +79,7 @@ class Tasks(Service):
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
         self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
+        self._unchecked: list[str] = []  # tasks that were submitted before this node knew all offers
         files.keep_found("tasks", store.roots)
 
     def begin(self, now: Instant, out: Outbox) -> None:
@@ -132,6 +133,8 @@ class Tasks(Service):
         TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
         self._context.counters["tasks_submitted"] += 1
         self._store.add(task, now)
+        if not task.keeper and not self._offers.are_complete(now):
+            self._unchecked.append(task.id)
         self._enqueue(task, now)
         self._plan_deadline(task, now)
 
@@ -185,8 +188,17 @@ class Tasks(Service):
             if group.tasks and (why := self._hopeless(group)):
                 for task in list(group.tasks):
                     self.terminate(task, TaskState.FAILED, why, now, out)
+        self._check_types(now, out)
         self.borrowing.requests.look_again()
         self.may_begin(now, out)
+
+    def _check_types(self, now: Instant, out: Outbox) -> None:
+        """Fail the tasks that would have been refused a little later. A node without links cannot tell."""
+        if self._unchecked and self._context.links.established and self._offers.are_complete(now):
+            unchecked, self._unchecked = self._unchecked, []
+            for task in filter(None, map(self._store.active, unchecked)):
+                if not task.attempts and (refusal := self._offers.refusal(want_of(task), now)):
+                    self.terminate(task, TaskState.FAILED, refusal.message, now, out)
 
     def _hopeless(self, group: Group) -> str:
         context, task = self._context, group.tasks[0]

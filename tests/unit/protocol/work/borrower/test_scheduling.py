@@ -301,3 +301,22 @@ def test_the_key_that_a_client_draws_is_the_id_and_can_be_repeated() -> None:
     assert submit(town, key="0" * 32, wait_s=5)["id"] != "0" * 32
     agents.fails = lambda run: "no paper"
     assert [submit(town, key=failing, wait_s=5)["id"] == failing for _ in range(2)] == [True, False]
+
+
+def test_a_mistyped_type_is_told_soon_after_a_start() -> None:
+    town, _ = town_of({"beta": (pool(),)})
+    restart(town)
+    right, wrong = submit(town), submit(town, type="indxer")
+    assert wait(town, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; there are: indexer"
+    assert wait(town, right)["state"] == "DONE"
+
+
+def test_a_node_that_starts_without_a_network_keeps_its_new_tasks() -> None:
+    town, _ = town_of({"beta": (pool(),)})
+    for name in ("beta", "gamma"):
+        town.world.crash(town[name])
+    restart(town)
+    task = submit(town)
+    town.world.run(60 * SECOND)
+    town.world.start(town["beta"])
+    assert wait(town, task)["state"] == "DONE"
