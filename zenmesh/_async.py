@@ -99,6 +99,7 @@ class AsyncTask(_Wrapper[Task]):
     refresh = _call(Task.refresh)
     wait = _call(Task.wait)
     events = _iterate(Task.events)
+    typed_events = _iterate(Task.typed_events)
     result = _call(Task.result)
     output = _call(Task.output)
     iter_output = _iterate(Task.iter_output)

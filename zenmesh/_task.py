@@ -16,7 +16,7 @@ from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError
 
 if TYPE_CHECKING:
     from zenmesh.files import Change
-    from zenmesh.results import TaskInfo
+    from zenmesh.results import TaskEvent, TaskInfo
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
 
@@ -69,15 +69,43 @@ class Task:
     def events(
         self, timeout: float | None = None, *, after: int = 0, on_change: Callable[[TaskInfo], None] | None = None
     ) -> Generator[Event]:
-        """Yield the live output after the event `after`, until the task has ended. Raises WaitTimeout."""
-        cursor = {"task": self.id, "after": after}
-        for page in self._session.poll("task/events", lambda: cursor, self._deadline(timeout)):
+        """Yield the live output as lines, after the event `after`, until the task has ended. Raises WaitTimeout."""
+        for event in self._events({}, after, self._deadline(timeout), on_change):
+            yield Event(event["seq"], event["kind"], event["text"])
+
+    def typed_events(
+        self,
+        timeout: float | None = None,
+        *,
+        after: int = 0,
+        follow: bool = True,
+        on_change: Callable[[TaskInfo], None] | None = None,
+    ) -> Generator[TaskEvent]:
+        """As `events`, with all kinds: tool calls, diffs, to-do lists, waits and the cost.
+
+        Without `follow`, yield only the events that have come so far. An older node has only lines.
+        """
+        fields: dict[str, object] = {"typed": True}
+        try:
+            first = self._session.retry("task/events", {"task": self.id, "after": after, **fields})
+        except UsageError:  # an older node does not know the field; any other cause comes again
+            first, fields = self._session.retry("task/events", {"task": self.id, "after": after}), {}
+        if on_change:
+            on_change(first["task"])
+        yield from first["events"]
+        if follow:
+            yield from self._events(fields, first["next"], self._deadline(timeout), on_change)
+
+    def _events(
+        self, fields: dict[str, object], after: int, deadline: Deadline, on_change: Callable[[TaskInfo], None] | None
+    ) -> Generator[TaskEvent]:
+        cursor = {"task": self.id, "after": after, **fields}
+        for page in self._session.poll("task/events", lambda: cursor, deadline):
             if page["task"]["state"] not in ENDED:  # the row of an ended task comes without its result here
                 self._update(page["task"])
             if on_change:
                 on_change(page["task"])
-            for event in page["events"]:
-                yield Event(event["seq"], event["kind"], event["text"])
+            yield from page["events"]
             if page["ended"]:
                 self.wait()
                 return

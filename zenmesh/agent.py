@@ -90,6 +90,10 @@ class Task:
         """Show the borrower a line now. `kind` is "text", "thought" or "tool"."""
         self._node.say("output", task=self.id, kind=kind, text=text)
 
+    def event(self, kind: str, **fields: object) -> None:
+        """Show the borrower a tool call, a diff or a to-do list. The manual's page "Events" has kinds and fields."""
+        self._node.say("event", task=self.id, kind=kind, value=fields)
+
     def check(self) -> None:
         """Raise `Interrupted` if the task must stop. Call this, or a method that does, every few seconds."""
         if self._interrupted.is_set():

@@ -17,7 +17,7 @@ from wire.text import clean
 if TYPE_CHECKING:
     from rich.console import Console
 
-__all__ = ["clean", "facts", "on_terminal", "rich_console", "say", "show_text", "table"]
+__all__ = ["clean", "facts", "harmless", "on_terminal", "rich_console", "say", "show_text", "table"]
 
 _GAP = "  "
 _WORD = 12  # a column as narrow as this is not folded
@@ -45,7 +45,12 @@ def show_text(text: str) -> None:
     """What an agent wrote, in its lines and as it is, but for what would steer the terminal. Tabs belong to tables,
     and the spaces and joiners that `clean` replaces to French, Persian and emoji."""
     for line in text.splitlines():
-        _line(line if line.isprintable() else "".join("?" if _steers(one) else one for one in line))
+        _line(harmless(line))
+
+
+def harmless(line: str) -> str:
+    """One line of `show_text`."""
+    return line if line.isprintable() else "".join("?" if _steers(one) else one for one in line)
 
 
 def facts(pairs: Mapping[str, object]) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack, redirect_stdout
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, BinaryIO
+from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 
@@ -19,11 +18,15 @@ from bootstrap.cli.memories import PIPED, parsed
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from bootstrap.cli.task_changes import apply_changes, show_changes
 from bootstrap.cli.task_options import PRIORITIES as PRIORITIES
-from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_event
+from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_events
 from mesh.protocol.commands import FailureKind
-from zenmesh import Client, Event, NotRunning, Task, TaskOptions, UsageError
+from wire.text import dump_json
+from zenmesh import NotRunning, Task, TaskOptions, UsageError
 from zenmesh._session import given
 from zenmesh._submission import text_bytes
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskEvent
 
 SILENT_S = 10.0  # before a script hears why its task waits
 PAGE = 50  # tasks of a list on a terminal
@@ -169,20 +172,22 @@ def logs(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    events: Annotated[bool, typer.Option("--events", help="Print each event as a line of JSON.")] = False,
 ) -> None:
-    """Print what the agent has written beside its answer."""
-    node = node_of(home, credentials)
-    found = node.task(task)
+    """Print what the agent has said and done: words, tool calls, diffs and to-do lists."""
+    found = node_of(home, credentials).task(task)
+    coming = found.typed_events(follow=follow_) if has_live_output(found) else iter(())
+    if events:
+        for event in coming:
+            sys.stdout.write(f"{dump_json(event)}\n")
+            sys.stdout.flush()
+        return
     if as_json:
         if follow_:
             found.wait()
         print_json({"id": found.id, "log": found.logs()})
         return
-    shown = False
-    for event in found.events() if follow_ else _events_so_far(node, found):
-        show_event(event)
-        shown = True
-    if shown:
+    if show_events(coming if follow_ else _unless_logged(list(coming), found)):
         return
     if log := found.logs():
         show_text(log)
@@ -229,12 +234,9 @@ def _show_removed(result: Result) -> None:
     say(f"removed {result['removed']:,} task{'s' * (result['removed'] != 1)}, {result['bytes']:,} bytes")
 
 
-def _events_so_far(node: Client, task: Task) -> Iterator[Event]:
-    after = 0
-    if has_live_output(task) and not task.logs():
-        while (page := node.call("task/events", {"task": task.id, "after": after}))["events"]:
-            yield from (Event(event["seq"], event["kind"], event["text"]) for event in page["events"])
-            after = page["next"]
+def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
+    """A plain program's log is better than its events: it lacks the result, and has the lender's notes."""
+    return events if any(event["kind"] in ("tool_start", "todos") for event in events) or not task.logs() else []
 
 
 def _json_input(text: str | None) -> object:
@@ -288,7 +290,7 @@ def _on_screen(result: object, last_words: str) -> bool:
         on_terminal()
         and sys.stderr.isatty()
         and isinstance(result, str)
-        and result.strip() == last_words.strip() != ""
+        and "".join(result.split()) == "".join(last_words.split()) != ""  # long lines came in parts
     )
 
 

@@ -6,11 +6,12 @@ below one directory can be sent.
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
-from bootstrap.mcp.quoting import quoted
+from bootstrap.mcp.quoting import MAX_BYTES, quoted
 from zenmesh import Client, Task, UsageError, WaitTimeout
 from zenmesh.files import origins
 
@@ -105,6 +106,20 @@ class Tools:
             report = {**_only(info, "swarm", "error", "exit_status", "output"), "log": found.logs()}
             return f"{head}\n{quoted(report, max(0, offset))}"
         return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
+
+    def task_events(self, task: str, after: int = 0) -> str:
+        """Show what a task's agent has said and done so far: words, tool calls with output, diffs, to-do lists."""
+        lines: list[str] = []
+        room, more = MAX_BYTES, ""
+        for event in self._node.task(task).typed_events(after=max(0, after), follow=False):
+            line = json.dumps({name: value for name, value in event.items() if value}, ensure_ascii=False)
+            if (room := room - len(line.encode()) - 1) < 0 and lines:
+                more = "More events have come. "
+                break
+            lines.append(line)
+            after = event["seq"]
+        shown = quoted("\n".join(lines)) if lines else "There are no new events."
+        return f"{shown}\n{more}Call again with after={after} for what follows."
 
     def task_diff(self, task: str, offset: int = 0) -> str:
         """Show what the agent changed in its copy of the repository. Your files stay as they are."""

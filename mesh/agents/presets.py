@@ -63,7 +63,7 @@ def _codex(pool: Pool) -> Environment:
         config["model"] = "$model"
     if pool.context_window:
         config["model_context_window"] = pool.context_window
-    return {"CODEX_CONFIG": json.dumps(config)}
+    return {"CODEX_CONFIG": json.dumps({**config, "tools": {"update_plan": {"enabled": True}}})}  # to-do lists
 
 
 def _gemini(pool: Pool) -> Environment:
@@ -106,6 +106,7 @@ PRESETS: Mapping[str, Preset] = {
         environment={
             "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
             "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # it would send the whole history once more
+            "CLAUDE_CODE_ENABLE_TODO_TOOLS": "1",
             "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # likewise, for a line that nobody sees
         },
         apis=("anthropic",),

@@ -30,6 +30,11 @@ from zenmesh.agent import Failed, agent
 @agent()
 def edit(task):
     task.say(f"working on {task.input}")
+    call = {"call": "1", "text": task.input}
+    task.event("tool_start", **call, command=f"run {task.input}")
+    task.event("diff", **call, path=task.input)
+    task.event("tool_end", **call, failed=True, output=task.input)
+    task.event("todos", items=[{"text": task.input, "status": "pending"}])
     task.progress(0.5, task.input)
     while task.input.startswith("stay") and not task.resumed:
         task.sleep(60)
@@ -193,7 +198,9 @@ def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: P
     scene.alice.call("shared/put", {"key": text, "value": ["<u>value", 2**63 - 1]})
     scene.bob.put(text, "<u>value")
     places = {
-        f"tasks/{done.id}": dict.fromkeys(["h1", "pre", "[role=log]", "[aria-label=Changes]", "dl"], text),
+        f"tasks/{done.id}": dict.fromkeys(
+            ["h1", "pre", ".call.failed", ".todos", "[aria-label=Changes]", "dl"], text
+        ),
         f"tasks/{failed.id}": {".notice.bad": text},
         "": {".list": text},
         "tasks": {"table": text},

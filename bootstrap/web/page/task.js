@@ -4,10 +4,10 @@ import { cancelButton } from "./actions.js";
 import { call } from "./api.js";
 import { diffCard } from "./diff.js";
 import { h } from "./dom.js";
+import { eventsCard, merged } from "./events.js";
 import { clock, duration, number, plain, pretty, shortId, shorten, title } from "./format.js";
-import { badge, card, empty, facts, heading, meter, muted, notice, tone } from "./widgets.js";
+import { badge, card, empty, facts, heading, meter, notice, tone } from "./widgets.js";
 
-const MAX_EVENTS = 1000;
 const MAX_RESULT = 100_000; // characters
 
 export async function task({ id, memo }) {
@@ -41,7 +41,7 @@ export async function task({ id, memo }) {
                         h("code", {}, `zenmesh task wait ${shortId(task.id)} --raw`),
                     ),
                 memo.changes && diffCard(task, memo.changes),
-                output(events, ended),
+                eventsCard(events, task),
             ),
             h("div.stack", {}, details(task), attempts(task)),
         ),
@@ -52,25 +52,19 @@ export async function task({ id, memo }) {
 async function follow(id, memo) {
     if (memo.live === false) return memo;
     const { events = [], after = 0 } = memo;
-    const news = await call("task/events", { task: id, after, wait_s: 0 });
+    const asked = { task: id, after, wait_s: 0 };
+    // An older node does not know `typed`; any other error comes again.
+    const news = await call("task/events", { ...asked, typed: true }).catch(() => call("task/events", asked));
     const task = news.ended ? await call("task/show", { task: id }) : news.task;
     if (news.ended && task.files && task.sent_files) {
         memo.changes = await call("task/diff", { task: id }).catch((error) => ({ problem: error.message }));
     }
     return Object.assign(memo, {
         task,
-        events: [...events, ...news.events].slice(-MAX_EVENTS),
+        events: merged(events, news.events),
         after: news.next,
         live: !news.ended,
     });
-}
-
-function output(events, ended) {
-    const lines = events.map(({ seq, kind, text }) => h("div", { key: seq, "data-kind": kind }, plain(text)));
-    const content = lines.length
-        ? h("div.terminal", { role: "log", tabindex: 0 }, h("div", {}, lines))
-        : empty(ended ? "The agent printed nothing." : "What the agent prints appears here.");
-    return card("Output", events.length === MAX_EVENTS && muted(`the last ${number(MAX_EVENTS)} lines`), content);
 }
 
 function details(task) {

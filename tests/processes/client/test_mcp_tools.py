@@ -60,9 +60,12 @@ def test_a_conversation_about_a_repository(call: Call, repo: Path) -> None:
     assert (repo / "app.py").read_text() == "x = 1\n"
 
 
-def test_a_task_on_a_reserved_agent_is_cancelled(call: Call) -> None:
+def test_a_task_on_a_reserved_agent_is_cancelled(call: Call, node: zenmesh.Client) -> None:
     lease = id_in(call("request_agents", type="shell"))
-    task = id_in(call("submit_task", type="shell", text="sleep 600", lease=lease))
+    task = id_in(call("submit_task", type="shell", text="echo begun; sleep 600", lease=lease))
+    next(node.task(task).typed_events(60))
+    assert data_in(call("task_events", task=task)) == '{"seq": 1, "kind": "stdout", "text": "begun"}'
+    assert "no new events" in call("task_events", task=task, after=1)
     assert "Call wait_task again" in call("wait_task", task=task, seconds=0)
     call("cancel_task", task=task)
     assert "is CANCELLED" in call("wait_task", task=task)

@@ -6,6 +6,7 @@ import json
 import random
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from mesh.agents import dialogue, lines, live
 from mesh.agents.place import MAX_VALUE
 from mesh.agents.trash import Trash
 from mesh.protocol.agent_io import AnswerCall, EffectAsked, EffectDone, Mode, Pool, RunCall, RunEnded, RunOutput
+from mesh.protocol.task_events import Wait, decode
 from tests.support.agents import Desk, bubblewrap, shell, speaker, working
 from zenmesh import files
 
@@ -93,6 +95,27 @@ async def test_output_is_shown_while_the_agent_works(tmp_path: Path, mode: Mode)
         (tmp_path / "agents" / "test-1" / "task" / "go").touch()
         assert (await desk.heard(RunOutput, run=run)).lines == (("stderr", "end"),)
         assert not (await desk.ended(run)).error
+
+
+def test_a_wait_is_told_at_once_and_ends_also_with_an_error() -> None:
+    reports: list[RunOutput] = []
+    output = live.LiveOutput("r", reports.append)
+    with suppress(OSError), output.waiting("setup", "npm ci"):
+        assert [decode(*report.lines[0]) for report in reports] == [Wait(what="setup", text="npm ci")]
+        raise OSError
+    assert decode(*reports[1].lines[0]) == Wait(what="setup", text="npm ci", over=True)
+
+
+async def test_an_agent_sends_its_own_events_but_not_those_of_its_lender(tmp_path: Path) -> None:
+    told = [("cost", '"input_tokens": 0, "output_tokens": 0'), ("todos", '"items": 7'), ("todos", '"items": []')]
+    lines = [f'{{"op": "event", "kind": "{kind}", "value": {{{fields}}}}}' for kind, fields in told]
+    script = """echo '{"op": "ready"}'; read start; read task; """
+    script += "".join(f"echo '{line}'; " for line in (*lines, '{"op": "error"}')) + "read drain"
+    async with working(tmp_path, Pool(type="test", command=("sh", "-c", script), mode=Mode.LINES)) as desk:
+        assert (await desk.work("test-1", 1)).log.count("is unknown or has wrong fields") == 2
+    assert [report.lines for report in desk.history if isinstance(report, RunOutput)] == [
+        (("todos", '{"items":[]}'),)
+    ]
 
 
 def test_a_flood_of_lines_is_bounded_and_counted() -> None:

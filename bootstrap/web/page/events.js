@@ -1,0 +1,92 @@
+// The events of a task: words, tool calls that fold, to-do lists, and what the lender waits for.
+
+import { h } from "./dom.js";
+import { number, plain, plural, visible } from "./format.js";
+import { card, empty, muted } from "./widgets.js";
+
+const MAX_EVENTS = 1000;
+const AWAITED = { setup: "the set-up", model: "the model", rate_limit: "a rate limit", check: "the check" };
+const MARKS = { pending: "☐", in_progress: "▸", completed: "✔" };
+const LINES = ["text", "thought", "tool", "stdout", "stderr", "notice"];
+const SIGNS = { "+": "added", "-": "removed", "@": "faint" };
+
+/** Returns the newest events, without those that a later one replaces. */
+export function merged(events, news) {
+    const subject = ({ kind, call, what }) => ["tool_output", "wait", "cost"].includes(kind) && kind + (call ?? what);
+    const renewed = new Set(news.map(subject).filter(Boolean));
+    return [...events.filter((event) => !renewed.has(subject(event))), ...news].slice(-MAX_EVENTS);
+}
+
+export function eventsCard(events, { state, ended_ms }) {
+    const rows = folded(events, state === "RUNNING").map(row).filter(Boolean);
+    const content = rows.length
+        ? h("div.terminal", { role: "log", tabindex: 0 }, h("div", {}, rows))
+        : empty(ended_ms === null ? "What the agent does appears here." : "The agent printed nothing.");
+    return card("Output", events.length === MAX_EVENTS && muted(`the last ${number(MAX_EVENTS)} events`), content);
+}
+
+/** Joins the events of each tool call into one item, at the place of its start. `active`: it goes on now. */
+function folded(events, running) {
+    const items = [];
+    const calls = new Map();
+    for (const event of events) {
+        const { seq, kind, call, text } = event;
+        if (kind === "restart") {
+            calls.clear();
+            for (const item of items) item.active = false;
+        }
+        if (call === undefined) {
+            items.push({ ...event, active: running && !event.over });
+            continue;
+        }
+        if (kind === "tool_start" || !calls.has(call)) {
+            const title = kind === "diff" ? event.path : text || "tool";
+            calls.set(call, { seq, kind: "call", title, command: event.command, diffs: [], active: running });
+            items.push(calls.get(call));
+        }
+        if (kind === "diff") calls.get(call).diffs.push(event);
+        else if (kind !== "tool_start") calls.get(call).last = event;
+    }
+    return items;
+}
+
+function row(item) {
+    const { seq: key, kind, text } = item;
+    const line = (shown) => h("div", { key, "data-kind": kind }, shown);
+    if (LINES.includes(kind)) return line(plain(text));
+    if (kind === "call") return toolCall(item);
+    if (kind === "restart") return line("The task goes on in another process.");
+    if (kind === "todos") {
+        const todo = ({ status, text }) => h("li", { class: status }, `${MARKS[status]} ${visible(text)}`);
+        return h("ul.todos", { key, "aria-label": "To-do list" }, item.items.map(todo));
+    }
+    if (kind === "wait" && (item.active || item.what !== "model")) {
+        return line(`${item.active ? "Waiting" : "Waited"} for ${AWAITED[item.what]}${text && ": "}${text}`);
+    }
+    return null;
+}
+
+function toolCall({ seq, title, command, diffs, last, active }) {
+    const ended = last?.kind === "tool_end";
+    const state = ended ? (last.failed ? "failed" : "done") : active ? "running" : "unfinished";
+    const hidden = last?.output ? last.lines - last.output.split("\n").length : 0;
+    const note = [
+        state !== "done" && state,
+        last?.exit_status && `exit status ${last.exit_status}`,
+        ...diffs.map(({ added, removed }) => `+${added} −${removed}`),
+        state === "done" && last.lines && plural(last.lines, "line"),
+    ];
+    // A call that fails gets another key, so it opens even if it was drawn closed.
+    return h(
+        "details.call",
+        { key: `${seq} ${state}`, class: state, open: ["failed", "running"].includes(state) || diffs.length > 0 },
+        h("summary", {}, visible(title), " ", h("small", {}, note.filter(Boolean).join(" · "))),
+        command && command !== title ? h("div.faint", {}, `$ ${command}`) : null,
+        hidden > 0 && h("div.faint", {}, `… ${plural(hidden, "earlier line")}`),
+        last?.output ? h("div", {}, last.output) : null,
+        diffs.map(({ path, text }) => [
+            h("div.faint", {}, visible(path)),
+            text.split("\n").map((line) => h("div", { class: SIGNS[line[0]] }, visible(line))),
+        ]),
+    );
+}

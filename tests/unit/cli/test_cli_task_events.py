@@ -1,0 +1,67 @@
+"""How the command line shows the events of a task."""
+
+from __future__ import annotations
+
+from bootstrap.cli.task_events import EventView, plain_row, styled_row
+
+
+def event(kind, text="", **fields):
+    return {"seq": 1, "kind": kind, "text": text, **fields}
+
+
+def start(call, title):
+    return event("tool_start", title, call=call, command=title)
+
+
+def end(call, title, output="", status=0, lines=1):
+    return event("tool_end", title, call=call, failed=bool(status), exit_status=status, output=output, lines=lines)
+
+
+def shown(view, *events):
+    return [plain_row(row) for one in events for row in view.take(one)]
+
+
+def test_a_pipe_gets_each_call_at_its_start_and_output_below_its_own_call():
+    view = EventView(styled=False)
+    assert shown(view, start("1", "make"), start("2", "ls")) == ["[tool] make", "[tool] ls"]
+    assert shown(view, end("2", "ls", "a.py"), end("1", "make", "no rule", 2, lines=31), event("later kind")) == [
+        "    a.py",
+        "[tool] failed: make",
+        "    … 30 earlier lines",
+        "    no rule",
+        "    exit status 2",
+    ]
+
+
+def test_a_terminal_has_running_calls_apart_and_prints_each_once():
+    view = EventView(styled=True, live=True)
+    output = event("tool_output", call="1", output="compiling", lines=1)
+    assert shown(view, start("1", "make"), output, start("2", "sleep 99")) == []
+    assert list(map(plain_row, view.running())) == ["", "● make", "  ⎿ compiling", "", "● sleep 99"]
+    assert shown(view, end("1", "make", "built")) == ["● make", "  ⎿ built"]
+    assert list(map(plain_row, view.close())) == ["", "● sleep 99"]
+    assert view.running() == []
+
+
+def test_a_wait_is_said_once_and_is_in_the_status_while_it_lasts():
+    view, wait = EventView(styled=False), event("wait", "npm ci", what="setup", over=False)
+    cost = event("cost", input_tokens=1000, output_tokens=50)
+    assert shown(view, cost, wait) == ["[wait] waiting for the set-up: npm ci"]
+    assert view.status() == ["waiting for the set-up", "1,050 tokens"]
+    assert (shown(view, {**wait, "over": True}), view.status()) == ([], ["1,050 tokens"])
+
+
+def test_no_text_steers_the_terminal_or_is_read_as_markup():
+    sly = "\x1b]8;;http://x\x07[link=http://x]\r\u202e"
+    events = [
+        event("text", sly),
+        start("1", f"{sly}\n{sly}"),
+        event("diff", sly, call="1", path=f"{sly}\n", added=1, removed=0),
+        end("1", sly, sly, 1),
+        event("todos", items=[{"text": f"{sly}\n", "status": "pending"}]),
+        event("wait", sly, what="check", over=False),
+    ]
+    view = EventView(styled=True)
+    texts = [styled_row(row) for one in events for row in view.take(one)]
+    assert sum("[link=http://x]" in text.plain for text in texts) == 8
+    assert all(text.plain.isprintable() and "link" not in repr(text.spans) for text in texts)

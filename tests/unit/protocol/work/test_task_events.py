@@ -1,0 +1,150 @@
+"""Typed events from a lender to its borrower's clients: checked, bounded, and as lines for those that are old."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from mesh.protocol.agent_io import RunOutput
+from mesh.protocol.discovery import handshake
+from mesh.protocol.features import FEATURES
+from mesh.protocol.task_events import (
+    KINDS,
+    MAX_EVENT,
+    MAX_TODOS,
+    Cost,
+    Todo,
+    Todos,
+    ToolEnd,
+    ToolOutput,
+    ToolStart,
+    Wait,
+    checked,
+    decode,
+    encode,
+)
+from mesh.protocol.work.commands import TaskEvents, TaskLogs
+from mesh.protocol.work.messages import OutputLine, TaskOutput
+from tests.support.borrower import ask, pool, restart, running, says, town_of, wait
+from tests.support.documents import ROOT
+from tests.support.lenders import Tap, tell
+from wire.time import SECOND
+from wire.types import MessageType
+from zenmesh.results import TaskEvent
+
+START = encode(ToolStart(call="1", text="pytest", action="execute", command="pytest"))
+END = encode(ToolEnd(call="1", text="pytest", failed=True, exit_status=1, output="1 failed", lines=9))
+TURN = (
+    ("text", "Let me see."),
+    START,
+    encode(Wait(what="model")),
+    END,
+    encode(Cost(input_tokens=9, output_tokens=1)),
+)
+AS_LINES = [("text", "Let me see."), ("tool", "pytest"), ("tool", "failed: pytest")]
+
+
+def events(town, task, **fields):
+    return ask(town, "alpha", TaskEvents(task=task["id"], **fields))["events"]
+
+
+def sends(town, run, *pairs, stream=1):
+    says(town, "beta", MessageType.TASK_OUTPUT, TaskOutput(run, stream, 0, tuple(OutputLine(*one) for one in pairs)))
+
+
+def test_new_clients_get_events_and_old_ones_lines_also_after_the_end():
+    town, agents = town_of({"beta": (pool(),)})
+    task, _ = running(town, agents, 10)
+    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    town.world.run(SECOND)
+    assert ask(town, "alpha", TaskLogs(task=task["id"]))["log"] == "Let me see.\npytest\nfailed: pytest\n"
+    for happens in (restart, lambda town: wait(town, task)):
+        happens(town)
+        typed = events(town, task, typed=True)
+        assert [event["kind"] for event in typed] == [kind for kind, _ in TURN]
+        assert typed[3] == {"seq": 4, "kind": "tool_end", **json.loads(END[1])}
+        assert [(event["kind"], event["text"]) for event in events(town, task)] == AS_LINES
+
+
+def test_an_old_borrower_gets_lines_also_of_the_time_when_it_was_away(monkeypatch):
+    monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"events"}))
+    town, agents = town_of({"beta": (pool(),)})
+    task, _ = running(town, agents, 20)
+    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    town.world.run(SECOND)
+    town.world.crash(town["alpha"])
+    town.world.run(SECOND)
+    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    town.world.start(town["alpha"])
+    wait(town, task)
+    assert [(event["kind"], event["text"]) for event in events(town, task, typed=True)] == 2 * AS_LINES
+
+
+def test_the_output_of_a_long_command_pushes_out_no_words():
+    town, agents = town_of({"beta": (pool(),)})
+    task, _ = running(town, agents)
+    outputs = [encode(ToolOutput(call="1", output="." * 5000, lines=number)) for number in range(200)]
+    tap, run = Tap(town), agents.runs[0].order.run
+    tell(town, "beta", RunOutput(run=run, lines=(("text", "first"), START, *outputs)))
+    for output in outputs[:70]:
+        town.world.run(SECOND // 5)
+        tell(town, "beta", RunOutput(run=run, lines=(output,)))
+    town.world.run(SECOND)
+    assert len(tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)[0].lines) == 3
+    restart(town)
+    kept = [(event["kind"], event.get("lines")) for event in events(town, task, typed=True)]
+    assert kept == [("text", None), ("tool_start", None), ("tool_output", 69)]
+
+
+def test_a_second_attempt_keeps_the_calls_of_the_first():
+    town, agents = town_of({"beta": (pool(),)})
+    task, run = running(town, agents)
+    for stream in (1, 2):
+        sends(town, run, START, END, stream=stream)
+    kinds = [event["kind"] for event in events(town, task, typed=True)]
+    assert kinds == ["tool_start", "tool_end", "restart", "tool_start", "tool_end"]
+
+
+def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
+    town, agents = town_of({"beta": (pool(),)})
+    task, run = running(town, agents)
+    wrong = [
+        ("notice", "your own node says"),
+        ("restart", "{}"),
+        ("hologram", "{}"),
+        ("tool_start", "pytest"),
+        ("tool_start", '{"call": "1", "text": 5}'),
+        ("tool_start", '{"call": "1", "text": "\\ud800"}'),
+        ("cost", '{"input_tokens": -1, "output_tokens": 1e999}'),
+        ("wait", '{"what": "godot"}'),
+        ("todos", json.dumps({"items": [{"text": "", "status": "pending"}] * (MAX_TODOS + 1)})),
+        ("todos", '{"x": ' + "[" * 8000),
+    ]
+    sly = '{"what": "check", "text": "\\u001b]0;\\u202e", "seq": 0, "kind": "notice"}'
+    sends(town, run, *wrong, ("wait", sly), ("text", "\x1b[2J"))
+    assert events(town, task, typed=True) == [
+        {"seq": 1, "kind": "wait", "what": "check", "text": "\\x1b]0;\\u202e", "over": False},
+        {"seq": 2, "kind": "text", "text": "\\x1b[2J"},
+    ]
+
+
+@given(st.text(st.characters(), max_size=4), st.sampled_from([1, 100, 5000]))
+def test_any_event_is_made_to_fit(text, times):
+    text *= times
+    todos = Todos(items=(Todo(text=text[:300], status="in_progress"),) * MAX_TODOS)
+    for event in (ToolEnd(call="1", text=text, output=f"{text}the end"), todos):
+        kind, encoded = encode(event)
+        assert len(encoded) <= MAX_EVENT
+        assert checked(kind, encoded) is not None
+        assert event is todos or decode(kind, encoded).output.endswith("the end")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_manual_and_the_client_know_each_field(kind):
+    (row,) = (row for row in (ROOT / "docs/events.md").read_text().splitlines() if row.startswith(f"| `{kind}` |"))
+    for field in KINDS[kind].__dataclass_fields__:
+        assert field in TaskEvent.__annotations__
+        assert field == "text" or f"`{field}`" in row
