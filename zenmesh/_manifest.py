@@ -124,6 +124,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     local: Listing = Listing()  # the sender's own versions, where the tree has changes that she has not applied
     origin: bytes = b""  # tells equal trees from different places apart
     checkout: Checkout | None = None
+    rules: bytes = b""  # tells equal trees that were chosen by different rules apart
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:

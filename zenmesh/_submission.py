@@ -29,6 +29,7 @@ class TaskOptions(TypedDict, total=False):
     repo: StrPath | None
     dir: StrPath | None
     exclude: str | Sequence[str]
+    include: str | Sequence[str]
     want_files: bool
     to: str | Sequence[str]
     lease: str | None
@@ -98,6 +99,7 @@ def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
 
 def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> dict[str, object]:
     repo, directory, exclude = options.get("repo"), options.get("dir"), _several(options.get("exclude"))
+    include = _several(options.get("include"))
     if repo is not None and directory is not None:
         raise UsageError("send a repository or a directory, not both")
     named = directory if repo is None else repo
@@ -108,18 +110,19 @@ def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | N
         from zenmesh.files import send_next_turn
 
         result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
-        root = send_next_turn(bytes.fromhex(sent), result, session.chunks(), session.warn, path, exclude)
+        root = send_next_turn(bytes.fromhex(sent), result, session.chunks(), session.warn, path, exclude, include)
         return {"files": root.hex(), "repo": last_turn["repo"], "want_files": True}
     if path is not None:
         from zenmesh.files import send_directory, send_repository
 
-        send = send_directory if repo is None else send_repository
-        fields: dict[str, object] = {"files": send(path, session.chunks(), session.warn, exclude).hex()}
-        return fields if repo is None else {**fields, "repo": True, "want_files": True}
+        if repo is None:
+            return {"files": send_directory(path, session.chunks(), session.warn, exclude).hex()}
+        root = send_repository(path, session.chunks(), session.warn, exclude, include)
+        return {"files": root.hex(), "repo": True, "want_files": True}
     if last_turn is not None and last_turn.get("repo"):
         raise UsageError(f"the node no longer has the files of task {last_turn['id'][:8]}: name the repository again")
-    if exclude:
-        raise UsageError("there is nothing to exclude from: the task has no repository and no directory")
+    if exclude or include:
+        raise UsageError("there is nothing to exclude or include: the task has no repository and no directory")
     return {}
 
 

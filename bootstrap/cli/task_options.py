@@ -31,6 +31,10 @@ ExcludeOption = Annotated[
     list[str] | None,
     typer.Option("--exclude", metavar="PATTERN", help="Leave these files out, as .zenmeshignore does. Repeatable."),
 ]
+IncludeOption = Annotated[
+    list[str] | None,
+    typer.Option("--include", metavar="PATTERN", help="Send these files although git ignores them. Repeatable."),
+]
 FilesOption = Annotated[bool, typer.Option("--files", help="Keep the agent's files for `task wait ID --out DIR`.")]
 ToOption = Annotated[
     list[str] | None, typer.Option("--to", metavar="SWARM", help="Run it only at this swarm. Repeatable.")
@@ -73,6 +77,7 @@ def _task_options(
     repo: RepoOption = None,
     directory: DirOption = None,
     exclude: ExcludeOption = None,
+    include: IncludeOption = None,
     files: FilesOption = False,
     to: ToOption = None,
     priority: PriorityOption = "normal",
@@ -87,6 +92,7 @@ def _task_options(
         "repo": repo,
         "dir": directory,
         "exclude": exclude or (),
+        "include": include or (),
         "want_files": files,
         "to": to or (),
         "priority": priority_of(priority),

@@ -84,13 +84,12 @@ class Tools:
     def continue_task(self, task: str, text: str, max_tokens: int | None = None) -> str:
         """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
         last = self._node.task(task)
-        repo = None
         if sent := last.info.get("sent_files"):
             origin = origins.recall(bytes.fromhex(sent))
             if origin is None or not last.info["repo"]:
                 raise UsageError("that task did not get a repository from here: submit a new task")
-            repo = self._inside(origin.directory)
-        return _submitted(self._node.submit(text=text, continues=last.id, repo=repo, max_tokens=max_tokens))
+            self._inside(origin.directory)
+        return _submitted(self._node.submit(text=text, continues=last.id, max_tokens=max_tokens))
 
     def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0) -> str:
         """Wait up to 40 seconds for a task. Return its result, or how far it is: then call this again."""

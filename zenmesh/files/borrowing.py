@@ -4,63 +4,87 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+import stat
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh._manifest import Checkout, shown
+from zenmesh._manifest import KIB, shown
 from zenmesh.files import git, origins
-from zenmesh.files.disk import Found, opened, walk
+from zenmesh.files.disk import READ, Found, opened, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.node import NodeChunks
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import RelocatingReader
 from zenmesh.files.paths import IGNORE_FILE, in_git, parents
+from zenmesh.files.rules import EXCLUDED, Rules, outermost
 from zenmesh.files.stat_cache import pack_repository
 from zenmesh.files.store import Chunks, deleted, size_of
+from zenmesh.files.survey import Survey
 from zenmesh.files.unpacking import check_out, unpack
 
 _ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
+_STAYS = "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it"
+_ENV = re.compile(rb"\.env(rc|\.(?!example|sample|template|dist).*)?|.+\.env")
+_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY|PuTTY-User-Key-File|AGE-SECRET-KEY-")
+_KEY_SIZES = range(64, 16 * KIB)
 
 Filter = Callable[[Found], bool]
 
 
 def send_directory(directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = ()) -> bytes:
     """Store all of `directory` but what `exclude` and its `.zenmeshignore` match. Raises DirectoryError."""
-    ignored, sent = set[bytes](), dict[bytes, None]()
-    with suppress(DirectoryError):  # no git, or no repository
-        options = "-z", "--others", "--ignored", "--exclude-standard", "--directory"
-        ignored = {path.rstrip(b"/") for path in git.names(git.run(directory, "ls-files", *options).stdout)}
+    with explained(directory):
+        survey = Survey(Path(os.path.realpath(directory)), repo=False)
+    return send(survey, survey.rules.joined(Rules(tuple(exclude))), store, tell)
 
-    def watch(found: Found) -> bool:
-        if found.name == b".git":
-            sent[found.path] = None
-        elif ignored and not found.is_directory:
-            sent.update((path, None) for path in (found.path, *parents(found.path)) if path in ignored)
-        return True
 
-    root = _send(directory, store, tell, exclude, watch, None)
-    if named := [shown(path) for path in sent if path in ignored]:
-        tell(f"warning: sending what git ignores: {some(named)}. {_ADVICE}")
-    if named := [shown(path) for path in sent if path not in ignored]:
-        tell(f"warning: sending {some(named)}, with the history and any tokens in its config. {_ADVICE}")
+def send_repository(
+    directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = (), include: Sequence[str] = ()
+) -> bytes:
+    """Store the files below `directory` that git does not ignore, and those that `include` matches.
+
+    Raises DirectoryError.
+    """
+    with explained(directory):
+        git.top_of(directory)  # its errors name the directory as the user did
+        survey = Survey(Path(os.path.realpath(directory)), repo=True)
+    return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
+
+
+def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
+    """Store the files that `rules` let leave, and note the rules with the root. Raises DirectoryError."""
+    place, checkout = survey.place, survey.checkout
+    with Report(tell) as report, explained(place), opened(place) as top:
+        choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
+
+        def chosen() -> Iterator[Found]:
+            for found in walk(top):
+                found.enter = choice.takes(found)
+                if found.enter:
+                    yield found
+
+        if isinstance(store, NodeChunks):
+            store.expect(lambda: sum(found.status.st_size for found in chosen() if not found.is_directory))
+        digest = origins.digest_of(rules)
+        if checkout is not None:
+            root = pack_repository(place, top, chosen(), store, report, checkout, rules=digest)
+        else:
+            reader = RelocatingReader(place, packer := Packer(store), report)
+            for found in chosen():
+                reader.read(found)
+            root = packer.finish(origin=origins.name_of(place), rules=digest)
+    for warning in choice.warnings():
+        tell(f"warning: {warning}")
+    note(root, survey, rules)
     return root
 
 
-def send_repository(directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = ()) -> bytes:
-    """Store the files below `directory` that git does not ignore, as they are now. Raises DirectoryError."""
-    with explained(directory):
-        checkout = git.checkout_of(directory)
-    paths = {path for path in git.repository_paths(directory, tell) if not in_git(path)}
-    directories = {path.rpartition(b"/")[0] for path in paths}
-    directories.update([parent for path in directories for parent in parents(path)])
-    if not paths:
-        tell(f"warning: {shown(os.fsencode(directory))} is empty, or git ignores all of it")
-
-    def listed(found: Found) -> bool:
-        return found.path in (directories if found.is_directory else paths)
-
-    return _send(directory, store, tell, exclude, listed, checkout)
+def note(root: bytes, survey: Survey, rules: Rules) -> None:
+    """Remember where `root` came from. What is noted about the same root stays: it can only be stricter."""
+    origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
+    origin.branch = None if survey.checkout is None else git.branch_of(survey.place)
+    origins.remember(root, origin)
 
 
 def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
@@ -75,47 +99,85 @@ def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
             report(os.fsencode(path), "was deleted by the agent")
 
 
-def _send(
-    directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str], wanted: Filter, checkout: Checkout | None
-) -> bytes:
-    real = Path(os.path.realpath(directory))
-    with Report(tell) as report, explained(directory), opened(real) as top:
-        excluded = _exclusions(real, exclude)
+class _Repository:
+    """Chooses the files that git does not ignore."""
 
-        def chosen() -> Iterator[Found]:
-            for found in walk(top):
-                found.enter = not excluded(found) and wanted(found)
-                if found.enter:
-                    yield found
+    def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
+        known = survey.known
+        for path, why in known.foreign.items():
+            report(path, why)
+        paths = {
+            path for path in (*known.tracked, *known.untracked, *survey.included(rules.include)) if not in_git(path)
+        }
+        self._empty = None if paths else survey.place
+        refused = rules.refused(paths, survey.git)
+        self._paths = paths - refused.keys()
+        for path in outermost([path for path, why in refused.items() if why != EXCLUDED], self._paths):
+            report(path, _STAYS)
+        self._directories = {path.rpartition(b"/")[0] for path in self._paths}
+        self._directories.update([parent for path in self._directories for parent in parents(path)])
+        self._tracked, self._secrets = known.tracked, set[bytes]()
 
-        if isinstance(store, NodeChunks):
-            store.expect(lambda: sum(found.status.st_size for found in chosen() if not found.is_directory))
-        if checkout is not None:
-            root = pack_repository(real, top, chosen(), store, report, checkout)
-        else:
-            reader = RelocatingReader(real, packer := Packer(store), report)
-            for found in chosen():
-                reader.read(found)
-            root = packer.finish(origin=origins.name_of(real))
-    before = origins.recall(root)
-    origins.remember(root, origins.Origin(str(real), list(exclude), before.applied if before else []))
-    return root
+    def takes(self, found: Found) -> bool:
+        if found.is_directory:
+            return found.path in self._directories
+        if found.path in self._paths and found.path not in self._tracked and _looks_secret(found):
+            self._secrets.add(found.path)
+        return found.path in self._paths
+
+    def warnings(self) -> Iterator[str]:
+        if self._empty is not None:
+            yield f"{shown(os.fsencode(self._empty))} is empty, or git ignores all of it"
+        yield from _about_secrets(self._secrets)
 
 
-def _exclusions(directory: Path, exclude: Sequence[str]) -> Filter:
-    lines = [pattern[1:] if pattern.startswith("./") else pattern for pattern in exclude]  # as a shell completes it
-    with suppress(FileNotFoundError), open(os.fsencode(directory / IGNORE_FILE), "rb") as file:
-        data = file.read()
-        wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))
-        lines[:0] = (
-            data.decode("utf-16", "replace") if wide else data.decode("utf-8-sig", "surrogateescape")
-        ).splitlines()
-    if not lines:
-        return lambda found: False
-    from pathspec import GitIgnoreSpec  # slow to import, and the node never needs it
+class _WholeDirectory:
+    """Chooses all that is not excluded."""
 
-    try:
-        spec = GitIgnoreSpec.from_lines(lines, backend="simple")
-    except (ValueError, re.error) as error:
-        raise DirectoryError(f"--exclude or {IGNORE_FILE}: {error}") from error
-    return lambda found: spec.match_file(os.fsdecode(found.path) + "/" * found.is_directory)
+    def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
+        self._excluded = rules.exclusion()
+        self._held = set(rules.refused(list(map(os.fsencode, rules.held))))
+        self._ignored, self._tracked = set[bytes](), set[bytes]()
+        with suppress(DirectoryError):  # no git, or no repository
+            self._ignored = set(git.ignored_in(survey.place)[1])
+            self._tracked = git.known_in(survey.place).tracked
+        self._sent_ignored, self._sent_git, self._secrets = set[bytes](), set[bytes](), set[bytes]()
+        for path in sorted(self._held):
+            report(path, _STAYS)
+
+    def takes(self, found: Found) -> bool:
+        if found.path in self._held or self._excluded(found.path + b"/" * found.is_directory):
+            return False
+        if found.name == b".git":
+            self._sent_git.add(found.path)
+        elif not found.is_directory:
+            if ignored := self._ignored and self._ignored.intersection((found.path, *parents(found.path))):
+                self._sent_ignored |= ignored
+            elif found.path not in self._tracked and _looks_secret(found):
+                self._secrets.add(found.path)
+        return True
+
+    def warnings(self) -> Iterator[str]:
+        if self._sent_ignored:
+            yield f"sending what git ignores: {_named(self._sent_ignored)}. {_ADVICE}"
+        if self._sent_git:
+            yield f"sending {_named(self._sent_git)}, with the history and any tokens in its config. {_ADVICE}"
+        yield from _about_secrets(self._secrets)
+
+
+def _looks_secret(found: Found) -> bool:
+    if _ENV.fullmatch(found.name):
+        return True
+    if stat.S_ISREG(found.status.st_mode) and found.status.st_size in _KEY_SIZES:
+        with suppress(OSError), opened(found.name, found.parent, READ) as handle:
+            return _KEY.search(os.read(handle, _KEY_SIZES.stop)) is not None
+    return False
+
+
+def _about_secrets(paths: Collection[bytes]) -> Iterator[str]:
+    if paths:
+        yield f"sending what looks like a private key or an .env file: {_named(paths)}. --exclude keeps it here"
+
+
+def _named(paths: Collection[bytes]) -> str:
+    return some([shown(path) for path in sorted(paths)])

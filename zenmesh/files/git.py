@@ -7,6 +7,8 @@ import subprocess
 from codecs import BOM_UTF8
 from collections import defaultdict
 from collections.abc import Container
+from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 
 from zenmesh._manifest import Checkout, shown
@@ -16,6 +18,16 @@ from zenmesh.files.paths import parents
 # A hook that calls zenmesh has these set for its own repository.
 _OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
 _CAREFUL = ("--no-optional-locks", "-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit")
+
+
+@dataclass
+class Known:
+    """The paths below a directory that git does not ignore."""
+
+    tracked: set[bytes] = field(default_factory=set)  # the working tree may lack some
+    untracked: set[bytes] = field(default_factory=set)
+    submodules: list[bytes] = field(default_factory=list)  # those that are checked out, each with a final slash
+    foreign: dict[bytes, str] = field(default_factory=dict)  # other repositories, and why they do not travel
 
 
 def run(
@@ -51,17 +63,18 @@ def directory_of(directory: Path) -> Path:
     return (directory / _line(directory, "rev-parse", "--git-common-dir")).resolve()
 
 
-def ignored_among(directory: Path, paths: list[bytes]) -> list[bytes]:
+def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) -> list[bytes]:
     """Return the paths that git would ignore, each by the rules of its own repository or submodule."""
     groups = defaultdict(list)
+    is_top = cache(lambda one: os.path.lexists(directory / os.fsdecode(one) / ".git"))
+    top_above = cache(lambda above: next((one + b"/" for one in parents(above + b"/") if is_top(one)), b""))
     for path in paths:
-        tops = (one + b"/" for one in parents(path) if os.path.lexists(directory / os.fsdecode(one) / ".git"))
-        top = next(tops, b"")
+        top = top_above(path.rpartition(b"/")[0])
         groups[top].append(b"./" + path[len(top) :] + b"\0")  # without "./", a leading colon has a meaning
     ignored = []
     for top, rows in groups.items():
-        options = "-z", "--no-index", "--stdin"
-        answer = run(directory / os.fsdecode(top), "check-ignore", *options, stdin=b"".join(rows), codes=(0, 1))
+        command = "check-ignore", "-z", "--no-index", "--stdin"
+        answer = run(directory / os.fsdecode(top), *command, stdin=b"".join(rows), codes=(0, 1), scratch=scratch)
         ignored += [top + name[2:] for name in names(answer.stdout)]
     return ignored
 
@@ -82,23 +95,59 @@ def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
 
     A tracked file may be missing from the working tree.
     """
-    paths, waiting = [], [b""]
     with Report(tell) as report, explained(directory):
-        while waiting:
-            prefix = waiting.pop()
-            options = "-z", "-t", "--stage", "--cached", "--others", "--exclude-standard"
-            for row in names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout):
-                untracked = row.startswith(b"? ")
-                path = prefix + (row[2:] if untracked else row.partition(b"\t")[2])
-                if path.endswith(b"/"):
-                    report(path, "is a repository of its own, and no submodule: left out")
-                elif untracked or not row.startswith(b"160000", 2):
-                    paths.append(path)
-                elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
-                    report(path, "is a submodule that is not checked out: left out")
-                else:
-                    waiting.append(path + b"/")
-    return sorted(dict.fromkeys(paths))  # a file in a merge conflict is listed up to three times
+        known = known_in(directory)
+        for path, why in known.foreign.items():
+            report(path, why)
+    return sorted(known.tracked | known.untracked)
+
+
+def known_in(directory: Path) -> Known:
+    """Return what git knows below `directory`, also in submodules."""
+    known, waiting = Known(), [b""]
+    while waiting:
+        prefix = waiting.pop()
+        options = "-z", "-t", "--stage", "--cached", "--others", "--exclude-standard"
+        for row in names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout):
+            untracked = row.startswith(b"? ")
+            path = prefix + (row[2:] if untracked else row.partition(b"\t")[2])
+            if path.endswith(b"/"):
+                known.foreign[path] = "is a repository of its own, and no submodule: left out"
+            elif untracked or not row.startswith(b"160000", 2):
+                (known.untracked if untracked else known.tracked).add(path)
+            elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
+                known.foreign[path] = "is a submodule that is not checked out: left out"
+            elif path + b"/" not in known.submodules:  # in a merge conflict it is listed up to three times
+                known.submodules.append(path + b"/")
+                waiting.append(path + b"/")
+    return known
+
+
+def ignored_in(directory: Path) -> tuple[list[bytes], list[bytes]]:
+    """Return the tracked files that an ignore rule matches, and the ignored files and whole directories."""
+    top, prefix = top_of(directory), os.fsencode(_line(directory, "rev-parse", "--show-prefix"))
+    options = "-z", "-t", "--cached", "--others", "--ignored", "--exclude-standard", "--directory"
+    rows = names(run(top, "ls-files", *options).stdout)  # inside of an ignored directory, git fails at this
+    rows = [row[:2] + row[2 + len(prefix) :] for row in rows if row.startswith(prefix, 2)]
+    others = [row[2:].rstrip(b"/") for row in rows if row.startswith(b"? ")]
+    above = {b"", *(parent for path in others for parent in parents(path))}  # listed if they hold nothing else
+    return [row[2:] for row in rows if not row.startswith(b"? ")], [path for path in others if path not in above]
+
+
+def ignores_case(directory: Path) -> bool:
+    """Return True if ignore rules match in any case there."""
+    return _line(directory, "config", "--bool", "--default", "false", "core.ignoreCase") == "true"
+
+
+def branch_of(directory: Path) -> str:
+    """Return the branch that is checked out, or an empty text."""
+    return _line(directory, "branch", "--show-current")
+
+
+def rules_in(text: bytes) -> bytes:
+    """Return the rules of an ignore file without its comments, each with the end of its line."""
+    lines = (line.removesuffix(b"\r") for line in text.removeprefix(BOM_UTF8).split(b"\n"))
+    return b"".join(line + b"\n" for line in lines if line and not line.startswith(b"#"))
 
 
 def names(output: bytes) -> list[bytes]:
@@ -111,5 +160,4 @@ def _line(directory: Path, *arguments: str) -> str:
 
 
 def _rules(file: Path) -> bytes:
-    lines = file.read_bytes().removeprefix(BOM_UTF8).splitlines() if os.path.isfile(file) else []
-    return b"".join(line + b"\n" for line in lines if line and not line.startswith(b"#"))
+    return rules_in(file.read_bytes()) if os.path.isfile(file) else b""

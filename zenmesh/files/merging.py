@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
 from zenmesh._manifest import MIB, Kind, shown
 from zenmesh.files import git
-from zenmesh.files.patch import Blob, Edit, Patch
+from zenmesh.files.blobs import Blob, Edit
 from zenmesh.files.paths import parents
 
 MAX_MERGE = 64 * MIB  # larger files are not merged line by line
@@ -27,26 +27,34 @@ class Tree(Protocol):
 
 
 class Merge:
-    """`writes` brings the patch into `ours`; None deletes. In `conflicts`, the user's lines or files stay."""
+    """`writes` brings the edits into `ours`; None deletes. In `conflicts`, the user's lines or files stay."""
 
-    def __init__(self, patch: Patch, ours: Tree) -> None:
+    def __init__(self, edits: Mapping[bytes, Edit], renames: Mapping[bytes, bytes], ours: Tree) -> None:
         self.writes: dict[bytes, Blob | None] = {}
         self.conflicts: dict[bytes, str] = {}
         self._ours = ours
-        edits = dict(patch.edits)
-        for new, old in patch.renames.items():
+        edits = dict(edits)
+        for new, old in renames.items():
             here, there = ours.get(old), ours.get(new)
-            if new in edits and (here is None) != (there is None):  # her edits follow the file
-                edit = Edit(edits.pop(old).base, edits[new].sent, edits.pop(new).result)
-                self._plan(new, self._merged(old if here else new, edit, here or there), here or there)
+            edit = Edit(edits[old].base, edits[new].sent, edits[new].result)
+            if here is not None and there is None:  # her edits follow the file
+                self._plan(new, self._merged(old, edit, here), here)
                 self._plan(old, None, here)
-            elif new in edits and here is None:
+                del edits[old], edits[new]
+            elif here is None and there is None:
                 self.conflicts[old] = "you deleted it, and the agent renamed it"
+                del edits[new]
+            elif here is None and Merge({new: edit}, {}, ours).is_empty:  # they have followed it already
                 del edits[new]
         for path, edit in edits.items():
             self._plan(path, self._merged(path, edit, ours.get(path)), ours.get(path))
         for path in [path for path, blob in self.writes.items() if blob]:
             self._check_place(path)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the user's files have all of the edits."""
+        return not self.writes and not self.conflicts
 
     def _plan(self, path: bytes, blob: Blob | None, own: Blob | None) -> None:
         if blob != self._ours.get(path):
@@ -62,7 +70,7 @@ class Merge:
             why = "you deleted it, and the agent changed it"
         elif theirs is None:
             why = "you changed it, and the agent deleted it"
-        elif (base := base or edit.sent) is None:
+        elif base is None:
             why = "the agent added it, and you have another file there"
         elif Kind.LINK in (base.kind, ours.kind, theirs.kind):
             why = "both of you changed it, and links cannot be merged"

@@ -1,4 +1,4 @@
-"""Remembers which directory a root was sent from, so that a later command needs only the id of the task.
+"""Remembers the directory and the rules of each sent root, so that a later command needs only the id of the task.
 
 The notes are the user's, below `$XDG_STATE_HOME`: the node may run as another user, and never sees her paths.
 """
@@ -9,12 +9,15 @@ import json
 import os
 import tempfile
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
 import msgspec
+
+from zenmesh.files.rules import Rules
 
 KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
 
@@ -26,6 +29,8 @@ class Origin:
     directory: str
     exclude: list[str] = field(default_factory=list)
     applied: list[str] = field(default_factory=list)  # the roots of the results that were applied there
+    rules: Rules | None = None  # earlier versions noted only `exclude`
+    branch: str | None = None  # that was checked out
 
 
 def recall(root: bytes) -> Origin | None:
@@ -39,6 +44,24 @@ def recall(root: bytes) -> Origin | None:
 def remember(root: bytes, origin: Origin) -> None:
     """Write the note. If that fails, later commands ask for the directory."""
     write_note(_place(root), json.dumps(asdict(origin)).encode())
+
+
+def left_out(top: Path) -> list[bytes]:
+    """Return the untracked files and directories that the rules of a repository have kept at home."""
+    try:
+        return _left_out(top).read_bytes().split(b"\0")
+    except OSError:
+        return []
+
+
+def note_left_out(top: Path, paths: Iterable[bytes]) -> None:
+    """Replace what `left_out` returns."""
+    write_note(_left_out(top), b"\0".join(sorted(paths)))
+
+
+def digest_of(rules: Rules) -> bytes:
+    """Return `Root.rules`."""
+    return sha256(json.dumps(asdict(rules)).encode()).digest()[:16]
 
 
 def name_of(directory: Path) -> bytes:
@@ -65,6 +88,10 @@ def write_note(place: Path, data: bytes) -> None:
 def state_directory() -> Path:
     """Return the directory of this user's notes."""
     return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "zenmesh")
+
+
+def _left_out(top: Path) -> Path:
+    return state_directory() / "left-out" / name_of(top).hex()
 
 
 def _place(root: bytes) -> Path:

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from hashlib import sha256
 from pathlib import Path
 from typing import Literal
 
-from zenmesh._manifest import GIB, MIB, Checkout, Entry, Kind, read_root
+from zenmesh._manifest import GIB, MIB, Checkout, Entry, Kind, shown
 from zenmesh.files import git
+from zenmesh.files.admission import TAKEN_BY_INCLUDE, Admission
+from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.conversation import Conversation, SentTree
 from zenmesh.files.disk import opened
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_writer import GitWriter
-from zenmesh.files.paths import IGNORE_FILE, LEADS_OUT, file_name, in_git, is_git_head, parents, safe_target
-from zenmesh.files.store import Chunks, Contents, Entries, deleted, entries_of, listed
+from zenmesh.files.paths import in_git, parents, safe_target
+from zenmesh.files.store import Chunks, deleted, entries_of
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
 _BATCH = 4 * MIB  # the same, when only the start of a diff is wanted
@@ -32,89 +34,30 @@ class Change:
     old_path: str | None = None
 
 
-@dataclass(frozen=True, eq=False)
-class Blob:
-    """One version of a file or link, wherever its bytes are."""
-
-    kind: Kind
-    size: int
-    pieces: Callable[[], Iterable[bytes]]
-    mode: int | None = None  # of the user's own file
-
-    @staticmethod
-    def of(kind: Kind, data: bytes) -> Blob:
-        return Blob(kind, len(data), lambda: [data])
-
-    @staticmethod
-    def stored(entry: Entry | None, contents: Contents) -> Blob | None:
-        """Return the blob of an entry, or None if it is no file or link."""
-        if entry is None or entry.kind in (Kind.DIRECTORY, Kind.DELETED):
-            return None
-        if entry.kind is Kind.LINK:
-            return Blob.of(entry.kind, entry.target or entry.content)
-        return Blob(entry.kind, entry.size, lambda: contents.of(entry))
-
-    @cached_property
-    def digest(self) -> bytes:
-        digest = sha256()
-        for piece in self.pieces():
-            digest.update(piece)
-        return digest.digest()
-
-    def read(self) -> bytes:
-        return b"".join(self.pieces())
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Blob):
-            return NotImplemented
-        return (self.kind, self.size) == (other.kind, other.size) and self.digest == other.digest
-
-
-@dataclass(frozen=True, slots=True)
-class Edit:
-    """The versions of one path. None means that there is no file."""
-
-    base: Blob | None  # in the sender's directory, when she sent it
-    sent: Blob | None  # differs from `base` where an earlier turn was not applied
-    result: Blob | None
-
-
 class Patch:
-    """All that a conversation changed and its sender did not have. It holds nothing that is unsafe to write."""
+    """All that a conversation changed and its sender did not have, as far as rule 2 admits it.
 
-    def __init__(self, sent: bytes, result: bytes | None, store: Chunks, report: Report) -> None:
-        root, contents = read_root(store.get(sent)), Contents(store)
-        self.checkout = root.checkout
-        self.prefix = root.checkout.prefix if root.checkout else b""
-        before = Entries(sent, store)
-        local = {entry.path: entry for entry in listed(root.local, store)}
-        after = {} if result is None else _changed(before, result, store)
-        self._before, self._local, self._contents = before, local, contents
-        self.edits: dict[bytes, Edit] = {}
-        for path in sorted(after.keys() | local.keys()):
-            old = before.get(path)
-            entry = after.get(path, old)
-            base, was, new = (Blob.stored(one, contents) for one in (local.get(path, old), old, entry))
-            if new == was and (path not in local or new == base):
-                continue
-            if why := _forbidden(self.prefix + path, new):
-                report(path, f"{why}: left out")
-                continue
-            if entry is not None and entry.kind is Kind.LINK:
-                target = safe_target(entry, self.prefix)
-                if not target or in_git(target):
-                    report(path, f"{'is a link into a .git' if target else LEADS_OUT}: left out")
-                    continue
-                new = Blob.of(Kind.LINK, target)
-            self.edits[path] = Edit(base, was, new)
+    `left_out` has the other edits, and `refusals` says why.
+    """
 
-    def base(self, path: bytes) -> Blob | None:
-        """Return the file or link that the sender had at `path`."""
-        return Blob.stored(self._local.get(path) or self._before.get(path), self._contents)
+    def __init__(
+        self, conversation: Conversation, result: bytes | None, store: Chunks, include: Sequence[str] = ()
+    ) -> None:
+        self.prefix = conversation.sent.prefix
+        self.edits = edits_of(conversation.sent, result, store)
+        changed = {path: edit.result for path, edit in self.edits.items()}
+        self.refusals = Admission(conversation, include).refusals(changed)
+        self.left_out = {path: self.edits.pop(path) for path in sorted(self.refusals)}
 
-    def base_paths(self) -> Iterable[bytes]:
-        """Return the paths of all files and links that the sender had."""
-        return filter(self.base, dict.fromkeys((*self._before, *self._local)))
+    def tell_left_out(self, report: Report) -> None:
+        """Name what is left out, and each deletion that is one half of a rename."""
+        for path in self.left_out:
+            why = self.refusals[path]
+            option = why in TAKEN_BY_INCLUDE and self.left_out[path].base is None
+            report(path, f"{why}: left out" + ". `--include PATTERN` takes it" * option)
+        for new, old in _renames(self.edits | self.left_out).items() if self.left_out else ():
+            if new in self.left_out and old in self.edits:
+                report(old, f"is deleted. Warning: the agent moved it to {shown(new)}, which is left out")
 
     def diff(self, limit: int | None = None) -> bytes:
         """Return the patch as `git apply` takes it, with paths from the top of the repository.
@@ -151,12 +94,7 @@ class Patch:
     @cached_property
     def renames(self) -> dict[bytes, bytes]:
         """The old path of each renamed file, by its new path."""
-        added = {path: edit for path, edit in self.edits.items() if edit.base is None}
-        gone = {path: edit for path, edit in self.edits.items() if edit.result is None}
-        if not added or not gone or _size(added | gone) > MAX_DIFF:
-            return {}
-        rows = git.names(_compare(added | gone, b"", "-z", "--name-status", "--find-renames", "--diff-filter=R"))
-        return dict(zip(rows[2::3], rows[1::3], strict=True))
+        return _renames(self.edits)
 
     def describe(self, steps: dict[bytes, tuple[Blob | None, Blob | None]]) -> list[Change]:
         """Return the changes for paths that go from one version to another."""
@@ -170,28 +108,61 @@ class Patch:
         return found
 
 
-def diff(sent: bytes, result: bytes, store: Chunks, tell: Tell, limit: int | None = None) -> bytes:
-    """Return a task's change as a patch for `git apply`, with renames, modes and binaries. Raises DirectoryError."""
+def diff(
+    sent: bytes,
+    result: bytes,
+    store: Chunks,
+    tell: Tell,
+    limit: int | None = None,
+    directory: Path | None = None,
+    include: Sequence[str] = (),
+) -> bytes:
+    """Return what `apply` would do as a patch for `git apply`, with renames, modes and binaries.
+
+    Raises DirectoryError.
+    """
     with Report(tell) as report, explained():
-        return Patch(sent, result, store, report).diff(limit)
+        patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
+        patch.tell_left_out(report)
+        return patch.diff(limit)
 
 
-def changes(sent: bytes, result: bytes, store: Chunks, tell: Tell) -> list[Change]:
+def changes(
+    sent: bytes, result: bytes, store: Chunks, tell: Tell, directory: Path | None = None, include: Sequence[str] = ()
+) -> list[Change]:
     """Return the files that `diff` changes. Raises DirectoryError."""
     with Report(tell) as report, explained():
-        patch = Patch(sent, result, store, report)
+        patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
+        patch.tell_left_out(report)
         return patch.describe(
             {path: (one.base, one.result) for path, one in patch.edits.items() if one.base != one.result}
         )
 
 
-def _forbidden(path: bytes, new: Blob | None) -> str:
-    """Return why no agent may change this path, or an empty text."""
-    if in_git(path):
-        return "belongs to a .git"
-    if new is not None and is_git_head(path, [b"refs/"] if new.kind is Kind.LINK else new.pieces()):
-        return "would turn its directory into a .git"
-    return "decides what you send, so only you change it" if file_name(path) == IGNORE_FILE else ""
+def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes, Edit]:
+    """Return all edits of a conversation up to `result`. Nobody has judged them. Raises ManifestError."""
+    after = {} if result is None else _changed(sent.entries, result, store)
+    edits = {}
+    for path in sorted(after.keys() | sent.local.keys()):
+        old = sent.entries.get(path)
+        entry = after.get(path, old)
+        was, new = Blob.stored(old, sent.contents), Blob.stored(entry, sent.contents)
+        base = sent.base(path) if path in sent.local else was
+        if new == was and new == base:
+            continue
+        if entry is not None and entry.kind is Kind.LINK and (target := safe_target(entry, sent.prefix)):
+            new = Blob.of(Kind.LINK, target)
+        edits[path] = Edit(base, was, new)
+    return edits
+
+
+def _renames(edits: dict[bytes, Edit]) -> dict[bytes, bytes]:
+    added = {path: edit for path, edit in edits.items() if edit.base is None and not in_git(path)}
+    gone = {path: edit for path, edit in edits.items() if edit.result is None and not in_git(path)}
+    if not added or not gone or _size(added | gone) > MAX_DIFF:
+        return {}
+    rows = git.names(_compare(added | gone, b"", "-z", "--name-status", "--find-renames", "--diff-filter=R"))
+    return dict(zip(rows[2::3], rows[1::3], strict=True))
 
 
 def _size(edits: dict[bytes, Edit]) -> int:

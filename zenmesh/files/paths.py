@@ -41,13 +41,15 @@ def parents(path: bytes) -> Iterator[bytes]:
 
 def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
     """Return a target for `link` that stays inside, the exact one if possible. Empty if there is none."""
-    return link.target if link.target and stays_inside(prefix + link.path, _plain(link.target)) else link.content
+    return (
+        link.target if link.target and stays_inside(prefix + link.path, plain_target(link.target)) else link.content
+    )
 
 
 def inner_target(top: bytes, path: bytes, target: bytes) -> bytes:
     """Return the target of the link `path` below `top` as version 1 spells it. Empty if it may lead out."""
-    if stays_inside(path, _plain(target)):
-        return _plain(target)
+    if stays_inside(path, plain_target(target)):
+        return plain_target(target)
     start = path.split(b"/")[:-1]
     parts = list(start)
     if target.startswith(b"/"):
@@ -64,7 +66,8 @@ def inner_target(top: bytes, path: bytes, target: bytes) -> bytes:
     return os.path.relpath(b"/" + b"/".join(parts), b"/" + b"/".join(start))
 
 
-def _plain(target: bytes) -> bytes:
+def plain_target(target: bytes) -> bytes:
+    """Return a relative target without its empty parts and single dots."""
     if target.startswith(b"/"):
         return target
     return b"/".join(part for part in target.split(b"/") if part not in (b"", b".")) or b"."

@@ -40,7 +40,13 @@ def ends_section(path: bytes, size: int) -> bool:
 
 
 def pack_repository(
-    directory: Path, top: int, chosen: Iterable[Found], store: Chunks, report: Report, checkout: Checkout
+    directory: Path,
+    top: int,
+    chosen: Iterable[Found],
+    store: Chunks,
+    report: Report,
+    checkout: Checkout,
+    **more: object,
 ) -> bytes:
     """Store what a walk chooses below `directory`, which is open as `top`, and return the root."""
     origin = origins.name_of(directory)
@@ -60,7 +66,7 @@ def pack_repository(
         as_listed, listing = reader.read_section(top, section), packer.end_section()
         if as_listed and all(max(found.status.st_mtime_ns, found.status.st_ctime_ns) < settled for found in section):
             new[key] = _Section(listing, b"".join(noting.names))
-    root = packer.finish(origin=origin, checkout=checkout)
+    root = packer.finish(origin=origin, checkout=checkout, **more)
     if new != old:
         data = msgspec.msgpack.encode(new)
         origins.write_note(file, sha256(data).digest() + data)

@@ -7,20 +7,25 @@ turns that she has not applied.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from zenmesh._manifest import Entry, Kind, order, read_root
-from zenmesh.files import exposure, origins
-from zenmesh.files.applying import place_of
-from zenmesh.files.borrowing import send_directory, send_repository
-from zenmesh.files.errors import Report, Tell, explained
+from zenmesh.files.admission import unsafe
+from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.borrowing import note, send
+from zenmesh.files.conversation import Conversation
+from zenmesh.files.disk import opened, walk
+from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.merging import Merge
 from zenmesh.files.packer import ListingWriter, Packer
-from zenmesh.files.patch import Blob, Patch
+from zenmesh.files.patch import Patch
 from zenmesh.files.paths import parents
+from zenmesh.files.rules import Rules, outermost
 from zenmesh.files.stat_cache import ends_section
 from zenmesh.files.store import Chunks, Contents, entries_of
+from zenmesh.files.working_tree import WorkingTree
 
 
 def send_next_turn(
@@ -30,36 +35,57 @@ def send_next_turn(
     tell: Tell,
     directory: Path | None = None,
     exclude: Sequence[str] = (),
+    include: Sequence[str] = (),
 ) -> bytes:
     """Store the files for the turn after the one that got `sent` and gave `result`. Raises DirectoryError.
 
-    The excludes of earlier turns stay in force. Where both sides changed the same lines, the borrower's win.
+    The rules of earlier turns stay in force. Where both sides changed the same lines, the borrower's win.
     """
-    origin = origins.recall(sent)
-    exclude = [*(old for old in (origin.exclude if origin else ()) if old not in exclude), *exclude]
     with Report(tell) as report, explained():
-        checkout = read_root(store.get(sent)).checkout
-        place = place_of(checkout, directory, origin)
-        send = send_repository if checkout else send_directory
-        if origin and result and origin.directory == str(place) and result.hex() in origin.applied:
-            return send(place, store, tell, exclude)
-        patch = Patch(sent, result, store, report)
-        for path in exposure.exposed_by(patch, place):
-            if (pattern := exposure.pattern_of(path)) not in exclude:
-                report(path, "was ignored until the agent changed a .gitignore: left out")
-                exclude.append(pattern)
-        current = send(place, store, tell, exclude)
-        if not patch.edits:
+        conversation = Conversation(sent, store, directory)
+        survey, origin = conversation.survey, conversation.origin
+        assert survey is not None
+        named = directory is None or survey.place.is_relative_to(os.path.realpath(directory))
+        if not named and (origin is None or origin.directory != str(survey.place)):
+            raise DirectoryError(f"the conversation would send {survey.place}, which is more than {directory}")
+        patch = Patch(conversation, result, store)
+        held = () if origin is not None else _never_sent(conversation, patch.edits)
+        rules = conversation.rules.joined(Rules(tuple(exclude), tuple(include), held=held))
+        current = send(survey, rules, store, tell)
+        if result is not None and conversation.was_applied(result):
+            edits, renames = {}, {}
+        else:
+            edits, renames = dict(patch.edits), patch.renames
+        for path, edit in patch.left_out.items():  # the agent keeps a file of its own that the user did not take
+            if why := unsafe(patch.prefix + path, edit.result):
+                report(path, f"{why}: left out")
+            elif edit.base is None:
+                edits[path] = edit
+        if not edits:
             return current
         tree = _StoredTree(current, store)
-        merge = Merge(patch, tree)
+        merge = Merge(edits, renames, tree)
         for path, why in merge.conflicts.items():
             report(path, f"goes to the agent with your edit: {why}")
         if not merge.writes:
             return current
         root = tree.changed(merge.writes)
-    origins.remember(root, origins.Origin(str(place), exclude))
+        note(root, survey, rules)
     return root
+
+
+def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tuple[str, ...]:
+    """Without a note, nobody knows the excludes. So every file stays that the agent has not seen."""
+    seen, survey = set(conversation.sent.base_paths()), conversation.survey
+    assert survey is not None
+    with opened(survey.place) as top:
+        tree = WorkingTree(survey.place, top)
+        seen.update(path for path, edit in edits.items() if tree.get(path) in (None, edit.sent, edit.result))
+        if survey.checkout is None:
+            paths = {found.path for found in walk(top) if not found.is_directory}
+        else:
+            paths = survey.known.tracked | survey.known.untracked
+    return tuple(map(os.fsdecode, outermost(paths - seen, seen)))
 
 
 class _StoredTree:
@@ -100,4 +126,5 @@ class _StoredTree:
                 packer.end_section()
         for path in sorted(writes):
             local.add(self._entries.get(path, Entry(path, Kind.DELETED)))
-        return packer.finish(local=local.finish(), origin=self._root.origin, checkout=self._root.checkout)
+        root = self._root
+        return packer.finish(local=local.finish(), origin=root.origin, checkout=root.checkout, rules=root.rules)

@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from zenmesh._manifest import Kind
+from zenmesh.files.blobs import Blob
 from zenmesh.files.disk import (
     CREATE,
     READ,
@@ -29,7 +30,6 @@ from zenmesh.files.disk import (
     write_pieces,
 )
 from zenmesh.files.errors import Conflict, DirectoryError
-from zenmesh.files.patch import Blob
 from zenmesh.files.paths import parents
 
 

@@ -144,7 +144,8 @@ def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypa
         ("mkdir lib; echo ref: refs/heads/main > lib/HEAD", "turn its directory into a .git"),
         ("ln -s .git/hooks hooks", "a link into a .git"),
         ("ln -s ../decoy out; ln -s /etc etc", "leads out"),
-        ("mkdir .venv; touch .venv/start.pth .venv/.gitignore .env", "git ignores it"),
+        ("mkdir .venv; touch .venv/start.pth .venv/.gitignore", "ignored by your git rules"),
+        ("touch .env", "a file of your own"),
         ("touch .zenmeshignore", "only you change it"),
     ],
 )
@@ -161,14 +162,14 @@ def test_what_could_do_harm_is_left_out_and_named(loan, script, why):
     [
         ("mkdir new; echo '*' > new/.gitignore; touch new/conftest.py", "new/conftest.py", True),
         ("mkdir old.py; touch old.py/start.pyc", "old.py/start.pyc", False),
-        ("mkdir link; touch link/start.pyc", "link/start.pyc", True),
+        ("mkdir link; touch link/start.pyc", "link/start.pyc", False),
     ],
 )
 def test_no_new_file_hides_from_git_status_without_a_warning(loan, script, path, written):
     sh(loan.directory, "ln -s lib link")
     forge(loan, script)
     loan.apply()
-    assert any(line.startswith(f"{path} is new, and git ignores it") for line in loan.told)
+    assert any(line.startswith(path) and "ignore" in line for line in loan.told)
     assert (loan.directory / path).exists() == written
 
 
@@ -214,8 +215,8 @@ def test_a_broken_result_writes_nothing_anywhere(loan, decoy, entries, tmp_path)
 
 def test_a_file_that_was_not_sent_is_neither_deleted_nor_replaced(loan):
     loan.turn("echo theirs > app.py", "app.py")
-    with pytest.raises(files.Conflict):
-        loan.apply()
+    assert (loan.diff(), loan.apply()) == (b"", [])
+    assert set(loan.told) == {"app.py is excluded by --exclude or .zenmeshignore: left out"}
     packer = Packer(loan.store)
     packer.add(Entry(b".env", Kind.DELETED))
     loan.result = packer.finish()

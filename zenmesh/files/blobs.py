@@ -1,0 +1,58 @@
+"""Versions of files, wherever their bytes are: in the store, on the disk or in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import cached_property
+from hashlib import sha256
+
+from zenmesh._manifest import Entry, Kind
+from zenmesh.files.store import Contents
+
+
+@dataclass(frozen=True, eq=False)
+class Blob:
+    """One version of a file or link, wherever its bytes are."""
+
+    kind: Kind
+    size: int
+    pieces: Callable[[], Iterable[bytes]]
+    mode: int | None = None  # of the user's own file
+
+    @staticmethod
+    def of(kind: Kind, data: bytes) -> Blob:
+        return Blob(kind, len(data), lambda: [data])
+
+    @staticmethod
+    def stored(entry: Entry | None, contents: Contents) -> Blob | None:
+        """Return the blob of an entry, or None if it is no file or link."""
+        if entry is None or entry.kind in (Kind.DIRECTORY, Kind.DELETED):
+            return None
+        if entry.kind is Kind.LINK:
+            return Blob.of(entry.kind, entry.target or entry.content)
+        return Blob(entry.kind, entry.size, lambda: contents.of(entry))
+
+    @cached_property
+    def digest(self) -> bytes:
+        digest = sha256()
+        for piece in self.pieces():
+            digest.update(piece)
+        return digest.digest()
+
+    def read(self) -> bytes:
+        return b"".join(self.pieces())
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Blob):
+            return NotImplemented
+        return (self.kind, self.size) == (other.kind, other.size) and self.digest == other.digest
+
+
+@dataclass(frozen=True, slots=True)
+class Edit:
+    """The versions of one path. None means that there is no file."""
+
+    base: Blob | None  # in the sender's directory, when she sent it
+    sent: Blob | None  # differs from `base` where an earlier turn was not applied
+    result: Blob | None

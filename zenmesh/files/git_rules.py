@@ -1,0 +1,56 @@
+"""A copy of a repository's ignore rules. Git judges by it in a scratch directory, whatever became of the files."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from zenmesh._manifest import Checkout
+from zenmesh.files import git
+
+
+@dataclass(frozen=True)
+class GitRules:
+    """Git's rules at one moment. `tracked` starts at the sent directory, the other paths at the repository's top."""
+
+    prefix: str  # of the sent directory
+    texts: tuple[tuple[str, str], ...]  # the rules of each directory, which is empty or has a final slash
+    submodules: tuple[str, ...] = ()  # the rules above them end there
+    tracked: tuple[str, ...] = ()  # a rule matches these files, but git tracks them
+    ignore_case: bool = False
+
+    @staticmethod
+    def of(checkout: Checkout, texts: Iterable[tuple[bytes, bytes]], tracked: Iterable[bytes] = ()) -> GitRules:
+        """Return the rules outside of a directory, with `texts` for the directories in it. A later text wins."""
+        parts, joined = checkout.prefix.split(b"/"), defaultdict[bytes, bytes](bytes)
+        for depth, text in enumerate(checkout.ignores):
+            joined[b"".join(part + b"/" for part in parts[:depth])] += text
+        for directory, text in texts:
+            joined[checkout.prefix + directory] += git.rules_in(text)
+        rows = tuple(
+            (os.fsdecode(directory), os.fsdecode(text)) for directory, text in sorted(joined.items()) if text
+        )
+        return GitRules(os.fsdecode(checkout.prefix), rows, (), tuple(map(os.fsdecode, sorted(tracked))))
+
+    def ignored_among(self, paths: Collection[bytes]) -> list[bytes]:
+        """Return the files that git would ignore. Raises DirectoryError and OSError."""
+        if not paths or not self.texts:
+            return []
+        prefix, tracked = os.fsencode(self.prefix), set(map(os.fsencode, self.tracked))
+        with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+            for top in ("", *self.submodules):
+                for name in ("objects", "refs"):
+                    Path(scratch, top, ".git", name).mkdir(parents=True)
+                Path(scratch, top, ".git/HEAD").write_text("ref: refs/heads/main\n")
+                Path(scratch, top, ".git/config").write_text(f"[core]\nignoreCase = {self.ignore_case}\n")
+            for directory, text in reversed(self.texts):  # the inner ones first: a directory may be named .gitignore
+                Path(scratch, directory).mkdir(parents=True, exist_ok=True)
+                file = Path(scratch, directory, ".gitignore")
+                if not file.is_dir():
+                    file.write_bytes(os.fsencode(text))
+            asked = [prefix + path for path in paths if path not in tracked]
+            return [path[len(prefix) :] for path in git.ignored_among(Path(scratch), asked, scratch=True)]

@@ -1,0 +1,108 @@
+"""Rule 1: a file leaves only if the user's rules allowed it at the first turn, and at every look since.
+
+A conversation keeps the contents of each set of rules that it has seen, and only ever adds to them. So it does not
+matter what an agent does to an ignore file, or how its change was applied.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import TypeVar
+
+from zenmesh.files.errors import DirectoryError
+from zenmesh.files.git_rules import GitRules
+from zenmesh.files.paths import IGNORE_FILE, parents
+
+EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
+IGNORED = "is ignored by your git rules"
+HELD = "stayed at home in an earlier task"
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Rules:
+    """What one conversation may send. Paths and patterns start at the directory that was sent."""
+
+    exclude: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()  # overrides `git` and `held`, and never an exclude
+    ignore_files: tuple[str, ...] = ()  # each version of `.zenmeshignore`
+    git: tuple[GitRules, ...] = ()  # each version of git's rules
+    held: tuple[str, ...] = ()  # files and directories that stay although no rule matches them now
+
+    def joined(self, other: Rules) -> Rules:
+        """Return the rules under which a file must pass both."""
+        return Rules(
+            (*(old for old in self.exclude if old not in other.exclude), *other.exclude),  # the last match decides
+            _union(self.include, other.include),
+            _union(self.ignore_files, other.ignore_files),
+            _union(self.git, other.git),
+            _union(self.held, other.held),
+        )
+
+    def refused(self, paths: Collection[bytes], passed: GitRules | None = None) -> dict[bytes, str]:
+        """Return the files that must not leave, each with the reason. Git has judged them by `passed` already."""
+        found = dict.fromkeys(under(map(os.fsencode, self.held), paths), HELD)
+        for rules in self.git:
+            if rules != passed:
+                found |= dict.fromkeys(rules.ignored_among(paths), IGNORED)
+        for path in list(filter(matcher(self.include), found)):
+            del found[path]
+        if any(self.ignore_files) or self.exclude:
+            found |= dict.fromkeys(filter(self.exclusion(), paths), EXCLUDED)
+        return found
+
+    def exclusion(self) -> Callable[[bytes], bool]:
+        """Return the test for an excluded path. A directory has a final slash."""
+        tests = [matcher([*text.splitlines(), *self.exclude]) for text in self.ignore_files or [""]]
+        return lambda path: any(test(path) for test in tests)
+
+
+def matcher(patterns: Sequence[str]) -> Callable[[bytes], bool]:
+    """Return the test whether patterns of the user match a path, or a directory above it. Raises DirectoryError."""
+    if not patterns:
+        return lambda path: False
+    from pathspec import GitIgnoreSpec  # slow to import, and the node never needs it
+
+    lines = [pattern[1:] if pattern.startswith("./") else pattern for pattern in patterns]  # as a shell completes it
+    try:
+        spec = GitIgnoreSpec.from_lines(lines, backend="simple")
+    except (ValueError, re.error) as error:
+        raise DirectoryError(f"--exclude, --include or {IGNORE_FILE}: {error}") from error
+    directory = cache(lambda path: spec.match_file(os.fsdecode(path) + "/"))
+    return lambda path: any(map(directory, parents(path))) or spec.match_file(os.fsdecode(path))
+
+
+def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:
+    """Return the paths that are one of `places`, or lie in one."""
+    known = set(places)
+    return [path for path in paths if path in known or not known.isdisjoint(parents(path))] if known else []
+
+
+def outermost(paths: Collection[bytes], others: Iterable[bytes]) -> list[bytes]:
+    """Return `paths`, with one directory in the place of its files if none of `others` lies in it."""
+    used = {parent for path in others for parent in parents(path)} if paths else set()
+    return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
+
+
+def ignore_file_of(directory: Path) -> str:
+    """Return the text of the `.zenmeshignore` in `directory`. Raises OSError."""
+    with suppress(FileNotFoundError), open(os.fsencode(directory / IGNORE_FILE), "rb") as file:
+        return decoded(file.read())
+    return ""
+
+
+def decoded(data: bytes) -> str:
+    """Return the text of a `.zenmeshignore`, as any editor may have saved it."""
+    wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))
+    return data.decode("utf-16", "replace") if wide else data.decode("utf-8-sig", "surrogateescape")
+
+
+def _union(first: Iterable[T], second: Iterable[T]) -> tuple[T, ...]:
+    return tuple(dict.fromkeys((*first, *second)))

@@ -1,0 +1,79 @@
+"""One look at a user's directory: the files that git knows, and the rules that are in force there now."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from zenmesh._manifest import Checkout
+from zenmesh.files import git, origins
+from zenmesh.files.disk import opened, parent_of, walk
+from zenmesh.files.git_rules import GitRules
+from zenmesh.files.paths import parents
+from zenmesh.files.rules import Rules, ignore_file_of, matcher, under
+
+
+class Survey:
+    """The real directory `place`, as a repository or as plain files. Raises DirectoryError and OSError."""
+
+    def __init__(self, place: Path, *, repo: bool) -> None:
+        self.place = place
+        self.checkout: Checkout | None = None
+        self.known = git.Known()
+        self.git: GitRules | None = None
+        self.rules = Rules(ignore_files=(ignore_file_of(place),))
+        self._ignored: list[bytes] = []  # untracked files and whole directories
+        if repo:
+            self.checkout, self.known = git.checkout_of(place), git.known_in(place)
+            self.git = self._git_rules(self.checkout)
+            self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix))
+
+    def included(self, patterns: Sequence[str]) -> list[bytes]:
+        """Return the ignored files that `patterns` match."""
+        return list(filter(matcher(patterns), self._ignored_files())) if patterns else []
+
+    def _ignored_files(self) -> Iterator[bytes]:
+        with opened(self.place) as top:
+            for path in self._ignored:
+                if not os.path.isdir(place := self.place / os.fsdecode(path)) or place.is_symlink():
+                    yield path
+                elif os.access(place, os.R_OK | os.X_OK):
+                    with parent_of(top, path + b"/") as (inner, _):
+                        yield from (found.path for found in walk(inner, path + b"/") if not found.is_directory)
+
+    def _git_rules(self, checkout: Checkout) -> GitRules:
+        texts, tracked = [], []
+        for top in (b"", *self.known.submodules):
+            directory = self.place / os.fsdecode(top)
+            matched, others = git.ignored_in(directory)
+            tracked += [top + path for path in matched]
+            self._ignored += [top + path for path in others]
+            if top:
+                texts.append((top, git.checkout_of(directory).ignores[0]))
+        for path in sorted((*self.known.tracked, *self.known.untracked, *self._ignored)):
+            if path.endswith(b".gitignore") and os.path.basename(path) == b".gitignore":
+                file = self.place / os.fsdecode(path)
+                if os.path.realpath(file) == str(file) and file.is_file():  # git follows no link to its rules
+                    texts.append((path.removesuffix(b".gitignore"), file.read_bytes()))
+        return replace(
+            GitRules.of(checkout, texts, tracked),
+            submodules=tuple(os.fsdecode(checkout.prefix + top) for top in self.known.submodules),
+            ignore_case=git.ignores_case(self.place),
+        )
+
+    def _held(self, prefix: bytes) -> tuple[str, ...]:
+        """Return the untracked files that an earlier look left out and no rule matches now. Note those of today."""
+        top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
+        noted = origins.left_out(top)
+        held = under(noted, [prefix + path for path in self.known.untracked])
+        if held:  # a noted directory stands for its files, until git tracks one of them
+            whole = {path for path in noted if path.startswith(prefix)}
+            whole -= {parent for path in self.known.tracked for parent in parents(prefix + path)}
+            held = sorted({min(whole.intersection(parents(path)), default=path) for path in held})
+        excluded = self.rules.refused(self.known.untracked)
+        today = (prefix + path for path in (*self._ignored, *excluded))
+        origins.note_left_out(top, {*(path for path in noted if not path.startswith(prefix)), *held, *today})
+        inside = (path[len(prefix) :] for path in held)
+        return tuple(os.fsdecode(path) for path in inside if path not in excluded)
