@@ -174,7 +174,7 @@ def logs(
     as_json: JsonOption = False,
     events: Annotated[bool, typer.Option("--events", help="Print each event as a line of JSON.")] = False,
 ) -> None:
-    """Print what the agent has said and done: words, tool calls, diffs and to-do lists."""
+    """Print what the agent has said and done."""
     found = node_of(home, credentials).task(task)
     coming = found.typed_events(follow=follow_) if has_live_output(found) else iter(())
     if events:
