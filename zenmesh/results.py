@@ -181,6 +181,15 @@ class Offer(TypedDict):
     tags: list[str]
     paused: NotRequired[Annotated[str | None, _doc("why it lends none for now: its hours, a quota")]]
     resumes_ms: NotRequired[int | None]
+    hosts: NotRequired[Annotated[list[str] | None, _doc('that its agents may reach; "*" is all; null: not told')]]
+    tools: NotRequired[Annotated[list[str], _doc("programs that its lender has named")]]
+
+
+class RefusedHost(TypedDict):
+    """A host that a task asked for, and that its pool does not allow."""
+
+    host: str
+    command: Annotated[str, _doc("the command that allows it")]
 
 
 class PoolStatus(TypedDict):
@@ -190,6 +199,7 @@ class PoolStatus(TypedDict):
     isolation: Literal["closed", "open", "none"]
     problem: Annotated[str | None, _doc("why there is no sandbox")]
     remedy: str | None
+    refused_hosts: NotRequired[list[RefusedHost]]
 
 
 class Reloaded(TypedDict):

@@ -72,6 +72,9 @@ def _show_agents(result: Result) -> None:
         for row in result["agents"]:
             if row.get("problem"):
                 say(f"{row['agent']}: {row['problem']}")
+        for pool in pools:
+            for refused in pool.get("refused_hosts", ()):
+                say(f"{pool['type']}: a task was refused {refused['host']}. To allow it: {refused['command']}")
         if result.get("draining"):
             say("this node drains, and takes no new work: `zenmesh drain --undo` ends that")
     else:
@@ -79,10 +82,17 @@ def _show_agents(result: Result) -> None:
     if result["offers"]:
         say("")
         rows = [
-            [row["swarm"], row["type"], _free(row), f"{row['cost']:g}", " ".join(row["tags"])]
+            [row["swarm"], row["type"], _free(row), f"{row['cost']:g}", " ".join(row["tags"]), *_reach(row)]
             for row in result["offers"]
         ]
-        table(["lent by", "type", "free", "cost an hour", "tags"], rows)
+        table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
+
+
+def _reach(offer: Result) -> tuple[str, str | None]:
+    """The hosts and the tools of an offer."""
+    hosts = offer.get("hosts")
+    shown = "unknown" if hosts is None else "all" if hosts == ["*"] else " ".join(hosts) or "none"
+    return shown, " ".join(offer.get("tools", ())) or None
 
 
 def _free(offer: Result) -> str:

@@ -48,6 +48,8 @@ def lend(
     ] = None,
     knows: Annotated[Text, _option("--knows DIR", "A git repository that it and its borrowers may read.")] = None,
     allow_host: Annotated[Texts, _option("--allow-host HOST", "A host that it may reach. Repeatable.")] = None,
+    index: Annotated[Texts, _option("--index KIND=URL", "Your own index for pypi, npm or go. Repeatable.")] = None,
+    tool: Annotated[Texts, _option("--tool NAME", "A program of your shell, such as cargo. Repeatable.")] = None,
     vendor_tools: Annotated[
         Switch, _option("--vendor-tools/--no-vendor-tools", "Allow the vendor's tools, such as web search.")
     ] = None,
@@ -94,6 +96,8 @@ def lend(
         "tokens_per_day": tokens_per_day,
         "knows": knows and _absolute(knows),
         "allow_hosts": allow_host or None,
+        "indexes": index or None,
+        "tools": tool or None,
         "available": available,
         "runs_code": runs_code or None,
         "closed": None if open_ is None else not open_,
@@ -150,6 +154,8 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "tokens": quota if pool.model_api else None,
             "sandbox": f"closed, {network}" if wants_closed(pool) else "open",
             "limits": ", ".join(f"{most:,} {what}" for what, most in limits.items() if most) or "none",
+            "indexes": pool.indexes or None,
+            "tools": pool.tools or None,
             "can read": pool.readable or None,
             "node": "updated" if result["running"] else "not running; start it with `zenmesh up`",
         }

@@ -9,13 +9,16 @@ from typing import Any, TypedDict
 
 from bootstrap.cli.asking import ask
 from bootstrap.cli.lend_program import find_command, find_preset
+from bootstrap.cli.lend_tools import find_tools, read_warnings, try_tools
 from bootstrap.cli.lend_trial import try_pool
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import ANY_SWARM, Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.home import Home
 from mesh.agents.gateway.control import key_problem
+from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.knows import known_files
+from mesh.agents.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox import Sandbox, wants_closed
 from mesh.protocol.agent_io import Engine, Pool
@@ -33,6 +36,8 @@ _OPTIONS = {  # of the fields whose option has another name
     "models": "--model",
     "model_headers": "--model-header",
     "allow_hosts": "--allow-host",
+    "indexes": "--index",
+    "tools": "--tool",
     "readable": "--read",
     "environment": "--env",
     "closed": "--open",
@@ -55,6 +60,8 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool,
     with editing(home.config_file) as file:
         new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
         table = _merged(file.pool(type_) or new, given)
+        if "tools" in given and "tools" in table:
+            table["tools"] = find_tools(filter(None, given["tools"]))
         _, pool = _checked(file, table)
         if "command" in given or "preset" in given:
             if "command" in given:
@@ -73,6 +80,9 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool,
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # the node will start with it
         warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
+        warnings += read_warnings(given.get("readable", ()))
+        if "tools" in given and pool.engine is Engine.LOCAL:
+            warnings += try_tools(home, config, pool)
         running = _save(home, file)
     warnings += _strangers(home, pool) if running else []
     return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings}
@@ -135,6 +145,9 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     if pool.key_env:
         unset = "; it is not set in this shell" if key_problem(pool) else ""
         yield f"the node must have been started with {pool.key_env} in its environment{unset}"
+    for host in filter(is_loopback, pool.allow_hosts):
+        if not is_bridged(host):
+            yield f"agents cannot reach {host}: it needs a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
     if pool.vendor_tools:
         yield "the vendor's tools can reach the internet, and their fees are not counted as tokens"
 

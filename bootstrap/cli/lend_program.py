@@ -15,12 +15,13 @@ from pathlib import Path
 
 from mesh.agents.presets import Preset
 from mesh.agents.processes import obstacle, script_of
-from mesh.agents.sandbox import SYSTEM, is_below
+from mesh.agents.sandbox import is_below
+from mesh.agents.system import SYSTEM
+from mesh.agents.tools import interpreter_of
 from wire.errors import UsageError
 
 ASK_S = 30.0
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
-_FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]+)?)?([^\r\n\0]+)")
 # Interpreters are asked where they are, because the PATH may lead to a shim of pyenv, asdf or Volta.
 _ASK_PYTHON = """
 import site, sys
@@ -40,8 +41,8 @@ class Found:
 def find_preset(preset: Preset) -> Found:
     """Find a vendor's agent. Raises UsageError, with the command that installs what is missing."""
     program = shutil.which(preset.command[0])
-    if program is None or _interpreter(program)[:1] == ["node"]:
-        version = _ask("node", "--version")[0] if shutil.which("node") else ""
+    if program is None or interpreter_of(program)[:1] == ["node"]:
+        version = ask_program("node", "--version")[0] if shutil.which("node") else ""
         if int(re.sub(r"\D", "", version.partition(".")[0]) or 0) < preset.node:
             have = f"this is {version}" if version else "it is not installed"
             raise UsageError(
@@ -72,7 +73,7 @@ def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
         raise UsageError(problem)
     command[0] = os.path.abspath(shutil.which(command[0]) or command[0])
     needs = []
-    if not _is_runtime(command[0]) and (interpreter := _interpreter(command[0])):
+    if not _is_runtime(command[0]) and (interpreter := interpreter_of(command[0])):
         command[0] = os.path.realpath(command[0])
         needs += _package_of(command[0])
         command = [shutil.which(interpreter[0]) or interpreter[0], *interpreter[1:], *command]
@@ -90,16 +91,6 @@ def _is_runtime(program: str) -> bool:
     return os.path.basename(program) == "node" or _PYTHON.fullmatch(os.path.basename(program)) is not None
 
 
-def _interpreter(program: str) -> list[str]:
-    """The words of a script's first line."""
-    try:
-        with open(program, "rb") as file:
-            line = _FIRST_LINE.match(file.read(256))
-    except OSError:
-        return []
-    return os.fsdecode(line[1]).split() if line else []
-
-
 def _package_of(script: str) -> list[str]:
     """A script and the packages of npm that it can import. Its other neighbours may be private."""
     path = Path(script)
@@ -112,9 +103,9 @@ def _installation(program: str) -> list[str]:
     """The program to run, followed by the paths that belong to it."""
     name, needs = os.path.basename(program), []
     if _PYTHON.fullmatch(name):
-        program, *needs = _ask(program, "-I", "-c", _ASK_PYTHON)
+        program, *needs = ask_program(program, "-I", "-c", _ASK_PYTHON)
     elif name == "node":
-        program = _ask(program, "-p", "process.execPath")[0]
+        program = ask_program(program, "-p", "process.execPath")[0]
         needs = [os.path.dirname(program), os.path.normpath(f"{program}/../../lib")]  # with npm and npx
     real = Path(os.path.realpath(program))
     if os.path.islink(program) and not is_below(Path(program), (*SYSTEM, *needs)):
@@ -126,9 +117,12 @@ def _installation(program: str) -> list[str]:
     return [program, str(real), *needs]
 
 
-def _ask(*command: str) -> list[str]:
+def ask_program(*command: str) -> list[str]:
+    """The lines that a program prints. Raises UsageError."""
     try:
         ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
+    except OSError as error:
+        raise UsageError(f"{command[0]} does not run: {error.strerror}") from None
     except subprocess.TimeoutExpired:
         raise UsageError(f"{command[0]} does not answer") from None
     if ran.returncode or not ran.stdout.strip():

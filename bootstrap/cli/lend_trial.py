@@ -19,22 +19,25 @@ from wire.errors import UsageError
 PATIENCE_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}
 MAX_OUTPUT = 64 * 1024
 _READY = re.compile(r'"op"\s*:\s*"ready"')
-_MISSING = re.compile(
+MISSING = re.compile(
     r"^bwrap: .*|.*(ModuleNotFoundError|No module named|ImportError|Cannot find (module|package)|shared libraries"
-    r"|cannot start in the sandbox|Fatal Python error).*",
+    r"|cannot start in the sandbox|Fatal Python error|JAVA_HOME).*",
     re.MULTILINE,
 )
 
 
 @dataclass(frozen=True, slots=True)
-class _Ran:
+class Ran:
+    """How a trial ended, and what it printed."""
+
     status: int | None  # None: it still ran
     output: str
     errors: str
 
     @property
     def complaint(self) -> str:
-        missing = _MISSING.search(self.errors)
+        """The line of its errors that says most."""
+        missing = MISSING.search(self.errors)
         return (missing[0] if missing else self.errors.strip().rpartition("\n")[2])[:300] or "it printed no error"
 
 
@@ -42,7 +45,7 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     """Return warnings for the lender. Raises UsageError or ConfigError if the agent cannot work."""
     if not wants_closed(pool):  # it sees what the person sees, and a trial could change their files
         return []
-    ran = _run(home, config, pool)
+    ran = run_in_sandbox(home, config, pool, (), PATIENCE_S[pool.mode])
     if pool.mode is Mode.ACP:
         answer = json.loads(ran.output.splitlines()[-1]) if ran.output else {}
         if answer.get("op") != "result":
@@ -54,7 +57,7 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     elif pool.mode is Mode.ONCE and _READY.search(ran.output):
         raise UsageError("this program speaks JSON lines: add --mode lines")
     elif pool.mode is Mode.ONCE and ran.status:
-        if not pool.runs_code and (ran.status in (126, 127) or _MISSING.search(ran.errors)):
+        if not pool.runs_code and (ran.status in (126, 127) or MISSING.search(ran.errors)):
             raise _failed(ran.complaint)
         return [f"a trial without input, files and model ended with exit status {ran.status}: {ran.complaint}"]
     return []
@@ -64,10 +67,11 @@ def _failed(why: str) -> UsageError:
     return UsageError(f"the program does not work in its sandbox: {why}. If it needs more files, add --read PATH")
 
 
-def _run(home: Home, config: Config, pool: Pool) -> _Ran:
-    orders = b'{"op": "check"}\n' if pool.mode is Mode.ACP else b""
+def run_in_sandbox(home: Home, config: Config, pool: Pool, instead: tuple[str, ...], patience_s: float) -> Ran:
+    """Run the pool's agent, or another command in its place."""
+    orders = b'{"op": "check"}\n' if pool.mode is Mode.ACP and not instead else b""
     status = None
-    with trial(home, config, pool.type) as (command, environment):
+    with trial(home, config, pool.type, instead) as (command, environment):
         with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
             with suppress(subprocess.TimeoutExpired):
                 status = subprocess.run(
@@ -76,8 +80,8 @@ def _run(home: Home, config: Config, pool: Pool) -> _Ran:
                     input=orders,
                     stdout=output,
                     stderr=errors,
-                    timeout=PATIENCE_S[pool.mode],
+                    timeout=patience_s,
                 ).returncode
             output.seek(0)
             errors.seek(0)
-            return _Ran(status, *(file.read(MAX_OUTPUT).decode(errors="replace") for file in (output, errors)))
+            return Ran(status, *(file.read(MAX_OUTPUT).decode(errors="replace") for file in (output, errors)))

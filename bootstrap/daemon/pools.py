@@ -15,6 +15,7 @@ from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
 from mesh.agents.calls import CallServer
+from mesh.agents.gateway.refused import allow_command
 from mesh.agents.place import Host, Place, Report, Shared
 from mesh.agents.pool import Agents
 from mesh.agents.processes import script_of
@@ -62,11 +63,17 @@ class Pools:
 
     def rows(self) -> list[PoolStatus]:
         """The isolation of each pool, for `status` and `agents`."""
-        return [status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type)) for pool in self.agents.pools]
+        return [self._row(pool) for pool in self.agents.pools]
 
     def warnings(self) -> list[str]:
         """What `status` must say."""
         return [*_warnings(self.agents.pools, self.agents.sandbox), *self.agents.model_troubles()]
+
+    def _row(self, pool: Pool) -> PoolStatus:
+        row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
+        if refused := self.agents.refused_hosts(pool.type):
+            row["refused_hosts"] = [{"host": host, "command": allow_command(pool, host)} for host in refused]
+        return row
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
         sandbox = sandbox_of(self._home, config) if config.agents else Sandbox()
@@ -141,12 +148,13 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
         script = None if pool.runs_code else script_of(pool.command)
         command = tuple(_located(word, home, needed=place == script) for place, word in enumerate(pool.command))
         shown = [_readable(path, pool, home) for path in pool.readable]
+        tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
         shown += [path for word in command if (path := _to_show(word, home))]
         if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
             why = f"there is no sandbox: {sandbox.problem}"
             LOGGER.warning("agents of type %s execute what others send, and are lent to nobody: %s", pool.type, why)
             pool = replace(pool, lend_to=())
-        pools.append(replace(pool, command=command, readable=tuple(dict.fromkeys(shown))))
+        pools.append(replace(pool, command=command, readable=tuple(dict.fromkeys(shown)), tools=tools))
     return tuple(pools)
 
 
@@ -158,10 +166,10 @@ def _located(word: str, home: Home, *, needed: bool) -> str:
     return str(inside) if word and not os.path.isabs(word) and (needed or os.path.isfile(inside)) else word
 
 
-def _readable(path: str, pool: Pool, home: Home) -> str:
+def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str:
     found = os.path.expanduser(path)
     if Path(found).resolve().is_relative_to(home.path):
-        raise ConfigError(f"agents[{pool.type}].readable", path, "no agent sees the home of its node")
+        raise ConfigError(f"agents[{pool.type}].{field}", path, "no agent sees the home of its node")
     return found
 
 

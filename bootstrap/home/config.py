@@ -23,6 +23,7 @@ from consensus.fields import NAME_RULE, is_name
 from consensus.governance.actions import ACTIONS
 from consensus.governance.proposals import Choice
 from mesh.agents.gateway.apis import APIS
+from mesh.agents.packages import INDEXES, index_host
 from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import TOKENS_PER_DAY, Engine, Mode, Pool
 from mesh.protocol.config import ProfileName, VotingPolicy
@@ -49,6 +50,7 @@ _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at mos
 
 _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_INDEX = re.compile(r"\w+=https?://[\w.:\[\]-]+(/[\w./:%~+-]*)?", re.ASCII)
 _HEADER = re.compile(r"[A-Za-z0-9_-]{1,100}: *[!-~][ -~]{0,4000}")
 _OWN_HEADER = re.compile(r"(host|connection|content-\w+|\w+-encoding|upgrade|expect):", re.IGNORECASE)
 _MODEL = re.compile(r"[A-Za-z0-9_./:@+\[\]-]{1,200}")
@@ -348,6 +350,18 @@ def _hosts(value: object) -> tuple[str, ...]:
     return tuple(hosts)
 
 
+def _indexes(value: object) -> tuple[str, ...]:
+    indexes = _texts(value, len(INDEXES), "indexes, one of each kind")
+    kinds = [index.partition("=")[0] for index in indexes]
+    for kind, index in zip(kinds, indexes, strict=True):
+        if kind not in INDEXES or kinds.count(kind) > 1:
+            raise ValueError("KIND=URL, with each of these kinds at most once: " + ", ".join(INDEXES))
+        if not _INDEX.fullmatch(index):
+            raise ValueError(f"an address such as {kind}=https://packages.example.org/path, without a password")
+        _hosts([index_host(index)])
+    return tuple(indexes)
+
+
 def _schedule(value: object) -> str:
     if not isinstance(value, str):
         raise ValueError('days and hours, such as "Mon-Fri 19:00-07:00"')
@@ -397,6 +411,7 @@ POOL_FIELDS: dict[str, _Field] = {
         _switch, False, "It executes what a borrower sends: lent in a sandbox, to swarms named above."
     ),
     "readable": _Field(_paths, [], "Paths that its sandbox shows, such as where its tools are."),
+    "tools": _Field(_paths, [], "Programs outside of the system that its sandbox shows, with what they need."),
     "environment": _Field(_variables, [], "Variables of the node's environment that it gets, such as an API key's."),
     "closed": _Field(_switch, False, "Its sandbox shows none of your files, and has no network."),
     "knows": _Field(_optional(_paths, "a path"), "", "A git repository of yours. It gets a read-only copy."),
@@ -410,6 +425,7 @@ POOL_FIELDS: dict[str, _Field] = {
     "context_window": _Field(_number(0, 10**8), 0, "Tokens that its models can read; 0: the agent knows it."),
     "vendor_tools": _Field(_switch, False, "Allow tools that run at the vendor, such as web search."),
     "allow_hosts": _Field(_hosts, [], "Hosts that it may reach through the gateway, such as package registries."),
+    "indexes": _Field(_indexes, [], 'Package indexes of your own, each as "KIND=URL". Their hosts are allowed.'),
     "tokens_per_day": _Field(_number(0, 10**15), TOKENS_PER_DAY, "What each borrower may spend; 0: no limit."),
     "available": _Field(_schedule, "", 'When others may borrow it, such as "Mon-Fri 19:00-07:00".'),
     "max_processes": _Field(_number(0, 2**22), 0, "Processes of one agent; 0: no limit."),
@@ -445,6 +461,7 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
             checked[name] = spec.check(value)
         except ValueError as error:
             raise ConfigError(f"{place}.{name}", value, str(error)) from None
+    checked["allow_hosts"] = tuple(dict.fromkeys((*checked["allow_hosts"], *map(index_host, checked["indexes"]))))
     pool = Pool(cost_milli=checked.pop("cost"), **checked)
     for name, rule in _conflicts(pool):
         raise ConfigError(f"{place}.{name}", given.get(name), rule)
@@ -464,7 +481,9 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
     given = {**implied, **table}
     if given.get("mode") == "acp" or given.get("runs_code") or given.get("knows"):
         implied["lend_to"] = []
-    if given.get("mode") == "acp" or any(given.get(name) for name in ("model_api", "allow_hosts", "knows")):
+    if given.get("mode") == "acp" or any(
+        given.get(name) for name in ("model_api", "allow_hosts", "indexes", "knows")
+    ):
         implied["closed"] = True
     return implied
 

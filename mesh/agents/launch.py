@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 import site
 import sys
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from string import Template
+from urllib.parse import urlsplit
 
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import uses_gateway
+from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.gateway.messages import SOCKET
 from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import Mode, Pool
@@ -18,6 +21,7 @@ from mesh.protocol.agent_io import Mode, Pool
 GATEWAY_DIR = "/run/gateway"
 GATEWAY_PORT = 14150  # of the sandbox's own loopback
 GATEWAY_URL = f"http://127.0.0.1:{GATEWAY_PORT}"
+FIRST_FREE_PORT = 1024  # an agent may not listen below it
 KNOWS_DIR = "/knows"
 
 _HERE = Path(__file__).resolve().parent
@@ -46,11 +50,27 @@ def launch_of(pool: Pool) -> Launch:
         command = (*_PYTHON, "-c", _ADAPTER.format([str(_HERE.parents[1]), *libraries]), *_options(pool), *command)
         readable += [*libraries, str(_HERE.parent), str(_HERE.parents[1] / "zenmesh")]
     if uses_gateway(pool):
-        command = (*_PYTHON, str(_BRIDGE), str(GATEWAY_PORT), f"{GATEWAY_DIR}/{SOCKET}", *command)
+        ports = ",".join([str(GATEWAY_PORT), *filter(is_bridged, filter(is_loopback, pool.allow_hosts))])
+        command = (*_PYTHON, str(_BRIDGE), ports, f"{GATEWAY_DIR}/{SOCKET}", *command)
         readable.append(str(_BRIDGE))
     if readable:
         readable = [*_python_files(), *readable]
     return Launch(command=command, environment=environment, readable=tuple(dict.fromkeys(readable)))
+
+
+def is_bridged(loopback: str) -> bool:
+    """Return True if the sandbox can have this port of the lender's loopback on its own."""
+    port = urlsplit(f"//{loopback}").port or 0
+    return port >= FIRST_FREE_PORT and port != GATEWAY_PORT
+
+
+def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
+    """Maven and Gradle ignore the proxy variables. Add the proxy to their options in `environment`."""
+    if not uses_gateway(pool):
+        return {}
+    options = [f"-D{scheme}.proxyHost=127.0.0.1 -D{scheme}.proxyPort={GATEWAY_PORT}" for scheme in ("http", "https")]
+    options.append("-Daether.connector.http.useSystemProperties=true")  # since Maven 3.9
+    return {name: " ".join([environment.get(name, ""), *options]).strip() for name in ("MAVEN_OPTS", "GRADLE_OPTS")}
 
 
 def _options(pool: Pool) -> list[str]:
@@ -73,7 +93,7 @@ def _environment(pool: Pool) -> dict[str, str]:
         templates |= {"ZENMESH_MODEL_URL": "$url", "ZENMESH_MODEL": "$model", **APIS[pool.model_api].environment}
     if pool.preset:
         templates |= PRESETS[pool.preset].variables(pool)
-    if pool.allow_hosts:
+    if uses_gateway(pool):  # also without allowed hosts: then the gateway can say which one was wanted
         proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}
     if pool.knows:

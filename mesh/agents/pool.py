@@ -163,6 +163,11 @@ class Agents:
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return [f"agents of type {type_}: {one.trouble}" for type_, one in gateways.items() if one and one.trouble]
 
+    def refused_hosts(self, type_: str) -> list[str]:
+        """The hosts that the tasks of a pool asked for in vain."""
+        gateway = self._current[type_].shared.gateway if type_ in self._current else None
+        return gateway.refused.hosts if gateway else []
+
     def on_ray(self, type_: str) -> list[RayAgent]:
         """The agents of a pool that have a Ray worker now."""
         agents = (agent for agent in self._agents.values() if isinstance(agent, RayAgent))

@@ -31,6 +31,7 @@ class Preset:
     choose: Callable[[Pool], Environment] = lambda pool: {}  # tells it the pool's model and context window
     takes_window: bool = True
     aliases: Collection[str] = ()  # its short names for models, which the vendor's server does not know
+    calls_home: Collection[str] = ()  # hosts that it asks by itself, and does not need
 
     def variables(self, pool: Pool) -> Environment:
         """The environment of this agent in `pool`."""
@@ -43,7 +44,7 @@ def _answer_limit(pool: Pool) -> int:
 
 
 def _claude(pool: Pool) -> Environment:
-    variables: dict[str, str] = {}
+    variables = {"BASH_MAX_TIMEOUT_MS": str(min(pool.max_duration_s, 24 * 3600) * 1000)}
     if pool.models:
         aliases = (f"DEFAULT_{alias}_MODEL" for alias in ("FABLE", "OPUS", "SONNET", "HAIKU"))
         variables |= {f"ANTHROPIC_{name}": "$model" for name in ("MODEL", *aliases)}
@@ -108,6 +109,9 @@ PRESETS: Mapping[str, Preset] = {
             "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # it would send the whole history once more
             "CLAUDE_CODE_ENABLE_TODO_TOOLS": "1",
             "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # likewise, for a line that nobody sees
+            "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS": "1",  # it would end its turn, and wait for a notice
+            "CLAUDE_CODE_DISABLE_CRON": "1",  # likewise
+            "BASH_DEFAULT_TIMEOUT_MS": "600000",  # a slow build can no longer move to the background
         },
         apis=("anthropic",),
         choose=_claude,

@@ -23,10 +23,13 @@ from functools import cached_property
 from pathlib import Path
 
 import zenmesh
-from mesh.agents.launch import GATEWAY_DIR, KNOWS_DIR, launch_of
+from mesh.agents.launch import GATEWAY_DIR, KNOWS_DIR, launch_of, proxy_options
+from mesh.agents.packages import index_variables, install_variables, installed_programs
 from mesh.agents.processes import Program, obstacle
-from mesh.agents.sandbox import SYSTEM, Isolation, Mount, Sandbox, is_below, read_only
+from mesh.agents.sandbox import Isolation, Mount, Sandbox, is_below, read_only
 from mesh.agents.seccomp import closed_filter
+from mesh.agents.system import SYSTEM
+from mesh.agents.tools import Needs, needs_of
 from mesh.agents.workspace import Keeps, Workspace
 from mesh.protocol.agent_io import Mode, Pool
 
@@ -122,7 +125,7 @@ class Setup:
         return Program(
             command=(*around, *(command or launch.command)),
             directory=real,
-            environment={**self._environment(space, view), **variables, **launch.environment},
+            environment={**self._environment(space, view), **variables},
             memory=pool.memory_mib << 20,
             processes=pool.max_processes,
             disk=pool.disk_mib << 20,
@@ -137,18 +140,28 @@ class Setup:
 
         def is_here(kind: str, name: str) -> bool:
             if kind == "program" and "/" not in name and name.isprintable():  # nobody asks us for any path
-                found = (shutil.which(name, path=directory) for directory in os.get_exec_path())
+                found = (shutil.which(name, path=directory) for directory in self._search_path)
                 return any(path and is_below(Path(path), shown) for path in found)
             return kind == "variable" and name in variables
 
         return tuple(needed for needed in dependencies if not is_here(*needed.partition(":")[::2]))
 
     @cached_property
+    def _tools(self) -> Needs:
+        return needs_of(self.pool.tools)
+
+    @property
+    def _search_path(self) -> list[str]:
+        """The lender's tools come first, then the Node.js of a coding agent, then the node's own PATH."""
+        beside = os.path.dirname(self.pool.command[0]) if self.pool.mode is Mode.ACP else ""
+        return [*self._tools.path, *filter(None, [beside]), *os.get_exec_path()]
+
+    @cached_property
     def _readable(self) -> list[str]:
         """The paths to show beside the system's. One that lies in another is shown with that."""
         pool = self.pool
         python = _PYTHON if pool.closed or pool.command[0] == sys.executable else ()
-        paths = list(dict.fromkeys((*python, *pool.readable, *launch_of(pool).readable)))
+        paths = list(dict.fromkeys((*python, *pool.readable, *self._tools.readable, *launch_of(pool).readable)))
         return [
             path
             for path in paths
@@ -168,6 +181,8 @@ class Setup:
                 Mount(_PACKAGE, Path("/run/python", _PACKAGE.name)),
                 *([Mount(self.knows, Path(KNOWS_DIR))] if self.pool.knows else []),
             ]
+            links = {link: to for link, to in self._tools.links.items() if not is_below(link, self._readable)}
+            shown += [Mount(to, link, link=True) for link, to in links.items()]
         else:
             shown = read_only([space.sockets, self.shared / "python", _PACKAGE])
         return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
@@ -177,7 +192,12 @@ class Setup:
         return {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
 
     def _environment(self, space: Workspace, view: View) -> dict[str, str]:
-        environment = self._inherited()
+        """All variables of a process. Those that the lender passes on by name replace the defaults."""
+        installs = self._closed and not keeps_process(self.pool)
+        search = [*(installed_programs(view.state) if installs else ()), *self._search_path]
+        environment = (install_variables(view.state) if installs else {}) | self._tools.variables
+        environment |= proxy_options(self.pool, environment) | self._inherited() | index_variables(self.pool.indexes)
+        environment["PATH"] = os.pathsep.join(dict.fromkeys(search))
         package = "/run/python" if self._closed else str(self.shared / "python")
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), package)))
         sockets = _SOCKETS if self._closed else space.sockets
@@ -186,10 +206,10 @@ class Setup:
             environment["ZENMESH_STATE"] = str(view.state)
         else:
             environment["PYTHONUNBUFFERED"] = "1"  # else an agent that forgets to flush waits for ever
-        if self._closed:  # only a coding agent's home is its history: the caches of others are not worth keeping
+        if self._closed:  # only a coding agent's home is its history
             home = view.state if self.pool.mode is Mode.ACP else Path("/tmp")
             environment |= {"HOME": str(home), "TMPDIR": "/tmp"}
-        return environment
+        return environment | launch_of(self.pool).environment
 
 
 def _is_shown(path: str, others: list[str]) -> bool:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
+from mesh.agents.gateway.refused import refusal
 from mesh.agents.kept_trees import Key
 from mesh.agents.live import LiveOutput
 from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place
@@ -50,6 +51,7 @@ class Run:
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
+        self.refused: list[str] = []  # hosts that it asked the gateway for in vain
         self._place = place
         self._max_tokens = order.max_tokens
         self._spent = (0, 0)
@@ -191,7 +193,7 @@ class Run:
         tree, self._tree = self._tree, None
         if tree is not None and not ended.lost:
             await self._place.shared.trees.keep(self._place.workspace, *tree)
-        self._place.report(replace(ended, log=self._place.log.tail()))
+        self._place.report(replace(ended, log=self._place.log.tail(), warning=refusal(self.refused)))
 
     def note(self, sentences: list[str]) -> None:
         """Tell the borrower and the log, such as which files were left out."""
@@ -250,6 +252,7 @@ class Run:
                 spent=self._spent,
                 on_usage=self._on_usage,
                 on_trouble=self._on_trouble,
+                on_refused=self.refused.append,
             )
         except OSError as error:
             self.end(RunEnded(run=self.order.run, error=f"it cannot begin: {error}", lost=True, trouble=True))

@@ -17,17 +17,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from mesh.protocol.agent_io import Mode, Pool
+from mesh.agents.system import SYSTEM, secrets, settings
+from mesh.protocol.agent_io import Pool
 
-# What programs need of a system; the rest may be private.
-_PROGRAMS = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt", "/nix/store")
-_SETTINGS = (
-    "alternatives", "ca-certificates", "crypto-policies", "group", "ld.so.cache", "ld.so.conf", "ld.so.conf.d",
-    "localtime", "mime.types", "nsswitch.conf", "os-release", "passwd", "pki", "protocols", "services", "ssl",
-    "timezone",
-)  # fmt: skip
-SYSTEM = (*_PROGRAMS, *(f"/etc/{name}" for name in _SETTINGS))
-_SYSTEM_KEYS = (Path("/etc/ssl/private"), Path("/etc/pki/tls/private"))
 _APPARMOR = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
 _PROBE_S = 10.0
 
@@ -46,11 +38,12 @@ class Mount(NamedTuple):
     source: Path
     target: Path
     writable: bool = False
+    link: bool = False  # the agent gets a symbolic link to `source`
 
 
 def wants_closed(pool: Pool) -> bool:
     """Return True if the pool belongs into the closed sandbox."""
-    return pool.closed or pool.runs_code or pool.mode is Mode.ACP
+    return pool.confined
 
 
 def read_only(paths: Iterable[str | Path]) -> list[Mount]:
@@ -101,14 +94,16 @@ class Sandbox:
         closed = wants_closed(pool)
         hidden = [Path(os.path.realpath(path)) for path in self.hidden if os.path.exists(path)]
         if closed:
-            hidden += filter(os.path.exists, _SYSTEM_KEYS)
-            mounts = [*read_only(SYSTEM), *mounts]
+            named = [mount.target for mount in mounts]
+            system = [*SYSTEM, *(path for path in settings() if not is_below(Path(path), named))]
+            hidden += secrets(system)
+            mounts = [*read_only(system), *mounts]
             covers = dict(_covers(mounts, hidden))
         else:  # it shows the others already
             mounts = [mount for mount in mounts if mount.writable or is_below(mount.source, (*self.hidden, *hidden))]
             outermost = [path for path in hidden if not is_below(path.parent, hidden)]
             covers = {path: path.is_dir() for path in outermost} | dict(_covers(mounts, hidden))
-        steps = [(mount.target, ("--bind" if mount.writable else "--ro-bind-try", mount.source)) for mount in mounts]
+        steps = [(mount.target, (_option(mount), mount.source)) for mount in mounts]
         masks = [(path, ("--tmpfs",) if is_dir else ("--ro-bind", os.devnull)) for path, is_dir in covers.items()]
         words = [self.program, "--die-with-parent", *(_closed() if closed else _open())]
         if closed and pool.gpus:
@@ -126,6 +121,10 @@ class Sandbox:
 _NO_NAMESPACES = ("--unshare-user", "--disable-userns")
 
 
+def _option(mount: Mount) -> str:
+    return "--symlink" if mount.link else "--bind" if mount.writable else "--ro-bind-try"
+
+
 def is_below(path: Path, tops: Iterable[str | Path]) -> bool:
     """Return True if `path` is one of `tops`, or lies in one."""
     return f"{path}/".startswith(tuple(f"{str(top).rstrip('/')}/" for top in tops))
@@ -134,7 +133,7 @@ def is_below(path: Path, tops: Iterable[str | Path]) -> bool:
 def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[Path, bool]]:
     """Yield each place where a mount would show something hidden, and whether that is a directory."""
     for mount in mounts:
-        if not mount.writable:
+        if not mount.writable and not mount.link:
             source = os.path.realpath(mount.source)
             inside = [path for path in hidden if is_below(path, [source])]
             for path in inside:

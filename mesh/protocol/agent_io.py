@@ -72,6 +72,13 @@ class Pool:
     gpus: float = 0
     model_headers: tuple[str, ...] = ()  # "name: value"; the gateway adds them to each request
     context_window: int = 0  # of its models, in tokens; 0: the agent knows it
+    tools: tuple[str, ...] = ()  # paths of programs that its sandbox shows, with what they need
+    indexes: tuple[str, ...] = ()  # "KIND=URL": where its package managers look; `allow_hosts` has their hosts
+
+    @property
+    def confined(self) -> bool:
+        """Whether it belongs into the closed sandbox."""
+        return self.closed or self.runs_code or self.mode is Mode.ACP
 
     def agents(self) -> tuple[str, ...]:
         """The names of its agents."""
@@ -284,3 +291,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     trouble: bool = False  # the error is the lender's own: a 429, a bad key, a model server that is down
     out_of_tokens: bool = False  # it reached `max_tokens`; the node knows whose limit that was
     state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there
+    warning: str = ""  # for the borrower

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import sys
 import threading
 
@@ -11,6 +10,7 @@ import pytest
 from mesh.agents.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.coding import KEY, key_file_of, last_task, lend, submit, typed
+from tests.support.indexes import Index
 from tests.support.processes import Federation
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Say, ScriptedModel
 
@@ -78,18 +78,26 @@ def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, mo
     assert last_task(bob)["state"] == "QUEUED"
 
 
-def test_an_ordinary_client_reaches_an_allowed_host(swarms):
+def test_a_refused_host_is_named_to_both_and_the_lenders_command_allows_it(swarms):
     alice, bob = swarms
-    with socket.create_server(("127.0.0.2", 0)) as server:  # 127.0.0.1 is the sandbox's own
-        server.settimeout(60)
-        host = f"127.0.0.2:{server.getsockname()[1]}"
-        fetch = "import urllib.request; print(urllib.request.urlopen(input()).read().decode())"
-        typed(alice, "lend", "fetch", "--allow-host", host, "--", sys.executable, "-c", fetch)
-        task = submit(bob, f"http://{host}/package", "--type", "fetch")
-        with server.accept()[0] as client:
-            assert client.recv(1000).startswith(b"GET /package ")
-            client.sendall(b"HTTP/1.0 200 OK\r\n\r\nthe package")
-    assert bob.cli("task", "wait", task["id"]).json["result"] == "the package"
+    fetch = "import sys, urllib.request as web; [web.urlopen(url).read() for url in input().split()]"
+    with Index() as first, Index() as second:
+        for index in (first, second):
+            index.add_wheel("greet")
+        by_name = second.pypi.replace("127.0.0.1", "localhost")
+        options = ("--allow-host", first.host, "--index", f"pypi={by_name}", "--tool", "sh")
+        typed(alice, "lend", "fetch", *options, "--", sys.executable, "-c", fetch)
+        urls = f"{first.pypi}greet/ {by_name}greet/ http://packages.test/"
+        task = submit(bob, urls, "--type", "fetch", "--wait")
+        assert first.requests == second.requests == ["/simple/greet/"]
+    assert "the task was refused packages.test;" in task["warnings"][0]
+    hosts = [first.host, by_name.split("/")[2]]
+    assert f"{' '.join(hosts)}  sh" in bob.cli_text("agents")
+
+    typed(alice, *alice.cli_text("agents").partition("To allow it: zenmesh ")[2].splitlines()[0].split())
+    assert "refused" not in alice.cli_text("agents")
+    allowed = [*hosts, "packages.test"]
+    bob.wait_until(lambda _: allowed in [offer["hosts"] for offer in bob.call("agents")["offers"]], "the new offer")
 
 
 def test_any_acp_agent_is_lent_by_its_command(swarms):

@@ -22,6 +22,7 @@ import msgspec
 from acp import schema
 from acp.client.connection import ClientSideConnection
 
+from mesh.agents.acp.background import naming_leftovers
 from mesh.agents.acp.transcript import Transcript
 
 RECORD = ".zenmesh-conversation.json"
@@ -86,8 +87,6 @@ async def started(agent: Agent, transcript: Transcript, work: str, home: str) ->
 async def _connected(
     agent: Agent, transcript: Transcript, work: str, home: str, log: IO[bytes]
 ) -> AsyncIterator[ClientSideConnection]:
-    search = [os.path.dirname(agent.command[0]), os.environ.get("PATH", os.defpath)]  # its own Node.js comes first
-    caches = {"XDG_CACHE_HOME": "/tmp/cache", "npm_config_cache": "/tmp/cache/npm"}  # they need not travel
     try:
         process = await asyncio.create_subprocess_exec(
             *agent.command,
@@ -95,7 +94,7 @@ async def _connected(
             stdout=asyncio.subprocess.PIPE,
             stderr=log,
             cwd=work,
-            env={**os.environ, **caches, "HOME": home, "PWD": work, "PATH": os.pathsep.join(filter(None, search))},
+            env={**os.environ, "HOME": home, "PWD": work},
             limit=MAX_MESSAGE,
             process_group=0,
         )
@@ -143,7 +142,8 @@ async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: 
         record.unfinished = task
         _save(record, home)
         try:
-            reason = await _prompt(connection, transcript, record.session, text)
+            with naming_leftovers():
+                reason = await _prompt(connection, transcript, record.session, text)
         finally:
             if can.close is not None:
                 with suppress(TimeoutError, ConnectionError, acp.RequestError):

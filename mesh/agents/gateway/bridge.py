@@ -1,11 +1,15 @@
 """Inside the sandbox: lead a port of its own loopback to the gateway's Unix socket, and become the agent.
 
-    python -I -S bridge.py PORT SOCKET COMMAND…
+    python -I -S bridge.py PORT[,HOST:PORT…] SOCKET COMMAND…
 
-Few HTTP clients can use a Unix socket. This script starts before each plain program, so it imports very little.
+Few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server on the lender's loopback. Clients use no
+proxy for such an address, so the bridge listens on it too, and asks the gateway for a tunnel.
+
+This script starts before each plain program, so it imports very little.
 """
 
 import os
+import select
 import signal
 import socket
 import sys
@@ -13,12 +17,19 @@ import threading
 from contextlib import suppress
 
 
-def main(port: str, path: str, *command: str) -> None:
-    """The port listens before the agent starts. The bridge is not the agent's child, and ends with the sandbox."""
-    listener = socket.create_server(("127.0.0.1", int(port)))
+def main(ports: str, path: str, *command: str) -> None:
+    """The ports listen before the agent starts. The bridge is not the agent's child, and ends with the sandbox."""
+    port, *hosts = ports.split(",")
+    listeners = {socket.create_server(("127.0.0.1", int(port))): ""}
+    for host in hosts:
+        name, _, port = host.rpartition(":")
+        for address in ("127.0.0.1", "::1") if name.lower() == "localhost" else (name.strip("[]"),):
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
+            with suppress(OSError):  # the machine has no IPv6, or two entries name one address
+                listeners[socket.create_server((address, int(port)), family=family)] = host
     if os.fork() == 0:
         if os.fork() == 0:
-            _serve(listener, path)
+            _serve(listeners, path)
         os._exit(0)
     os.wait()
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python, and the agent would inherit that
@@ -29,25 +40,37 @@ def main(port: str, path: str, *command: str) -> None:
         sys.exit(f"{command[0]} cannot start in the sandbox: {error.strerror}")
 
 
-def _serve(listener: socket.socket, path: str) -> None:
+def _serve(listeners: dict[socket.socket, str], path: str) -> None:
     os.setsid()
     os.chdir("/")
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):  # the node waits for the end of these pipes
         os.dup2(nothing, standard)
     while True:
-        with suppress(ConnectionError, RuntimeError):  # RuntimeError: the limit of processes allows no thread
-            threading.Thread(target=_connect, args=(listener.accept()[0], path)).start()
+        for listener in select.select(listeners, (), ())[0]:
+            with suppress(ConnectionError, RuntimeError):  # RuntimeError: the limit of processes allows no thread
+                threading.Thread(target=_connect, args=(listener.accept()[0], path, listeners[listener])).start()
 
 
-def _connect(agent: socket.socket, path: str) -> None:
+def _connect(agent: socket.socket, path: str, host: str) -> None:
     with agent, socket.socket(socket.AF_UNIX) as gateway, suppress(OSError):
         agent.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         gateway.connect(path)
+        if host and not _tunnel(gateway, host):
+            return
         answers = threading.Thread(target=_copy, args=(gateway, agent))
         answers.start()
         _copy(agent, gateway)
         answers.join()
+
+
+def _tunnel(gateway: socket.socket, host: str) -> bool:
+    """Read no byte beyond the gateway's answer: the server may speak first."""
+    gateway.sendall(f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
+    answer = b""
+    while not answer.endswith(b"\r\n\r\n") and (byte := gateway.recv(1)):
+        answer += byte
+    return answer.startswith(b"HTTP/1.1 200 ")
 
 
 def _copy(source: socket.socket, sink: socket.socket) -> None:

@@ -20,6 +20,7 @@ from mesh.agents.gateway.messages import (
     Close,
     Closed,
     Failed,
+    HostRefused,
     Limit,
     Open,
     Opened,
@@ -28,6 +29,7 @@ from mesh.agents.gateway.messages import (
     Spent,
     Trouble,
 )
+from mesh.agents.gateway.refused import RefusedHosts
 from mesh.protocol.agent_io import Mode, Pool
 
 __all__ = ["Gateway", "Trouble", "json_lines", "key_problem", "uses_gateway"]
@@ -66,6 +68,7 @@ async def json_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[bytes]:
 class _Run:
     on_usage: Callable[[int, int], object]
     on_trouble: Callable[[Trouble], object]
+    on_refused: Callable[[str], object]
     opened: trio.Event = field(default_factory=trio.Event)
     closed: trio.Event = field(default_factory=trio.Event)
     error: str = ""
@@ -77,6 +80,7 @@ class Gateway:
 
     def __init__(self, pool: Pool) -> None:
         self.trouble: Trouble | None = None  # the lender's, in the run that last showed whether the model works
+        self.refused = RefusedHosts(pool)
         self._pool = pool
         self._runs: dict[str, _Run] = {}
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
@@ -110,6 +114,7 @@ class Gateway:
         spent: tuple[int, int] = (0, 0),
         on_usage: Callable[[int, int], object],
         on_trouble: Callable[[Trouble], object],
+        on_refused: Callable[[str], object] = lambda host: None,
     ) -> None:
         """Put a socket for `run` into `directory`. The key is read anew, so the lender can replace it at any time.
 
@@ -119,7 +124,9 @@ class Gateway:
         order = Open(
             run=run, directory=os.fsencode(directory), access=self._access(), max_tokens=max_tokens, spent=spent
         )
-        state = self._runs[run] = _Run(on_usage, on_trouble, error="the lender's model gateway does not answer")
+        state = self._runs[run] = _Run(
+            on_usage, on_trouble, on_refused, error="the lender's model gateway does not answer"
+        )
         self._orders.send_nowait(order)
         try:
             with trio.move_on_after(ANSWER_S):
@@ -204,6 +211,8 @@ class Gateway:
             case Failed():
                 run.trouble = report.trouble
                 run.on_trouble(report.trouble)
+            case HostRefused() if self.refused.add(report.host):
+                run.on_refused(report.host)
             case Closed():
                 run.trouble = report.trouble
                 self._remember(report)

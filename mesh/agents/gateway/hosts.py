@@ -1,11 +1,13 @@
 """An HTTP proxy to the hosts that `allow_hosts` names, so that an agent can install packages.
 
 A name is resolved once, and the connection goes to an address that was checked. An address that is not public must
-stand in `allow_hosts` itself: whoever controls a name could otherwise point it into the lender's network.
+stand in `allow_hosts` itself: whoever controls a name could otherwise point it into the lender's network. Nobody
+else controls the name `localhost`, so it is never resolved, and means the lender's loopback.
 """
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -19,11 +21,53 @@ from mesh.agents.gateway.connection import Connection, Refused
 
 WEB_PORTS = (80, 443)  # of an entry without a port
 CONNECT_S = 10.0  # for each address
+MAX_REFUSED = 8  # hosts that are named, of a run and of a pool
 
 Resolver = Callable[[str], Awaitable[list[str]]]
 
+_ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)  # the agent chose it
 _NAT64 = ip_network("64:ff9b::/96")
 _NOT_PASSED = (b"host", b"connection", b"proxy-connection", b"content-length", b"transfer-encoding", b"expect")
+
+
+class NotAllowed(Refused):
+    """The request would pass if `allow_hosts` had the entry `lacks`."""
+
+    def __init__(self, message: str, host: str, port: int) -> None:
+        super().__init__(message, 403)
+        name = f"[{host}]" if ":" in host else host
+        self.lacks = name if port in WEB_PORTS else f"{name}:{port}"
+
+
+class Proxy:
+    """The proxy of one run. `on_refused` hears once of each host that is not allowed, if it has a plain name."""
+
+    def __init__(self, allowed: Iterable[str], on_refused: Callable[[str], None]) -> None:
+        self._allowed = allowed
+        self._on_refused = on_refused
+        self._refused: set[str] = set()
+
+    async def serve(self, request: h11.Request, connection: Connection) -> None:
+        """Answer one request. Raises Refused."""
+        try:
+            await serve_host(request, connection, self._allowed)
+        except NotAllowed as error:
+            if (
+                _ENTRY.fullmatch(error.lacks)
+                and error.lacks not in self._refused
+                and len(self._refused) < MAX_REFUSED
+            ):
+                self._refused.add(error.lacks)
+                self._on_refused(error.lacks)
+            raise
+
+
+def is_loopback(entry: str) -> bool:
+    """Return True if an entry of `allow_hosts` names the lender's own machine."""
+    host = urlsplit(f"//{entry}").hostname or ""
+    with suppress(ValueError):
+        return ip_address(host).is_loopback
+    return host == "localhost"
 
 
 async def _resolve(host: str) -> list[str]:
@@ -38,7 +82,9 @@ async def allowed_addresses(host: str, port: int, allowed: Iterable[str], resolv
     entries = [urlsplit(f"//{entry}") for entry in allowed]
     names = {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
     if host not in names:
-        raise Refused(f"{host}:{port} is not in the lender's allow_hosts", 403)
+        raise NotAllowed(f"{host}:{port} is not in the lender's allow_hosts", host, port)
+    if host == "localhost":
+        return ["127.0.0.1", "::1"]
     try:
         addresses = await resolve(host)
     except (OSError, UnicodeError):

@@ -81,6 +81,13 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     trouble: Trouble
 
 
+class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The run asked for a host that is not allowed. Each is reported once, as an entry for `allow_hosts`."""
+
+    run: str
+    host: str
+
+
 class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The last report about a run. `trouble` is a failure that no later request recovered from."""
 
@@ -90,4 +97,4 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 Order = Open | Limit | Close
-Report = Opened | Spent | Failed | Closed
+Report = Opened | Spent | Failed | HostRefused | Closed

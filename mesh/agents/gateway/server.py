@@ -16,9 +16,21 @@ import trio
 from mesh.agents.gateway.budget import Budget
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.control import json_lines
-from mesh.agents.gateway.hosts import serve_host
+from mesh.agents.gateway.hosts import Proxy
 from mesh.agents.gateway.inference import Inference
-from mesh.agents.gateway.messages import SOCKET, Close, Closed, Failed, Limit, Open, Opened, Order, Report, Spent
+from mesh.agents.gateway.messages import (
+    SOCKET,
+    Close,
+    Closed,
+    Failed,
+    HostRefused,
+    Limit,
+    Open,
+    Opened,
+    Order,
+    Report,
+    Spent,
+)
 
 LOGGER = logging.getLogger("zenmesh.gateway")
 
@@ -75,13 +87,14 @@ async def _serve_run(order: Open, scope: trio.CancelScope, budget: Budget) -> No
         _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return
     model = Inference(order.access, budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)))
+    proxy = Proxy(order.access.hosts, lambda host: _report(HostRefused(run=run, host=host)))
     _report(Opened(run=run))
     free = trio.Semaphore(MAX_CONNECTIONS)
     with scope:
         async with listener, trio.open_nursery() as nursery:
             while not scope.cancel_called:
                 await free.acquire()
-                nursery.start_soon(_serve_connection, await listener.accept(), model, order.access.hosts, free)
+                nursery.start_soon(_serve_connection, await listener.accept(), model, proxy, free)
     _report(Closed(run=run, trouble=model.trouble, accepted=model.progress.accepted))
 
 
@@ -96,9 +109,7 @@ def _listen(directory: bytes) -> trio.SocketListener:
         return trio.SocketListener(trio.socket.from_stdlib_socket(listening.dup()))
 
 
-async def _serve_connection(
-    stream: trio.SocketStream, model: Inference, hosts: tuple[str, ...], free: trio.Semaphore
-) -> None:
+async def _serve_connection(stream: trio.SocketStream, model: Inference, proxy: Proxy, free: trio.Semaphore) -> None:
     connection = Connection(stream)
     try:
         try:
@@ -106,7 +117,7 @@ async def _serve_connection(
             if request.target.startswith(b"/"):
                 await model.serve(request, connection)
             else:
-                await serve_host(request, connection, hosts)
+                await proxy.serve(request, connection)
         except Refused as refused:
             await connection.refuse(refused)
     except Exception:  # one borrower's request must not end the runs of the others

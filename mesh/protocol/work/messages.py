@@ -40,6 +40,7 @@ CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after it
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
 Sentence = Annotated[str, Meta(max_length=512)]
+Listing = Annotated[tuple[Sentence, ...], Meta(max_length=65)]  # for people; it ends with "..." if it is cut
 Run = Annotated[str, Meta(min_length=1, max_length=64)]
 EffectKey = Annotated[str, Meta(min_length=1, max_length=256)]
 Conversation = Annotated[str, Meta(max_length=64)]  # the id of its first task; empty: none
@@ -84,6 +85,8 @@ class Offer(Struct, frozen=True, array_like=True):
     tags: Annotated[tuple[Name, ...], Meta(max_length=16)] = ()
     paused: Sentence = ""  # why the receiver gets none for now: the pool's hours, its quota, trouble with the model
     resumes_ms: Natural = 0  # when that ends, by the lender's wall clock
+    hosts: Listing | None = None  # that its agents may reach; "*": all. None: an earlier version does not say
+    tools: Listing = ()  # the names of the programs that its lender has added
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
@@ -239,6 +242,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     conversation_s: Delay = 0  # the lender keeps the conversation so long; 0: the agent left no state
     room: Annotated[int, Meta(ge=0, le=255)] = 0  # so many tasks may wait on this lease, beside the one that runs
     unstarted: bool = False  # with `lost`: it was sent ahead, and no agent has seen it
+    warning: Sentence = ""  # of the lender's node, such as the hosts that it refused
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

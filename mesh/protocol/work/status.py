@@ -40,6 +40,8 @@ class WorkStatus(Service):
                 "tags": list(offer.tags),
                 "paused": offer.paused or None,
                 "resumes_ms": offer.resumes_ms or None,
+                "hosts": None if offer.hosts is None else list(offer.hosts),
+                "tools": list(offer.tools),
             }
             for peer, offer in self._offers
             if peer != self._context.me.peer

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from mesh.agents.gateway.connection import Refused
-from mesh.agents.gateway.hosts import allowed_addresses
+from mesh.agents.gateway.hosts import MAX_REFUSED, allowed_addresses
 from tests.support.gateways import gateway
 
 PUBLIC = "11.22.33.44"
@@ -52,7 +52,7 @@ def test_the_proxy_reaches_the_allowed_server_and_no_other():
         allowed.settimeout(20)
         other.setblocking(False)
         good, bad = f"127.0.0.1:{allowed.getsockname()[1]}", other.getsockname()[1]
-        with gateway(allow_hosts=(good, f"localhost:{bad}")) as open_run:
+        with gateway(allow_hosts=(good, "localhost")) as open_run:
             run = open_run()
 
             def ask(line, then=""):
@@ -72,3 +72,22 @@ def test_the_proxy_reaches_the_allowed_server_and_no_other():
                 assert ask(line).startswith("HTTP/1.1 403")
         with pytest.raises(BlockingIOError):
             other.accept()
+
+
+async def test_localhost_is_the_lenders_loopback_whatever_a_resolver_says():
+    assert await allowed_addresses("localhost", 3141, ["localhost:3141"], resolver()) == ["127.0.0.1", "::1"]
+
+
+def test_few_refused_hosts_are_named_each_once_and_only_with_plain_names():
+    told = []
+    odd = ["$(id).test:443", "-x.test:443", f"{'x' * 300}.test:443"]
+    many = [f"h{number}.test:443" for number in range(20)]
+    with gateway(allow_hosts=("packages.test",)) as open_run:
+        run = open_run(on_refused=told.append)
+        for host in (*odd, "A.test:443", "a.test:80", "a.test:22", *many):
+            with socket.socket(socket.AF_UNIX) as agent:
+                agent.connect(run.socket)
+                agent.sendall(f"CONNECT {host} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
+                assert agent.recv(100).startswith(b"HTTP/1.1 403")
+        run.close()
+    assert told == ["a.test", "a.test:22", *(f"h{number}.test" for number in range(MAX_REFUSED - 2))]

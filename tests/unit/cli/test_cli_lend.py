@@ -118,6 +118,9 @@ def test_other_spellings_of_toml_can_be_edited(home, pools):
         (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
         (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may see"),
         ("x --model-url localhost:11434 -- cat", "--model-url: an address such as"),
+        ("x --index pypi=https://ada:password@packages.test/simple -- cat", "without a password"),
+        ("x --index https://packages.test/simple -- cat", "--index: KIND=URL"),
+        ("x --tool no-such-tool -- cat", "--tool no-such-tool: there is no such program"),
         ("x --allow-host https://packages.test -- cat", "--allow-host: "),
         ("x --available never -- cat", "--available: "),
         ("x --knows . -- cat", "git"),
@@ -190,3 +193,16 @@ def test_a_new_closed_pool_has_limits_and_says_them(home):
     lend("b", "--open", "--", "cat")
     limits = [(pool.memory_mib, pool.disk_mib, pool.max_processes) for pool in home.config().agents]
     assert limits == [(0, 10240, 512), (0, 0, 0)]
+
+
+@sandboxed
+def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
+    script(tmp_path / "helper", "/bin/sh\necho 1.0")
+    script(tmp_path / "tool", f"/bin/sh\nexec {tmp_path}/helper")
+    refused = command("lend", "x", "--tool", "./tool", "--", "cat")
+    assert "--tool tool does not work in the sandbox" in refused.err
+    assert home.config().agents == ()
+    lent = lend("x", "--tool", "./tool", "--tool", "./helper", "--allow-host", "localhost", "--", "cat")
+    assert lent["pool"]["tools"] == [f"{tmp_path}/tool", f"{tmp_path}/helper"]
+    assert [warning.partition(":")[0] for warning in lent["warnings"]] == ["agents cannot reach localhost"]
+    assert "tools" not in lend("x", "--tool", "")["pool"]

@@ -534,5 +534,7 @@ def _keep_result(task: Task, stay: Attempt, result: TaskResult) -> None:
     task.value, task.result_files, task.exit_status = result.value, result.files, result.exit_status
     task.output, task.output_files = result.output, result.output_files
     task.exact = result.output is None and result.output_files is None
+    if result.warning:
+        task.warning = "; ".join(filter(None, (task.warning, f"its lender says: {result.warning}")))
     if result.conversation_s:
         task.conversation, task.keeper = task.conversation or task.id, stay.lender

@@ -7,6 +7,7 @@ request gains one level whenever another borrower is served before it, so urgent
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -26,6 +27,7 @@ from wire.types import MessageType
 
 HEAD_START = seconds(0.05)  # of a borrower over the next in rank
 OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
+LISTINGS_BYTES = 16 * 1024  # of hosts and tools, in all offers together
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
 
 
@@ -84,6 +86,7 @@ class OwnOffers:
     def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
         agents = [] if self._availability.draining else self._roster.of_type(pool.type)
         paused, resumes_ms = self._availability.pause(peer, pool, now) or ("", 0)
+        room = LISTINGS_BYTES // (2 * max(1, len(self._roster.pools)))
         return Offer(
             type=pool.type,
             total=len(agents),
@@ -93,6 +96,8 @@ class OwnOffers:
             tags=pool.tags,
             paused=paused,
             resumes_ms=resumes_ms,
+            hosts=_listing(pool.allow_hosts, room) if pool.confined else ("*",),
+            tools=_listing([tool.rpartition("/")[2] for tool in pool.tools], room),
         )
 
     def _waiters(self, type_: str) -> list[PeerId]:
@@ -122,6 +127,15 @@ class OwnOffers:
             self._told[peer] = now, offers
             for type_ in self._waiting.pop(peer, ()):
                 self._invited.setdefault(type_, {})[peer] = None
+
+
+def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
+    """The first names, as many as fit into `room` bytes."""
+    for number, name in enumerate(names):
+        room -= len(name.encode()) + 3
+        if room < 0 or len(name) > 512:
+            return (*names[:number], "...")
+    return tuple(names)
 
 
 def _terms(offers: AgentOffers) -> list[Offer]:

@@ -389,6 +389,7 @@ class Runs(Service):
             files=ended.files,
             others_wait=self._wanted_back(run.loan, now),
             exit_status=ended.exit_status,
+            warning=ended.warning[:512],
             output=ended.output,
             output_files=ended.output_files,
             room=self._backlogs.room_after(run, now),

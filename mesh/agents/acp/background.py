@@ -1,0 +1,41 @@
+"""The commands that an agent still has running when it ends its turn.
+
+No agent waits for one then. Claude Code would wait for a notice that its background command has ended, so its preset
+makes it run each command in the foreground. Codex and Gemini CLI get no such notice: they ask until the command is
+done. opencode has no background. What is left, such as a server, ends with the turn, and the borrower is told.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+MAX_NAMED = 3
+MAX_COMMAND = 80  # characters
+
+
+@contextmanager
+def naming_leftovers() -> Iterator[None]:
+    """Tell the borrower of the commands that began in this block and outlive it."""
+    before = _sessions()
+    yield
+    if left := [command for session, command in _sessions().items() if session not in before]:
+        more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
+        named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more
+        sys.stderr.write(f"[zenmesh] these background commands ended with the turn: {named}\n")
+        sys.stderr.flush()
+
+
+def _sessions() -> dict[int, str]:
+    """The newest command of each session in the sandbox. Agents start a session for each command."""
+    if os.getppid() != 1:  # there is no sandbox, and /proc shows the processes of others
+        return {}
+    commands = {}
+    for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
+        with suppress(OSError), Path(f"/proc/{pid}/cmdline").open("rb") as file:
+            if words := file.read(MAX_COMMAND).replace(b"\0", b" ").decode(errors="replace").split():
+                commands[os.getsid(pid)] = " ".join(words)
+    return commands

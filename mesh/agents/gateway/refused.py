@@ -1,0 +1,45 @@
+"""The hosts that tasks asked for in vain, and what borrower and lender are told of them."""
+
+from __future__ import annotations
+
+import logging
+import shlex
+from collections.abc import Sequence
+
+from mesh.agents.gateway.hosts import MAX_REFUSED
+from mesh.agents.presets import PRESETS
+from mesh.protocol.agent_io import Pool
+
+LOGGER = logging.getLogger("zenmesh.agents")
+
+
+class RefusedHosts:
+    """The newest refused hosts of a pool, until the pool changes."""
+
+    def __init__(self, pool: Pool) -> None:
+        self.hosts: list[str] = []
+        self._pool = pool
+
+    def add(self, host: str) -> bool:
+        """Tell the lender. Return False if nobody needs to know."""
+        pool = self._pool
+        if pool.preset and host in PRESETS[pool.preset].calls_home:
+            return False
+        if host not in self.hosts:
+            self.hosts = [*self.hosts, host][-MAX_REFUSED:]
+            advice = f"if you trust it, run `{allow_command(pool, host)}`"
+            LOGGER.warning("agents of type %s: a task was refused the host %s; %s", pool.type, host, advice)
+        return True
+
+
+def refusal(hosts: Sequence[str]) -> str:
+    """The warning for a borrower whose task was refused these hosts, if any."""
+    if not hosts:
+        return ""
+    return f"the task was refused {', '.join(hosts)}; `zenmesh agents` shows the hosts that each lender allows"
+
+
+def allow_command(pool: Pool, host: str) -> str:
+    """The command that adds `host`. It repeats the others, because --allow-host replaces the list."""
+    options = (word for entry in (*pool.allow_hosts, host) for word in ("--allow-host", entry))
+    return shlex.join(["zenmesh", "lend", pool.type, *options])

@@ -1,0 +1,84 @@
+"""Where package managers in a closed sandbox install, and which indexes they ask.
+
+All that a task installs or caches goes below two directories of its home, `KEPT`. They stay in the workspace of a
+conversation, and never travel with its history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from string import Template
+from urllib.parse import urlsplit
+
+KEPT = (".local", ".cache")
+
+_PLACES = {
+    "XDG_CACHE_HOME": "$cache",  # pip, uv, Go's builds, Yarn, Corepack, Deno, Composer, ccache and many more
+    "XDG_DATA_HOME": "$share",  # the tools and Pythons of uv, pipx, the store of pnpm
+    "XDG_BIN_HOME": "$local/bin",
+    "PYTHONUSERBASE": "$local",
+    "PIP_BREAK_SYSTEM_PACKAGES": "1",  # Debian refuses --user without it; the system is read-only anyway
+    "PIP_DISABLE_PIP_VERSION_CHECK": "1",
+    "PIP_ROOT_USER_ACTION": "ignore",
+    "PIPX_BIN_DIR": "$local/bin",
+    "UV_LINK_MODE": "copy",  # the cache is on another mount than /task
+    "npm_config_prefix": "$local",
+    "npm_config_cache": "$cache/npm",
+    "npm_config_update_notifier": "false",
+    "PNPM_HOME": "$local/bin",
+    "YARN_GLOBAL_FOLDER": "$share/yarn",
+    "BUN_INSTALL": "$share/bun",
+    "BUN_INSTALL_BIN": "$local/bin",
+    "DENO_INSTALL_ROOT": "$local",
+    "CARGO_HOME": "$share/cargo",
+    "CARGO_INSTALL_ROOT": "$local",
+    "GOPATH": "$share/go",
+    "GEM_HOME": "$share/gem",
+    "BUNDLE_USER_HOME": "$share/bundle",
+    "GRADLE_USER_HOME": "$share/gradle",
+    "MAVEN_USER_HOME": "$share/maven",  # of the wrapper mvnw
+    "MAVEN_OPTS": "-Dmaven.repo.local=$cache/maven",
+    "DOTNET_CLI_HOME": "$share/dotnet",
+    "NUGET_PACKAGES": "$cache/nuget",
+    "CONDA_PKGS_DIRS": "$cache/conda",
+    "CONDA_ENVS_PATH": "$share/conda/envs",
+    "MAMBA_ROOT_PREFIX": "$share/conda",
+}
+_PROGRAMS = ("$local/bin", "$share/go/bin", "$share/gem/bin")
+
+INDEXES: Mapping[str, tuple[str, ...]] = {  # the variables that name an index of each kind
+    "pypi": ("PIP_INDEX_URL", "UV_DEFAULT_INDEX"),
+    "npm": ("npm_config_registry", "YARN_REGISTRY", "YARN_NPM_REGISTRY_SERVER", "COREPACK_NPM_REGISTRY"),
+    "go": ("GOPROXY",),
+}
+
+
+def install_variables(home: Path) -> dict[str, str]:
+    """The variables that lead package managers into `home`."""
+    return {name: _below(home, place) for name, place in _PLACES.items()}
+
+
+def installed_programs(home: Path) -> list[str]:
+    """The directories into which they put programs, for the PATH."""
+    return [_below(home, place) for place in _PROGRAMS]
+
+
+def _below(home: Path, place: str) -> str:
+    local, cache = (home / name for name in KEPT)
+    return Template(place).substitute(local=local, share=local / "share", cache=cache)
+
+
+def index_variables(indexes: Iterable[str]) -> dict[str, str]:
+    """The variables for a pool's `indexes`, which are "KIND=URL"."""
+    variables: dict[str, str] = {}
+    for kind, _, url in (index.partition("=") for index in indexes):
+        variables |= dict.fromkeys(INDEXES[kind], url)
+        if kind == "pypi" and url.startswith("http:"):  # else pip ignores it
+            variables["PIP_TRUSTED_HOST"] = urlsplit(url).netloc
+    return variables
+
+
+def index_host(index: str) -> str:
+    """The entry of `allow_hosts` that "KIND=URL" needs."""
+    return urlsplit(index.partition("=")[2]).netloc

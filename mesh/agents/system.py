@@ -1,0 +1,62 @@
+"""What a closed sandbox shows of the system: its programs, and the settings without which they do not run.
+
+Settings are named one by one, because files that all local users may read still hold tokens: pip.conf, npmrc,
+gitconfig, environment, Maven's settings.xml. Among those that are named, a file that not every user may read is
+hidden. /etc/profile is left out too: it would replace the PATH in each login shell.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+_PROGRAMS = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt", "/nix/store")
+_BASICS = (
+    "alternatives", "ca-certificates", "crypto-policies", "group", "ld.so.cache", "ld.so.conf", "ld.so.conf.d",
+    "localtime", "mime.types", "nsswitch.conf", "os-release", "passwd", "pki", "protocols", "services", "ssl",
+    "timezone",
+)  # fmt: skip
+SYSTEM = (*_PROGRAMS, *(f"/etc/{name}" for name in _BASICS))
+
+_SETTINGS = {  # patterns below /etc, by the programs that need them
+    "the system": "debian_version lsb-release redhat-release locale.alias terminfo magic gnutls/config",
+    "Java": "java java-* maven/m2.conf maven/logging",
+    "Python": "python3 python3.*",
+    "PHP": "php/*/cli php/*/mods-available php.ini php.d",
+    "R": "R/Makeconf R/Renviron R/ldpaths R/repositories",
+    "other languages": "mono dotnet ocamlfind.conf ocamlfind.conf.d clang gdb openmpi OpenCL",
+    "documents and pictures": "fonts texmf groff papersize ImageMagick-* ghostscript libreoffice xml sgml chromium.d",
+}
+_DATA = ("ca-certificates", "ghc", "ghostscript", "texmf")  # below /var/lib; links in /usr lead there
+_KEYS = ("/etc/ssl/private", "/etc/pki/tls/private")
+
+
+def settings(root: str = "") -> list[str]:
+    """The settings that this machine has beyond `SYSTEM`. A program that was just installed is found."""
+    patterns = [f"/etc/{pattern}" for patterns in _SETTINGS.values() for pattern in patterns.split()]
+    patterns += [f"/var/lib/{name}" for name in _DATA]
+    return [path for pattern in patterns for path in sorted(glob.glob(root + pattern))]
+
+
+def secrets(shown: Iterable[str], root: str = "") -> Iterator[Path]:
+    """Yield what must be hidden among the paths of /etc that are `shown`."""
+    yield from (Path(root + path) for path in _KEYS if os.path.exists(root + path))
+    for path in shown:
+        if path.startswith(f"{root}/etc/") and path != f"{root}/etc/alternatives":  # it has only links, and many
+            yield from _private(os.path.realpath(path))
+
+
+def _private(path: str) -> Iterator[Path]:
+    with suppress(OSError):
+        mode = os.stat(path).st_mode
+        if not mode & stat.S_IROTH or (stat.S_ISDIR(mode) and not mode & stat.S_IXOTH):
+            yield Path(path)
+        elif stat.S_ISDIR(mode):
+            with os.scandir(path) as entries:
+                inside = [entry.path for entry in entries if not entry.is_symlink()]
+            for entry in inside:
+                yield from _private(entry)

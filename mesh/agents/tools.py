@@ -1,0 +1,112 @@
+"""What a closed sandbox must show, so that a program outside of the system runs in it.
+
+A pool names each tool by its path. The rest follows from the files around it, and no program is asked:
+
+- A program in the `bin` of an installation of its own, such as a Rust toolchain, one Python of pyenv or one Node.js
+  of nvm, comes with the parts of that installation that hold code. Its `etc`, its rc files and all above it stay
+  hidden: that is where package managers keep tokens.
+- A program in a directory that many share, such as ~/.local/bin or ~/.cargo/bin, comes alone.
+- The target of a link, the interpreter of a script and the Python of a venv are found by the same rules.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from mesh.agents.sandbox import is_below
+from mesh.agents.system import SYSTEM
+
+_MARKS = (  # of an installation whose name has no version
+    "lib/rustlib", "lib/python*/os.py", "pyvenv.cfg", "conda-meta", "include/node", "src/runtime", "lib/modules",
+    "Cellar",
+)  # fmt: skip
+_VERSION = re.compile(r"\d+\.\d+")
+_CODE = (
+    "bin", "lib", "lib64", "libexec", "include", "share",
+    "pyvenv.cfg",
+    "ssl/cacert.pem", "ssl/cert.pem", "*-linux-gnu", "compiler_compat",  # conda
+    "conf/security", "conf/*.properties", "jmods", "jre", "release",  # Java
+    "boot", "conf/logging",  # Maven
+    "Cellar", "opt",  # Homebrew
+)  # fmt: skip
+_GO = ("VERSION", "api", "go.env", "misc", "pkg", "src")
+_FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]+)?)?([^\r\n\0]+)")
+_VENV_HOME = re.compile(r"^home *= *(/.*)$", re.MULTILINE)
+
+
+@dataclass(slots=True)
+class Needs:
+    """What tools need in the sandbox. `links` are made there, each with its target."""
+
+    readable: list[str] = field(default_factory=list)
+    links: dict[Path, Path] = field(default_factory=dict)
+    path: list[str] = field(default_factory=list)
+    variables: dict[str, str] = field(default_factory=dict)
+
+
+def needs_of(tools: Iterable[str]) -> Needs:
+    """Look at the files of these programs. Of two that bring a program of one name, the first wins."""
+    needs = Needs()
+    seen: set[Path] = set()
+    for tool in map(Path, tools):
+        _add(tool, needs, seen)
+        if str(tool.parent) not in os.defpath.split(os.pathsep):  # those would hide the later tools
+            needs.path.append(str(tool.parent))
+        if (tool.parent / "java").exists() and (tool.parent.parent / "release").exists():
+            needs.variables.setdefault("JAVA_HOME", str(tool.parent.parent))
+    return needs
+
+
+def interpreter_of(program: str | Path) -> list[str]:
+    """The words of a script's first line, without `env`."""
+    try:
+        with open(program, "rb") as file:
+            line = _FIRST_LINE.match(file.read(256))
+    except OSError:
+        return []
+    return os.fsdecode(line[1]).split() if line else []
+
+
+def _add(program: Path, needs: Needs, seen: set[Path]) -> None:
+    if program in seen or not program.exists():
+        return
+    seen.add(program)
+    if not is_below(program, SYSTEM):
+        if parts := list(_installation(program)):
+            needs.readable += map(str, parts)
+        elif program.is_symlink():  # a mount would hide where it leads, and programs look there for their files
+            needs.links[program] = program.resolve()
+        else:
+            needs.readable.append(str(program))
+    for other in _leads_to(program):
+        _add(other, needs, seen)
+
+
+def _leads_to(program: Path) -> Iterator[Path]:
+    if program.is_symlink():
+        yield Path(os.path.normpath(program.parent / program.readlink()))
+    yield program.resolve()
+    yield from (Path(word) for word in interpreter_of(program)[:1] if os.path.isabs(word))
+    with suppress(OSError, UnicodeDecodeError):
+        if home := _VENV_HOME.search((program.parent.parent / "pyvenv.cfg").read_text()):
+            yield Path(home[1].strip(), "python3")
+        yield program.parent / "python"  # uv and pip start it from a script of sh if its path is long
+
+
+def _installation(program: Path) -> Iterator[Path]:
+    """Yield the parts of the installation that holds `program`, if it has one of its own."""
+    if packages := [folder for folder in program.parents if folder.name == "node_modules"]:
+        yield packages[-1]
+        return
+    top = program.parent.parent
+    if program.parent.name not in ("bin", "condabin") or top.name == ".local" or is_below(Path.home(), [top]):
+        return
+    if _VERSION.search(top.name) or any(any(top.glob(mark)) for mark in _MARKS):
+        yield program.parent
+        for pattern in (*_CODE, *(_GO if (top / "src/runtime").is_dir() else ())):
+            yield from sorted(top.glob(pattern))

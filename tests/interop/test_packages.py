@@ -1,0 +1,88 @@
+"""Real pip, uv and npm install in a closed sandbox, from an index on the lender's loopback."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support import npm, pypi
+from tests.support.coding import KEY, lend, repository, submit, typed
+from tests.support.indexes import Index
+from tests.support.processes import Federation
+from tests.support.scripted_model import Say, ScriptedModel, Shell
+
+pytestmark = pytest.mark.processes
+
+
+MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-2.5-pro"], "opencode": ["--model", "qwen3:8b"]}
+PYTHON = Path(sys.base_prefix, "bin", "python3")
+VENV = "python3 -m venv /tmp/v && /tmp/v/bin/pip install -q greet && /tmp/v/bin/greet"
+# Each command installs a package and runs it. It must leave files only where a workspace keeps them.
+INSTALLS = {
+    "pip --user": ("python3 -m pip install -q --user greet && greet", "greet 1.0"),
+    "pip": ("python3 -m pip install -q greet && python3 -c 'import greet; greet.main()'", "greet 1.0"),
+    "pip in a venv": (VENV, "greet 1.0"),
+    "uv tool": ("uv tool install -q greet && greet", "greet 1.0"),
+    "npm -g": ("npm install -g --silent wave && wave", "wave 1.0.0"),
+    "npm": ("npm install --silent wave && node -p 'require(\"wave\")'", "wave 1.0.0"),
+}
+
+
+@pytest.fixture(scope="module")
+def index():
+    with Index() as index:
+        index.add_wheel("greet")
+        index.add_npm("wave")
+        yield index
+
+
+@pytest.fixture(scope="module")
+def options(index):
+    tools = (PYTHON, pypi.installed("uv", "uv==0.12.21").with_name("uv"), npm.node_directory() / "node")
+    indexes = ("--index", f"pypi={index.pypi}", "--index", f"npm={index.npm}")
+    return ("--to", "bob", *indexes, *(word for tool in tools for word in ("--tool", str(tool))))
+
+
+@pytest.fixture(scope="module")
+def swarms(tmp_path_factory, options):
+    with Federation(tmp_path_factory.mktemp("packages"), subprocess.Popen) as federation:
+        alice, bob = federation.form("alice", "bob")
+        typed(alice, "lend", "shell", *options, "--", "sh", path=os.defpath)
+        yield alice, bob
+
+
+@pytest.mark.parametrize("how", INSTALLS)
+def test_a_package_is_installed_below_the_kept_directories(swarms, index, how):
+    command, printed = INSTALLS[how]
+    before = index.downloads.total()
+    strays = "find /home/agent /tmp -mindepth 1 -maxdepth 1 -name '.*' | sed -E '/agent.\\.(local|cache)$/d'"
+    task = submit(swarms[1], f"{{ {command}; }} 2>&1; {strays}", "--type", "shell", "--wait")
+    assert task["result"] == printed, task
+    assert index.downloads.total() > before
+
+
+@pytest.mark.parametrize("preset", MODELS)
+def test_the_shell_of_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, options, tmp_path, preset):
+    alice, bob = swarms
+    shop = repository(tmp_path / "shop", {"README": "A shop.\n"})
+    install = "npm install -g --silent wave && uv tool install -q greet"
+    refused = "python3 -c 'import urllib.request as web; web.urlopen(\"https://packages.test\")' 2>/dev/null"
+    with ScriptedModel(KEY) as model:
+        lend(alice, model, preset, "--preset", preset, *MODELS[preset], *options, path=npm.coding_agents())
+        steps = (
+            Shell(f"{install}; {refused}; setsid nohup sleep 777 >/dev/null 2>&1 &\nsleep 0.2"),
+            Shell("echo $(wave) and $(bash -lc greet)"),
+            lambda request: Say(request.results[-1]),
+        )
+        prompt = model.prompt("Install them.", *steps)
+        ran = typed(bob, "task", "submit", "--type", preset, "--repo", shop, "--text", prompt, "--wait")
+    assert "wave 1.0.0 and greet 1.0" in ran.out, ran
+    assert "the task was refused packages.test;" in ran.err
+    assert "these background commands ended with the turn: `sleep 777`\n" in ran.err
+    tools = str([request.body.get("tools") for request in model.requests])
+    assert "run_in_background" not in tools
+    typed(alice, "lend", preset, "--stop")
