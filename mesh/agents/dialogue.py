@@ -156,7 +156,9 @@ class Dialogue:
         order, view = run.order, self._place.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
-        self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, resume=run.resumed, **paths)
+        more: dict[str, object] = {**paths, "notes": run.notes} if run.notes else {**paths}
+        self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, resume=run.resumed, **more)
+        run.notes = []
 
     async def cancel(self) -> None:
         """Ask it to end its task."""

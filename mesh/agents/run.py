@@ -47,6 +47,7 @@ class Run:
         self.resumed = False  # another process or attempt began it
         self.working = False  # a process works on it
         self.deadline = trio.current_time() + order.duration_s
+        self.notes: list[str] = []  # for a coding agent, before its prompt
         self.live = LiveOutput(order.run, place.report)
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
@@ -194,6 +195,10 @@ class Run:
         if tree is not None and not ended.lost:
             await self._place.shared.trees.keep(self._place.workspace, *tree)
         self._place.report(replace(ended, log=self._place.log.tail(), warning=refusal(self.refused)))
+
+    def tell_agent(self, sentence: str) -> None:
+        """Have a coding agent read this before its prompt. Other agents ignore it."""
+        self.notes.append(sentence)
 
     def note(self, sentences: list[str]) -> None:
         """Tell the borrower and the log, such as which files were left out."""

@@ -7,7 +7,7 @@ touched; the borrower compares contents.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -96,16 +96,24 @@ def receive_repository(
     return Baseline(stamps, checkout), inventory
 
 
-def pack_changes(directory: Path, store: Chunks, baseline: Baseline, tell: Tell, caps: Caps | None = None) -> bytes:
+def pack_changes(
+    directory: Path,
+    store: Chunks,
+    baseline: Baseline,
+    tell: Tell,
+    caps: Caps | None = None,
+    ignored: Callable[[bytes], object] = lambda path: None,
+) -> bytes:
     """Store what is new, changed or deleted since `baseline`, and return the root. Raises DirectoryError.
 
-    The change of a repository has no `.git`, and no new files that the repository ignores.
+    The change of a repository has no `.git`, and no new files that the repository ignores. `ignored` gets the
+    outermost paths of those.
     """
     packer, unseen, unreadable = Packer(store, caps), dict(baseline.stamps), set[bytes]()
     with Report(tell) as report, explained("the task's directory"), opened(directory) as top:
         reader = Reader(directory, packer, report)
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
-        for found in _candidates(top, baseline):
+        for found in _candidates(top, baseline, ignored):
             changed = unseen.pop(found.path, None) != stamp(found.status) or found.problem
             if not changed and found.inner is None:
                 continue
@@ -125,7 +133,7 @@ def pack_changes(directory: Path, store: Chunks, baseline: Baseline, tell: Tell,
         return packer.finish()
 
 
-def _candidates(top: int, baseline: Baseline) -> Iterator[Found]:
+def _candidates(top: int, baseline: Baseline, ignored: Callable[[bytes], object]) -> Iterator[Found]:
     """Walk what may come back. As in git, a file that was sent counts even if a rule ignores it."""
     if baseline.checkout is None:
         yield from walk(top)
@@ -146,6 +154,8 @@ def _candidates(top: int, baseline: Baseline) -> Iterator[Found]:
             in_git(found.name) or in_ignored_directory(found.path) or ignores.match(found.path, found.is_directory)
         ):
             found.enter = False
+            if not in_git(found.name):
+                ignored(found.path)
             continue
         if found.inner is not None:
             ignores.enter(found.path, _gitignore(found.inner))

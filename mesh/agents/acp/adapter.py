@@ -75,7 +75,7 @@ async def _work(agent: Agent, order: dict[str, Any]) -> None:
     task = order["id"]
     transcript = Transcript(partial(_show, task), order["dir"])
     try:
-        prompt = _prompt_of(order.get("input"))
+        prompt = "\n\n".join([*order.get("notes", ()), _prompt_of(order.get("input"))])
         answer = await take_turn(agent, transcript, task=task, prompt=prompt, work=order["dir"], home=order["state"])
     except Exception as error:  # a task without an answer would wait for its time limit
         _say("error", task=task, message=str(error) if isinstance(error, TurnFailed) else repr(error))

@@ -1,0 +1,57 @@
+"""Commands that the node runs for a task in its pool's sandbox: git, and the project's set-up and check.
+
+A step sees what the agent sees, with the same variables, limits and allowed hosts. It starts in the task's directory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import trio
+
+from mesh.agents.launch import launch_of
+from mesh.agents.place import QUIET_S, Place
+from mesh.agents.processes import READ_BYTES, Ended, Process
+from mesh.protocol.agent_io import Mode
+
+Show = Callable[[bytes], object]  # gets standard output and standard error, in pieces
+
+
+async def run_step(place: Place, command: Sequence[str], show: Show, **variables: str) -> Ended:
+    """Run a command to its end. Cancel this to kill it. Raises OSError."""
+    async with started(place, command, **variables) as process:
+        return await follow(process, show)
+
+
+@asynccontextmanager
+async def started(place: Place, command: Sequence[str], **variables: str) -> AsyncIterator[Process]:
+    """Start a command without input. Nothing of it outlives the block. Raises OSError."""
+    in_task = ("sh", "-c", 'cd "$0" && exec "$@" 2>&1', str(place.view.task), *command)
+    bridged = launch_of(replace(place.pool, mode=Mode.ONCE, command=in_task)).command
+    process = await place.host.launcher.start(place.setup.program(place.workspace, variables, bridged))
+    try:
+        process.close_input()
+        await process.pump()
+        yield process
+    finally:
+        process.kill()
+        with trio.CancelScope(shield=True):
+            await process.wait()
+        await process.close()
+
+
+async def follow(process: Process, show: Show) -> Ended:
+    """Pass on what the process writes, and return how it ended."""
+
+    async def read(stream: trio.abc.ReceiveStream) -> None:
+        async for part in stream:
+            show(part)
+            if len(part) > READ_BYTES // 2:
+                await trio.sleep(QUIET_S)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read, process.output)
+        nursery.start_soon(read, process.errors)  # of the sandbox itself
+    return await process.wait()
