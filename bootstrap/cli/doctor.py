@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+import typer
+
 from bootstrap.cli.asking import Result, hand_over
 from bootstrap.cli.options import HomeOption, JsonOption
 from mesh.protocol.commands import FailureKind
 
 _MARKS = {"ok": "ok  ", "warning": "note", "failed": "FAIL"}
+_ModelsOption = Annotated[bool, typer.Option("--models", help="Also try each lent model. That costs a few tokens.")]
 
 
-def doctor(home: HomeOption = None, as_json: JsonOption = False) -> int:
+def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _ModelsOption = False) -> int:
     """Check config, keys, clock, ports, mDNS and disk. Says what to do; exit 1 when something must be mended."""
     from bootstrap.cli.doctor_checks import examine
     from bootstrap.home.home import Home
 
-    checks = [check.as_dict() for check in examine(Home.locate(home).expanduser().resolve())]
+    checks = [check.as_dict() for check in examine(Home.locate(home).expanduser().resolve(), models=models)]
     hand_over({"checks": checks}, as_json, _show)
     failed = any(check["state"] == "failed" for check in checks)
     return int(FailureKind.FAILED) if failed else 0

@@ -18,6 +18,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+from bootstrap.cli.model_trial import try_model
 from bootstrap.daemon.hooks import find_program
 from bootstrap.daemon.pools import pools_of, sandbox_of, status_of
 from bootstrap.home.home import Home
@@ -72,8 +73,8 @@ class _Patient:
     silence: str = ""  # why it runs and does not answer
 
 
-def examine(path: Path) -> list[Check]:
-    """All checks on the home at `path`."""
+def examine(path: Path, *, models: bool = False) -> list[Check]:
+    """All checks on the home at `path`. With `models`, also those that cost tokens."""
     home = Home(path)
     try:
         home.check_format()
@@ -84,7 +85,7 @@ def examine(path: Path) -> list[Check]:
     except CallFailed as error:
         patient = _Patient(home, None, str(error))
     checks: dict[str, Check] = {}
-    for examination in EXAMINATIONS:
+    for examination in (*EXAMINATIONS, *([_models] if models else [])):
         for check in _carefully(examination, patient):
             checks.setdefault(check.found, check)  # a cause that spoils several checks is told once
     return list(checks.values())
@@ -224,6 +225,17 @@ def _pool(patient: _Patient, pool: Pool) -> Check:
         found=f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
         advice="`zenmesh agents` shows each agent" + ", and `ray status` the cluster" * on_ray,
     )
+
+
+def _models(patient: _Patient) -> Iterator[Check]:
+    config = patient.home.config()
+    pools = [pool for pool in config.agents if pool.model_api]
+    if not pools:
+        yield Check(name="model", state=State.OK, found="no agent has one")
+    for pool in pools:
+        tried = try_model(patient.home, config, pool.type)
+        found = f"{pool.type}: {tried.problem or 'it answers'}. The trial cost {tried.cost}"
+        yield Check(name="model", state=State.FAILED if tried.problem else State.OK, found=found, advice=tried.remedy)
 
 
 def _clock(patient: _Patient) -> Iterator[Check]:

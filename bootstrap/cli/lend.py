@@ -15,12 +15,15 @@ from bootstrap.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
+    from bootstrap.home.home import Home
     from mesh.protocol.agent_io import Pool
 
 Text = str | None
 Texts = list[str] | None
 Number = int | None
 Switch = bool | None
+
+_TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}
 
 
 def _option(spelled: str, text: str) -> Any:
@@ -67,6 +70,9 @@ def lend(
     standby: Annotated[Number, _option("--standby N", "Spare processes that wait loaded (mode lines).")] = None,
     cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
     tag: Annotated[Texts, _option("--tag WORD", "A word that borrowers see. Repeatable.")] = None,
+    try_: Annotated[
+        Switch, _option("--try/--no-try", "First try the model with one tiny turn. Default: ask on a terminal.")
+    ] = None,
     stop: Annotated[bool, _option("--stop", "Remove the agents of this type. Running tasks finish.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -112,14 +118,16 @@ def lend(
         "tags": tag or None,
     }
     given = {name: value for name, value in fields.items() if value is not None}
-    if stop and given:
+    if stop and (given or try_):
         raise UsageError("--stop removes all agents of the type, and takes no other options")
     if stop:
         removed = remove_pool(home_of(home), type_)
         hand_over(removed, as_json, lambda _: console.say(f"{type_} is no longer lent; running tasks finish"))
     else:
-        pool, lent = change_pool(home_of(home), type_, given)
+        pool, lent = change_pool(home_of(home), type_, given, with_trial=bool(try_))
         hand_over(lent, as_json, lambda result: _show_pool(pool, result))
+        if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
+            _offer_trial(home_of(home), pool)
 
 
 def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -128,6 +136,19 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     Running tasks go on. The other settings of the file need a restart.
     """
     hand_over(ask(home, "agents/reload"), as_json, _show_reloaded)
+
+
+def _offer_trial(home: Home, pool: Pool) -> None:
+    from bootstrap.cli.model_trial import try_model
+
+    if not (sys.stdin.isatty() and console.on_terminal()):
+        return
+    print("Try the model with one tiny turn? It may cost a few cents. [y/N] ", end="", flush=True)
+    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+        tried = try_model(home, home.config(), pool.type)
+        if tried.problem:
+            raise UsageError(f"{pool.type} is lent, but {tried}")
+        console.say(tried)
 
 
 def _absolute(path: str) -> str:
@@ -157,6 +178,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "indexes": pool.indexes or None,
             "tools": pool.tools or None,
             "can read": pool.readable or None,
+            "trial": result.get("trial"),
             "node": "updated" if result["running"] else "not running; start it with `zenmesh up`",
         }
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -11,10 +11,12 @@ from bootstrap.cli.asking import ask
 from bootstrap.cli.lend_program import find_command, find_preset
 from bootstrap.cli.lend_tools import find_tools, read_warnings, try_tools
 from bootstrap.cli.lend_trial import try_pool
+from bootstrap.cli.model_trial import try_model
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import ANY_SWARM, Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.home import Home
+from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.knows import known_files
@@ -53,9 +55,10 @@ class Lent(TypedDict):
     pool: dict[str, Any] | None
     running: bool
     warnings: list[str]
+    trial: str | None  # the outcome of --try
 
 
-def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool, Lent]:
+def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial: bool = False) -> tuple[Pool, Lent]:
     """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
     with editing(home.config_file) as file:
         new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
@@ -63,6 +66,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool,
         if "tools" in given and "tools" in table:
             table["tools"] = find_tools(filter(None, given["tools"]))
         _, pool = _checked(file, table)
+        _check_models(pool, given.get("models", ()))
         if "command" in given or "preset" in given:
             if "command" in given:
                 found = find_command(pool.command, scripts=None if pool.runs_code else home.agents)
@@ -83,9 +87,10 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any]) -> tuple[Pool,
         warnings += read_warnings(given.get("readable", ()))
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)
+        trial = _trial(home, config, pool) if with_trial else None
         running = _save(home, file)
     warnings += _strangers(home, pool) if running else []
-    return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings}
+    return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings, "trial": trial}
 
 
 def remove_pool(home: Home, type_: str) -> Lent:
@@ -94,7 +99,7 @@ def remove_pool(home: Home, type_: str) -> Lent:
         if not file.pool(type_):
             raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
         file.set_pool(type_, {})
-        return {"type": type_, "pool": None, "running": _save(home, file), "warnings": []}
+        return {"type": type_, "pool": None, "running": _save(home, file), "warnings": [], "trial": None}
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -129,6 +134,26 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
             raise
         raise UsageError(f"{_OPTIONS.get(name, '--' + name.replace('_', '-'))}: {error.rule}") from None
     return config, next(pool for pool in config.agents if pool.type == table["type"])
+
+
+def _check_models(pool: Pool, names: Iterable[str]) -> None:
+    """The vendor does not know an agent's short names. Another server may have models that are called so."""
+    if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
+        for name in names:
+            if name in PRESETS[pool.preset].aliases or (pool.preset == "opencode" and "/" in name):
+                raise UsageError(
+                    f"--model {name}: only {pool.preset} knows this name; use the vendor's id of the model"
+                )
+
+
+def _trial(home: Home, config: Config, pool: Pool) -> str:
+    """Try the model, and say what that cost."""
+    if not pool.model_api:
+        raise UsageError(f"--try: agents of type {pool.type} have no model")
+    tried = try_model(home, config, pool.type)
+    if tried.problem:
+        raise UsageError(f"nothing was changed, because {tried}")
+    return str(tried)
 
 
 def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:

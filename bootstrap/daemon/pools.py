@@ -67,7 +67,8 @@ class Pools:
 
     def warnings(self) -> list[str]:
         """What `status` must say."""
-        return [*_warnings(self.agents.pools, self.agents.sandbox), *self.agents.model_troubles()]
+        troubles = [f"agents of type {type_}: {trouble}" for type_, trouble in self.agents.model_troubles().items()]
+        return [*_warnings(self.agents.pools, self.agents.sandbox), *troubles]
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))

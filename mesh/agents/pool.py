@@ -26,6 +26,7 @@ import msgspec
 import trio
 
 from mesh.agents.calls import CallServer
+from mesh.agents.gateway.control import Trouble
 from mesh.agents.lines import RUN_ENDED, LinesAgent
 from mesh.agents.once import OnceAgent
 from mesh.agents.place import (
@@ -158,10 +159,10 @@ class Agents:
             if isinstance(agent, RayAgent) and self._nursery is not None:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
-    def model_troubles(self) -> list[str]:
-        """Tell the lender why the models of her pools failed, until they answer again."""
+    def model_troubles(self) -> dict[str, Trouble]:
+        """Why the model of each type has failed, until it answers again."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
-        return [f"agents of type {type_}: {one.trouble}" for type_, one in gateways.items() if one and one.trouble]
+        return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
     def refused_hosts(self, type_: str) -> list[str]:
         """The hosts that the tasks of a pool asked for in vain."""

@@ -34,7 +34,7 @@ from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, 
 
 pytestmark = pytest.mark.processes
 
-MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-2.5-pro"], "opencode": ["--model", "qwen3:8b"]}
+MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-3.8-flash"], "opencode": ["--model", "qwen3:8b"]}
 SHOP = {
     "cart.py": "def total(prices):\n    return max(prices)\n",
     "unused.py": "UNUSED = True\n",

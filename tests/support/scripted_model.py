@@ -8,6 +8,8 @@
 `prompt` ends with a mark. A request that offers tools gets the next step of the newest script that it has the mark
 of. Agents also ask for titles and the like, without tools: those get "ok". `model.queue` holds steps for the next
 requests, whatever they ask. A step may be a function that takes the `Request`, and may block.
+
+The model is strict: it refuses what `vendor_rules` says that a real server refuses, and keeps those in `refused`.
 """
 
 from __future__ import annotations
@@ -27,17 +29,26 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
+from tests.support.vendor_rules import account_of, refusals
+
 INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # of each answer; the second is a part of the first
 OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # likewise
 
 Json = dict[str, Any]
 
+_STOPS = {  # in Messages, Chat, Responses and Gemini
+    "": ("end_turn", "stop", "", "STOP"),
+    "cut": ("max_tokens", "length", "max_output_tokens", "MAX_TOKENS"),
+    "blocked": ("refusal", "content_filter", "content_filter", "SAFETY"),
+}
+
 
 @dataclass(frozen=True)
 class Say:
-    """Answer with text, which ends the turn."""
+    """Answer with text, which ends the turn. `flaw` is "cut" or "blocked" for an answer that the model stopped."""
 
     text: str
+    flaw: str = ""
 
 
 @dataclass(frozen=True)
@@ -118,6 +129,7 @@ class ScriptedModel(ExitStack):
         super().__init__()
         self.key = key
         self.requests: list[Request] = []
+        self.refused: list[tuple[Request, str]] = []
         self.queue: deque[Step] = deque()
         self._scripts: list[tuple[str, deque[Step]]] = []
         self.socket = Path(self.enter_context(tempfile.TemporaryDirectory()), "model")
@@ -141,6 +153,9 @@ class ScriptedModel(ExitStack):
             return Raw(401)
         if re.search("count_tokens|countTokens|input_tokens", request.path):
             return Raw(200, [json.dumps({"input_tokens": INPUT_TOKENS, "totalTokens": INPUT_TOKENS}).encode()])
+        for status, error in refusals(request.path, request.headers, request.body):
+            self.refused.append((request, error["message"]))
+            return Raw(status, [json.dumps({"error": error}).encode()])
         self.requests.append(request)
         text = request.text
         marked = [steps for mark, steps in self._scripts if mark in text]
@@ -218,15 +233,15 @@ def stream_of(events: Iterable[Json | str]) -> Raw:
 def _encoded(request: Request, step: Say | Call) -> Raw:
     forms = {"/messages": _anthropic, "/chat/completions": _chat, "/responses": _responses, "Content": _gemini}
     [form] = [form for end, form in forms.items() if request.path.partition("?")[0].endswith(end)]
-    whole, events = form(request.body, step, uuid.uuid4().hex)
+    whole, events = form(request, step, uuid.uuid4().hex)
     if request.body.get("stream") or "alt=sse" in request.path:
         return stream_of(events)
     return Raw(200, [json.dumps(whole).encode()])
 
 
-def _anthropic(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+def _anthropic(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
     if isinstance(step, Say):
-        block, empty, stop = {"type": "text", "text": step.text}, {"text": ""}, "end_turn"
+        block, empty, stop = {"type": "text", "text": step.text}, {"text": ""}, _STOPS[step.flaw][0]
         delta = {"type": "text_delta", "text": step.text}
     else:
         block = {"type": "tool_use", "id": f"toolu_{name}", "name": step.tool, "input": step.arguments}
@@ -238,7 +253,7 @@ def _anthropic(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]
         "cache_creation_input_tokens": 50,
     }
     written = {"output_tokens": OUTPUT_TOKENS}
-    head = {"id": f"msg_{name}", "type": "message", "role": "assistant", "model": body.get("model")}
+    head = {"id": f"msg_{name}", "type": "message", "role": "assistant", "model": request.body.get("model")}
     return {**head, "content": [block], "stop_reason": stop, "usage": read | written}, [
         {"type": "message_start", "message": {**head, "content": [], "usage": {**read, "output_tokens": 1}}},
         {"type": "content_block_start", "index": 0, "content_block": block | empty},
@@ -249,9 +264,9 @@ def _anthropic(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]
     ]
 
 
-def _chat(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+def _chat(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
     if isinstance(step, Say):
-        message, stop = {"role": "assistant", "content": step.text}, "stop"
+        message, stop = {"role": "assistant", "content": step.text}, _STOPS[step.flaw][1]
     else:
         function = {"name": step.tool, "arguments": json.dumps(step.arguments)}
         call = {"index": 0, "id": f"call_{name}", "type": "function", "function": function}
@@ -262,26 +277,40 @@ def _chat(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
         "completion_tokens": OUTPUT_TOKENS,
         "completion_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
     }
-    head = {"id": name, "created": 0, "model": body.get("model")}
+    head = {"id": name, "created": 0, "model": request.body.get("model")}
     return {**head, "choices": [{"index": 0, "message": message, "finish_reason": stop}], "usage": usage}, [
         {**head, "choices": [{"index": 0, "delta": message}]},
         {**head, "choices": [{"index": 0, "delta": {}, "finish_reason": stop}]},
-        *([{**head, "choices": [], "usage": usage}] if body.get("stream_options", {}).get("include_usage") else []),
+        *(
+            [{**head, "choices": [], "usage": usage}]
+            if request.body.get("stream_options", {}).get("include_usage")
+            else []
+        ),
         "[DONE]",
     ]
 
 
-def _responses(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
-    events: list[Json] = [{"type": "response.created", "response": {"id": name, "usage": None, "error": None}}]
+def _responses(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+    head = {"id": name, "created_at": 0, "model": request.body.get("model"), "error": None}
+    events: list[Json] = [{"type": "response.created", "response": {**head, "usage": None}}]
+    output: list[Json] = []
+    if "reasoning.encrypted_content" in request.body.get("include", ()):
+        secret = f"{account_of(request.headers)}:{name}"
+        output.append({"type": "reasoning", "id": f"rs_{name}", "summary": [], "encrypted_content": secret})
+    call = {"id": f"fc_{name}", "call_id": name, "status": "completed"}
     if isinstance(step, Say):
-        begun = {"type": "message", "id": f"msg_{name}", "role": "assistant", "content": []}
-        item = {**begun, "content": [{"type": "output_text", "text": step.text}]}
-        events.append({"type": "response.output_item.added", "item": begun})
-        events.append({"type": "response.output_text.delta", "item_id": item["id"], "delta": step.text})
+        content = [{"type": "output_text", "text": step.text}]
+        output.append({"type": "message", "id": f"msg_{name}", "role": "assistant", "content": content})
     elif step.tool == "exec":
-        item = {"type": "custom_tool_call", "call_id": name, "name": step.tool, **step.arguments}
+        output.append({"type": "custom_tool_call", **call, "name": step.tool, **step.arguments})
     else:
-        item = {"type": "function_call", "call_id": name, "name": step.tool, "arguments": json.dumps(step.arguments)}
+        output.append({"type": "function_call", **call, "name": step.tool, "arguments": json.dumps(step.arguments)})
+    for index, item in enumerate(output):
+        begun = item | {"content": []} if "content" in item else item
+        events.append({"type": "response.output_item.added", "output_index": index, "item": begun})
+        for part in item.get("content", ()):
+            events.append({"type": "response.output_text.delta", "item_id": item["id"], "delta": part["text"]})
+        events.append({"type": "response.output_item.done", "output_index": index, "item": item})
     usage = {
         "input_tokens": INPUT_TOKENS,
         "input_tokens_details": {"cached_tokens": CACHED_TOKENS},
@@ -289,12 +318,13 @@ def _responses(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]
         "output_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
         "total_tokens": INPUT_TOKENS + OUTPUT_TOKENS,
     }
-    whole = {"id": name, "model": body.get("model"), "output": [item], "usage": usage, "error": None}
-    events += [{"type": "response.output_item.done", "item": item}, {"type": "response.completed", "response": whole}]
-    return whole, events
+    whole = {**head, "status": "completed", "output": output, "usage": usage}
+    if isinstance(step, Say) and step.flaw:
+        whole |= {"status": "incomplete", "incomplete_details": {"reason": _STOPS[step.flaw][2]}}
+    return whole, [*events, {"type": f"response.{whole['status']}", "response": whole}]
 
 
-def _gemini(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
+def _gemini(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
     if isinstance(step, Say):
         part: Json = {"text": step.text}
     else:
@@ -306,6 +336,6 @@ def _gemini(body: Json, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
         "thoughtsTokenCount": THOUGHT_TOKENS,
         "totalTokenCount": INPUT_TOKENS + OUTPUT_TOKENS,
     }
-    candidate = {"content": {"role": "model", "parts": [part]}, "finishReason": "STOP"}
+    candidate = {"content": {"role": "model", "parts": [part]}, "finishReason": _STOPS[getattr(step, "flaw", "")][3]}
     whole = {"responseId": name, "candidates": [candidate], "usageMetadata": usage}
     return whole, [whole]

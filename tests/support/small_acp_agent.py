@@ -1,10 +1,13 @@
 """The smallest agent of the Agent Client Protocol. Its answer is all the prompts that its session has had.
 
 The last word of a prompt can change that: `wait` works until it is cancelled, `crash` exits, `refuse` refuses.
+If it has a model, it asks that once in each turn, and ignores the answer.
 """
 
 import json
+import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 HISTORY = Path.home() / "history"
@@ -20,7 +23,16 @@ def say(text):
     send(method="session/update", params={"sessionId": "one", "update": update})
 
 
+def ask_model(url):
+    from urllib.request import urlopen
+
+    with suppress(OSError):
+        urlopen(f"{url}/v1/chat/completions", json.dumps({"tools": [{"type": "function"}]}).encode()).read()
+
+
 def prompt(text):
+    if url := os.environ.get("ZENMESH_MODEL_URL"):
+        ask_model(url)
     with HISTORY.open("a") as history:
         history.write(f"{text}\n")
     for part in ("Let me", " look.\nOne", " moment \ud83d"):
@@ -47,6 +59,9 @@ def main():
             case "session/new":
                 HISTORY.write_text("")
                 send(id=call["id"], result={"sessionId": "one"})
+                commands = [{"name": "review", "description": ""}]
+                update = {"sessionUpdate": "available_commands_update", "availableCommands": commands}
+                send(method="session/update", params={"sessionId": "one", "update": update})
             case "session/load" if HISTORY.exists():
                 say("a replay of the history\n")
                 send(id=call["id"], result={})

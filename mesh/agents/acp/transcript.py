@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from acp import schema
 
+from mesh.agents.acp.prompts import Commands
 from mesh.agents.acp.tool_calls import MAX_TITLE as MAX_TITLE
 from mesh.agents.acp.tool_calls import ToolCall, Update
 from mesh.protocol.task_events import MAX_TODOS, Event, Todo, Todos, encode
@@ -23,6 +24,7 @@ class Transcript:
     def __init__(self, show: Callable[[str, str], None], work: str = "") -> None:
         self.live = False  # an agent replays its history when it loads a session
         self.failed = False  # the answer is an error message
+        self.commands = Commands()
         self._show = show
         self._kind = self._begun = self._answer = ""
         self._new_message = False
@@ -38,6 +40,8 @@ class Transcript:
 
     async def session_update(self, update: object, **_: Any) -> None:
         """Take one update of the agent."""
+        if isinstance(update, schema.AvailableCommandsUpdate):
+            self.commands.announce({command.name for command in update.available_commands})
         if not self.live:
             return
         match update:

@@ -23,6 +23,7 @@ from acp import schema
 from acp.client.connection import ClientSideConnection
 
 from mesh.agents.acp.background import naming_leftovers
+from mesh.agents.acp.prompts import new_session
 from mesh.agents.acp.transcript import Transcript
 
 RECORD = ".zenmesh-conversation.json"
@@ -181,13 +182,13 @@ async def _open_session(
                 raise TurnFailed(f"the agent cannot load the conversation: {_explained(error)}") from None
         else:
             return record.session
-    return (await connection.new_session(cwd=work, mcp_servers=[])).session_id
+    return await new_session(connection, can, work)
 
 
 async def _prompt(connection: ClientSideConnection, transcript: Transcript, session: str, text: str) -> str:
     """Return the reason why the turn stopped."""
     transcript.live = True
-    blocks = [schema.TextContentBlock(type="text", text=text)]
+    blocks = [schema.TextContentBlock(type="text", text=await transcript.commands.escaped(text))]
     answer = asyncio.ensure_future(connection.prompt(session_id=session, prompt=[*blocks]))
     try:
         return (await asyncio.shield(answer)).stop_reason

@@ -166,7 +166,7 @@ class Gateway:
             api=pool.model_api,
             url=pool.model_url,
             key=key,
-            models=pool.models,
+            models=tuple(name.removesuffix("[1m]") for name in pool.models),  # Claude Code sends that as a header
             vendor_tools=pool.vendor_tools,
             hosts=pool.allow_hosts,
             headers=pool.model_headers,

@@ -20,6 +20,7 @@ from wire.text import clean
 MEND_S = 60  # a person has to mend a key or an account
 LONGEST_WAIT_S = 3600
 MAX_WORDS = 400  # characters of a server's error
+LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"
 
 BAD_KEY = Trouble(
     reason="the model server refuses the lender's API key",
@@ -130,7 +131,7 @@ def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
     words = words_of(error.get("message") or error.get("code") or f"HTTP {status}", key)
     if trouble := trouble_of(status, error, headers):
         return replace(trouble, words=words)
-    remedy = "give the server a larger context, and name it with --context-window" if is_too_long(error) else ""
+    remedy = LARGER_CONTEXT if is_too_long(error) else ""
     return Trouble(reason=f"the model server refused the request: {words}", of_task=True, remedy=remedy)
 
 

@@ -17,9 +17,13 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
     words: str = ""  # of the model server; they may name the lender's account
     remedy: str = ""
 
+    @property
+    def told(self) -> str:
+        """The reason, as the lender reads it."""
+        return f'{self.reason}: "{self.words}"' if self.words else self.reason
+
     def __str__(self) -> str:
-        said = f'. The server says: "{self.words}"' if self.words else ""
-        return self.reason + said + (f". To mend it: {self.remedy}" if self.remedy else "")
+        return self.told + (f". To mend it: {self.remedy}" if self.remedy else "")
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):

@@ -59,6 +59,12 @@ def test_a_drained_turn_goes_on_in_another_process_with_a_warning(adapter, tmp_p
     assert adapter.turn(tmp_path, "next").count(UNKNOWN_OUTCOME) == 1
 
 
+@pytest.mark.parametrize(("prompt", "is_command"), [("/review all", True), ("/health answers 500", False)])
+def test_a_leading_slash_stays_only_before_a_command_of_the_agent(adapter, tmp_path, prompt, is_command):
+    got = adapter.turn(tmp_path, prompt)
+    assert (got.endswith(prompt), got.startswith("/")) == (True, is_command)
+
+
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
     assert adapter.order(op="cancel", task="wait") == "error: it was stopped"

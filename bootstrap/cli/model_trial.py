@@ -1,0 +1,141 @@
+"""Try a pool's model with one tiny turn, for `lend --try` and `doctor --models`. It needs no running node.
+
+A coding agent takes the turn itself, in its sandbox, so the server gets the requests that a borrower's task causes.
+The input of another program is unknown, so its pool is tried with the smallest request of its API.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+import tempfile
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import msgspec
+import trio
+
+from bootstrap.daemon.pools import pools_of, sandbox_of
+from bootstrap.home.config import Config
+from bootstrap.home.home import Home
+from mesh.agents.gateway.apis import smallest_request
+from mesh.agents.gateway.control import key_problem
+from mesh.agents.gateway.failures import LARGER_CONTEXT, is_too_long
+from mesh.agents.place import LOGGER
+from mesh.agents.pool import Agents
+from mesh.agents.sandbox import Sandbox
+from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
+from mesh.storage.chunks import ChunkStore
+from zenmesh import files
+
+PROMPT = "This is a test of the connection. Use no tools. Answer with the word OK."
+TURN_S = 300  # a model on a CPU needs minutes to read an agent's instructions
+START_S = 60
+MAX_TOKENS = 100_000
+
+_PATHS = {
+    "anthropic": "/v1/messages",
+    "openai": "/v1/chat/completions",
+    "gemini": "/v1beta/models/{}:generateContent",
+}
+_ASK = """
+import os, sys, urllib.error, urllib.request
+headers = {"anthropic-version": "2023-06-01"}
+request = urllib.request.Request(os.environ["ZENMESH_MODEL_URL"] + sys.argv[1], sys.argv[2].encode(), headers)
+try:
+    urllib.request.urlopen(request).read()
+except urllib.error.HTTPError as error:
+    sys.exit(" ".join(error.read(400).decode(errors="replace").split()))
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tried:
+    """What a trial showed. `problem` is empty if the model answered."""
+
+    problem: str = ""
+    remedy: str = ""
+    usage: RunUsage | None = None
+
+    @property
+    def cost(self) -> str:
+        """What the trial cost, in words."""
+        if self.usage is None:
+            return "nothing"
+        return f"{self.usage.input_tokens:,} tokens in and {self.usage.output_tokens:,} out"
+
+    def __str__(self) -> str:
+        if not self.problem:
+            return f"the model answers; the trial cost {self.cost}"
+        remedy = f". To mend it: {self.remedy}" if self.remedy else ""
+        return f"the trial failed, and cost {self.cost}: {self.problem}{remedy}"
+
+
+def try_model(home: Home, config: Config, type_: str) -> Tried:
+    """Run the turn. Raises ConfigError."""
+    sandbox = sandbox_of(home, config)
+    pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
+    if problem := key_problem(pool):
+        return Tried(problem=problem)
+    pool = replace(pool, count=1, engine=Engine.LOCAL, knows="")
+    if pool.mode is not Mode.ACP:
+        if not pool.models:
+            return Tried(problem="the pool names no model to try", remedy="name one with --model")
+        pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
+    scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
+    level = LOGGER.level
+    LOGGER.setLevel(logging.CRITICAL)  # the result says it
+    try:
+        return trio.run(_take_turn, pool, sandbox, scratch)
+    finally:
+        LOGGER.setLevel(level)
+        files.remove(scratch)
+
+
+def _one_request(pool: Pool) -> tuple[str, ...]:
+    path = _PATHS[pool.model_api].format(pool.models[0])
+    return (sys.executable, "-I", "-S", "-c", _ASK, path, json.dumps(smallest_request(path, pool.models[0])))
+
+
+async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
+    send, reports = trio.open_memory_channel[msgspec.Struct](float("inf"))
+    agents = Agents([pool], scratch / "agents", send.send_nowait, ChunkStore(scratch / "chunks"), sandbox)
+    order = RunTask(
+        agent=pool.agents()[0],
+        run="trial",
+        task="trial",
+        key="trial",
+        input=json.dumps(PROMPT).encode(),
+        duration_s=TURN_S,
+        max_tokens=MAX_TOKENS,
+    )
+    tried, usage, begun = Tried(problem="the agent did not start"), None, False
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(agents.run)
+        nursery.cancel_scope.deadline = trio.current_time() + START_S + TURN_S
+        async for report in reports:
+            match report:
+                case AgentReady() if not begun:
+                    begun = True
+                    agents.workers[RunTask](order)
+                case RunUsage():
+                    usage = report
+                case AgentGone() if not begun:
+                    tried = Tried(problem=f"the agent cannot start: {report.reason}")
+                    break
+                case RunEnded():
+                    tried = _result(report, agents, pool)
+                    break
+        nursery.cancel_scope.cancel()
+    return replace(tried, usage=usage)
+
+
+def _result(ended: RunEnded, agents: Agents, pool: Pool) -> Tried:
+    if not ended.error:
+        return Tried()
+    if trouble := agents.model_troubles().get(pool.type):
+        return Tried(problem=trouble.told, remedy=trouble.remedy)
+    if is_too_long({"message": ended.error}):
+        return Tried(problem=ended.error, remedy=LARGER_CONTEXT)
+    return Tried(problem=ended.error)

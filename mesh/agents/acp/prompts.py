@@ -1,0 +1,43 @@
+"""What keeps an agent from misreading a prompt, and from spending tokens on a title that nobody sees."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import acp
+from acp import schema
+from acp.client.connection import ClientSideConnection
+
+TITLE = "zenmesh"
+ANNOUNCE_S = 5.0  # for an agent to name its commands, which it does just after it has opened a session
+
+
+class Commands:
+    """The slash commands that an agent has announced."""
+
+    def __init__(self) -> None:
+        self._names: set[str] = set()
+        self._announced = asyncio.Event()
+
+    def announce(self, names: set[str]) -> None:
+        """Take the agent's list."""
+        self._names = names
+        self._announced.set()
+
+    async def escaped(self, prompt: str) -> str:
+        """Agents take a leading slash for a command, and drop a prompt such as "/health answers 500"."""
+        if not prompt.lstrip().startswith("/"):
+            return prompt
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._announced.wait(), ANNOUNCE_S)
+        return prompt if prompt.split()[0][1:] in self._names else f"The request:\n{prompt}"
+
+
+async def new_session(connection: ClientSideConnection, can: schema.SessionCapabilities, work: str) -> str:
+    """Open a session that has a title, so the agent asks no model for one. Claude Code takes it as an option."""
+    session = await connection.new_session(cwd=work, mcp_servers=[], claudeCode={"options": {"title": TITLE}})
+    if can.title is not None:
+        with suppress(acp.RequestError):
+            await connection.set_session_title(session_id=session.session_id, title=TITLE)
+    return session.session_id

@@ -1,0 +1,71 @@
+"""`lend --try` and `doctor --models`, with a sandbox, a gateway and an agent that calls every failure a success."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+
+import pytest
+
+from bootstrap.cli import console
+from mesh.agents.sandbox import find_sandbox
+from tests.support import small_acp_agent
+from tests.support.commands import command, conforms, machine
+from tests.support.scripted_model import INPUT_TOKENS, Raw, Say, ScriptedModel
+
+pytestmark = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
+
+AGENT = ("--mode", "acp", "--", sys.executable, small_acp_agent.__file__)
+PLAIN = ("--model", "small", "--", "cat")
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    home = machine(tmp_path, "alice").home
+    monkeypatch.setenv("ZENMESH_HOME", str(home.path))
+    return home
+
+
+@pytest.fixture
+def model():
+    with ScriptedModel() as model:
+        yield model
+
+
+def failure(status, message):
+    return Raw(status, [json.dumps({"error": {"message": message}}).encode()])
+
+
+def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model):
+    ran = command("lend", "x", "--try", "--json", "--model-url", model.url, "--model-header", "x-team: 7", *PLAIN)
+    conforms(ran.json, "lend")
+    assert f"cost {INPUT_TOKENS:,} tokens in" in ran.json["trial"]
+    assert [request.headers["x-team"] for request in model.requests] == ["7"]
+    model.queue.append(failure(400, "Your credit balance is too low"))
+    assert "model" not in [check["name"] for check in command("doctor", "--json").json["checks"]]
+    ran = command("doctor", "--models")
+    assert ran.code == 1
+    assert 'no credit left: "Your credit balance is too low". The trial cost nothing\n     add credit' in ran.out
+
+
+@pytest.mark.parametrize(
+    ("answer", "said"),
+    [
+        (failure(400, "anthropic-workspace-id is required"), 'is required". To mend it: name it with --model-header'),
+        (Say("half", "cut"), "the model's answer reached its length limit"),
+    ],
+)
+def test_a_trial_that_fails_says_why_and_changes_nothing(home, model, answer, said):
+    model.queue.append(answer)
+    ran = command("lend", "x", "--try", "--model-url", model.url, *AGENT)
+    assert (ran.code, said in ran.err, home.config().agents) == (2, True, ()), ran
+
+
+@pytest.mark.parametrize(("typed", "requests"), [("y\n", 1), ("\n", 0)])
+def test_on_a_terminal_lend_offers_a_trial(home, model, monkeypatch, typed, requests):
+    monkeypatch.setattr(console, "on_terminal", lambda: True)
+    monkeypatch.setattr(sys, "stdin", type("Terminal", (io.StringIO,), {"isatty": lambda _: True})(typed))
+    ran = command("lend", "x", "--model-url", model.url, *PLAIN)
+    assert (ran.code, "[y/N]" in ran.out, len(model.requests)) == (0, True, requests), ran
+    assert "[y/N]" not in command("lend", "x", "--count", "2").out
