@@ -193,9 +193,9 @@ class Workers:
             case DropRun(run=name):
                 for run in self._of(name):
                     self._end(run, pause=load)
-            case LimitRun(run=name, max_tokens=max_tokens):
+            case LimitRun(run=name, max_tokens=max_tokens, quota=quota):
                 for run in self._of(name):
-                    run.order = msgspec.structs.replace(run.order, max_tokens=max_tokens)
+                    run.order = msgspec.structs.replace(run.order, max_tokens=max_tokens, quota=quota)
             case CheckDependencies(check=check, type=type_, dependencies=needed):
                 here = [f"variable:{name}" for pool in self._pools if pool.type == type_ for name in pool.environment]
                 site.tell(DependenciesChecked(check=check, missing=tuple(one for one in needed if one not in here)))

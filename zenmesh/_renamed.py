@@ -153,6 +153,11 @@ NAMES = {
         "MAX_FAILURES": "mesh.agents.gateway.progress.MAX_FAILURES",
         "PATIENCE_S": "mesh.agents.gateway.progress.PATIENCE_S",
     },
+    "mesh.agents.gateway.requests": {
+        "LONGEST_ANSWER": "mesh.agents.gateway.reservations.LONGEST_ANSWER",
+        "LONGEST_PROMPT": "mesh.agents.gateway.reservations.UNSEEN_TOKENS",
+        "PROMPT_OVERHEAD": "mesh.agents.gateway.reservations.PROMPT_OVERHEAD",
+    },
     "bootstrap.home.home": {"DEFAULT_HOME": "bootstrap.home.format.DEFAULT_HOME"},
     "chaos.canaries": {
         "hunt": "chaos.hunting.hunt",
@@ -190,6 +195,7 @@ NAMES = {
     },
     "mesh.agents.place": {"INHERITED": "mesh.agents.program.INHERITED"},
     "mesh.api.routes": {"GRACE_S": "mesh.protocol.commands.GRACE_S"},
+    "mesh.protocol.work.messages": {"MAX_TOKENS": "mesh.protocol.spending.MAX_TOKENS"},
     "mesh.protocol.core.reachability": {"growing_pain": "quorum_loss"},
     "mesh.protocol.discovery.address_query": {"Seeking": "AddressQuery"},
     "mesh.protocol.discovery.handshake": {"Greeting": "Handshake"},

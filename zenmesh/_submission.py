@@ -36,6 +36,7 @@ class TaskOptions(TypedDict, total=False):
     priority: Literal["low", "normal", "high", "critical"] | None
     budget: float | None
     max_tokens: int | None
+    max_usd: float | None
     retries: int | None
     deadline_s: float | None
     memory_prefix: str | None
@@ -52,7 +53,16 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
     if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
     swarms, deadline_s = _several(options.get("to")), options.get("deadline_s")
-    as_they_are = ("lease", "priority", "budget", "max_tokens", "retries", "memory_prefix", "subtask_depth")
+    as_they_are = (
+        "lease",
+        "priority",
+        "budget",
+        "max_tokens",
+        "max_usd",
+        "retries",
+        "memory_prefix",
+        "subtask_depth",
+    )
     return given(
         **{name: options.get(name) for name in as_they_are},
         swarm=swarms[0] if len(swarms) == 1 else None,

@@ -33,6 +33,15 @@ class Tokens(TypedDict):
     output_tokens: int
 
 
+class ModelCost(TypedDict):
+    """What tokens cost at list prices, as the lender estimates it."""
+
+    usd: Annotated[float | None, _doc("null if no price is known")]
+    cache_read_tokens: Annotated[int, _doc("the part of the input that was read from the cache")]
+    cache_write_tokens: Annotated[int, _doc("the part of the input that was written to the cache")]
+    unpriced_tokens: Annotated[int, _doc("input and output of models without a price; `usd` leaves them out")]
+
+
 class Attempt(TypedDict):
     """One stay of a task with one agent. A move begins a new one."""
 
@@ -67,6 +76,7 @@ class TaskInfo(TypedDict):
     # Older nodes lack the fields below.
     summary: NotRequired[Annotated[str, _doc("the beginning of its input")]]
     usage: NotRequired[Tokens | None]
+    cost: NotRequired[ModelCost | None]
     attempts: NotRequired[Annotated[list[Attempt], _doc("the last 20")]]
     exit_status: NotRequired[Annotated[int | None, _doc("of a plain program")]]
     conversation: NotRequired[str | None]
@@ -307,6 +317,10 @@ class Spent(TypedDict):
     input_tokens: int
     output_tokens: int
     tokens_per_day: Annotated[int | None, _doc("the borrower's quota; in `lent` only")]
+    # Older nodes lack the fields below.
+    cost: NotRequired[ModelCost]
+    usd_per_day: NotRequired[Annotated[float | None, _doc("the borrower's quota in dollars")]]
+    unpriced_tokens_per_day: NotRequired[Annotated[int | None, _doc("its quota for models without a price")]]
 
 
 class Spending(TypedDict):

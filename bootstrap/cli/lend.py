@@ -47,7 +47,7 @@ def lend(
     ] = None,
     context_window: Annotated[Number, _option("--context-window N", "Tokens that your server's model reads.")] = None,
     tokens_per_day: Annotated[
-        Number, _option("--tokens-per-day N", "What each borrower may spend. Default: 2000000. 0 means no limit.")
+        Number, _option("--tokens-per-day N", "A limit in tokens for each borrower. 0 means no limit.")
     ] = None,
     knows: Annotated[Text, _option("--knows DIR", "A git repository that it and its borrowers may read.")] = None,
     allow_host: Annotated[Texts, _option("--allow-host HOST", "A host that it may reach. Repeatable.")] = None,
@@ -76,6 +76,15 @@ def lend(
     stop: Annotated[bool, _option("--stop", "Remove the agents of this type. Running tasks finish.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
+    usd_per_day: Annotated[
+        float | None, _option("--usd-per-day N", "Dollars for each borrower. Default: 10. 0 means no limit.")
+    ] = None,
+    price: Annotated[
+        Texts, _option("--price MODEL=IN,OUT", "A model's dollars for a million tokens. Repeatable.")
+    ] = None,
+    premium_tiers: Annotated[
+        Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster and dearer tiers.")
+    ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -100,6 +109,9 @@ def lend(
         "context_window": context_window,
         "vendor_tools": vendor_tools,
         "tokens_per_day": tokens_per_day,
+        "usd_per_day": usd_per_day,
+        "prices": price or None,
+        "premium_tiers": premium_tiers,
         "knows": knows and _absolute(knows),
         "allow_hosts": allow_host or None,
         "indexes": index or None,
@@ -156,10 +168,10 @@ def _absolute(path: str) -> str:
 
 
 def _show_pool(pool: Pool, result: Result) -> None:
+    from bootstrap.cli.lend_quota import quota_text
     from mesh.agents.sandbox import wants_closed
 
     borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
-    quota = f"{pool.tokens_per_day:,} a day for each borrower" if pool.tokens_per_day else "no limit"
     network = "only " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
     limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
     console.facts(
@@ -172,7 +184,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "context": f"{pool.context_window:,} tokens" if pool.context_window else None,
             "headers": ", ".join(header.partition(":")[0] for header in pool.model_headers) or None,
             "key": (pool.key_file or pool.key_env or "none") if pool.model_api else None,
-            "tokens": quota if pool.model_api else None,
+            "quota": quota_text(pool) if pool.model_api else None,
             "sandbox": f"closed, {network}" if wants_closed(pool) else "open",
             "limits": ", ".join(f"{most:,} {what}" for what, most in limits.items() if most) or "none",
             "indexes": pool.indexes or None,

@@ -9,6 +9,7 @@ from typing import Any, TypedDict
 
 from bootstrap.cli.asking import ask
 from bootstrap.cli.lend_program import find_command, find_preset
+from bootstrap.cli.lend_quota import price_warnings, with_quota
 from bootstrap.cli.lend_tools import find_tools, read_warnings, try_tools
 from bootstrap.cli.lend_trial import try_pool
 from bootstrap.cli.model_trial import try_model
@@ -30,13 +31,14 @@ from zenmesh.files import DirectoryError
 LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # of a new closed pool: room for a build
 _PROGRAM = ("preset", "command", "mode", "readable")
 _KEY = ("key_file", "key_env")
-_MODEL = ("model_api", "model_url", "models", "model_headers", "context_window")
+_MODEL = ("model_api", "model_url", "models", "model_headers", "context_window", "prices")
 _OPTIONS = {  # of the fields whose option has another name
     "type": "TYPE",
     "command": "COMMAND",
     "lend_to": "--to",
     "models": "--model",
     "model_headers": "--model-header",
+    "prices": "--price",
     "allow_hosts": "--allow-host",
     "indexes": "--index",
     "tools": "--tool",
@@ -62,7 +64,8 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
     """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
     with editing(home.config_file) as file:
         new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
-        table = _merged(file.pool(type_) or new, given)
+        before = file.pool(type_)
+        table = with_quota(_merged(before or new, given), before, given)
         if "tools" in given and "tools" in table:
             table["tools"] = find_tools(filter(None, given["tools"]))
         _, pool = _checked(file, table)
@@ -173,8 +176,9 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     for host in filter(is_loopback, pool.allow_hosts):
         if not is_bridged(host):
             yield f"agents cannot reach {host}: it needs a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
+    yield from price_warnings(pool)
     if pool.vendor_tools:
-        yield "the vendor's tools can reach the internet, and their fees are not counted as tokens"
+        yield "the vendor's tools can reach the internet, and their fees are not counted"
 
 
 def _save(home: Home, file: ConfigFile) -> bool:

@@ -48,6 +48,9 @@ BudgetOption = Annotated[
 MaxTokensOption = Annotated[
     int | None, typer.Option("--max-tokens", metavar="N", min=1, help="The most model tokens that a task may spend.")
 ]
+MaxUsdOption = Annotated[
+    float | None, typer.Option("--max-usd", metavar="N", help="The most dollars that a task's model may cost.")
+]
 RetriesOption = Annotated[
     int, typer.Option("--retries", metavar="N", help="Try again up to N times when the agent reports an error.")
 ]
@@ -83,6 +86,7 @@ def _task_options(
     priority: PriorityOption = "normal",
     budget: BudgetOption = None,
     max_tokens: MaxTokensOption = None,
+    max_usd: MaxUsdOption = None,
     retries: RetriesOption = 0,
     deadline: DeadlineOption = None,
     memory_prefix: MemoryOption = None,
@@ -98,6 +102,7 @@ def _task_options(
         "priority": priority_of(priority),
         "budget": budget,
         "max_tokens": max_tokens,
+        "max_usd": max_usd,
         "retries": retries,
         "deadline_s": deadline_of(deadline),
         "memory_prefix": memory_prefix,

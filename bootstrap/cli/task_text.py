@@ -11,6 +11,7 @@ from functools import partial
 
 from bootstrap.cli.asking import Result, print_json, warn
 from bootstrap.cli.console import facts, say, show_text, table
+from bootstrap.cli.usage import cost_text
 from zenmesh import Task
 
 BRIEF = 60  # characters in a list
@@ -79,6 +80,7 @@ def show_task(task: Result) -> None:
             "exit": task.get("exit_status") or None,
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
             "tokens": tokens(task),
+            "cost": cost_text(task.get("cost")),
             "follows": task.get("continues"),
             "parent": task.get("parent"),
             "warnings": task.get("warnings") or None,
@@ -89,8 +91,12 @@ def show_task(task: Result) -> None:
 
 def tokens(task: Result) -> str | None:
     """Return what a task spent at its model."""
-    usage = task.get("usage")
-    return f"{usage['input_tokens']:,} in, {usage['output_tokens']:,} out" if usage else None
+    if not (usage := task.get("usage")):
+        return None
+    cost = task.get("cost") or {}
+    cached = {"read from": cost.get("cache_read_tokens"), "written to": cost.get("cache_write_tokens")}
+    parts = ", ".join(f"{count:,} {how}" for how, count in cached.items() if count)
+    return f"{usage['input_tokens']:,} in{f' ({parts} the cache)' if parts else ''}, {usage['output_tokens']:,} out"
 
 
 def _attempt(attempt: Result) -> str:

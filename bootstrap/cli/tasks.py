@@ -19,6 +19,7 @@ from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, bet
 from bootstrap.cli.task_changes import apply_changes, show_changes
 from bootstrap.cli.task_options import PRIORITIES as PRIORITIES
 from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_events
+from bootstrap.cli.usage import cost_text
 from mesh.protocol.commands import FailureKind
 from wire.text import dump_json
 from zenmesh import NotRunning, Task, TaskOptions, UsageError
@@ -302,7 +303,8 @@ def _show_next_steps(task: Result, applied: object) -> None:
     elif task.get("repo"):
         steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
     if spent := task_text.tokens(task):
-        steps.insert(0, f"tokens: {spent}")
+        cost = cost_text(task.get("cost"))
+        steps.insert(0, f"tokens: {spent}, {cost}" if cost else f"tokens: {spent}")
     if steps or applied is not None:
         warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
         warn(f"for another turn: zenmesh task submit --continue {short} --text …")

@@ -1,4 +1,4 @@
-"""`usage`: the tokens that others spent on this node's agents, and those that this node spent."""
+"""`usage`: what others spent on this node's agents, and what this node spent."""
 
 from __future__ import annotations
 
@@ -16,8 +16,23 @@ def usage(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show who spent how many tokens, as lender and as borrower."""
+    """Show tokens and their estimated cost, as lender and as borrower."""
     hand_over(ask(home, "usage", {"days": days}), as_json, _show)
+
+
+def usd_text(usd: float | None) -> str | None:
+    """An amount of dollars, if it is known."""
+    from mesh.protocol.spending import dollars, micro_usd
+
+    return None if usd is None else dollars(micro_usd(usd))
+
+
+def cost_text(cost: Result | None) -> str | None:
+    """The estimated cost of a task in words."""
+    if not cost or cost["usd"] is None:
+        return None
+    more = f", and {cost['unpriced_tokens']:,} tokens without a price" if cost["unpriced_tokens"] else ""
+    return f"about {usd_text(cost['usd'])}{more}"
 
 
 def _show(result: Result) -> None:
@@ -26,13 +41,27 @@ def _show(result: Result) -> None:
     rows = [_row(f"lent to {row['swarm']}", row) for row in result["lent"]]
     rows += [_row(f"borrowed from {row['swarm']}", row) for row in result["borrowed"]]
     if rows:
-        table(["day (UTC)", "swarm", "type", "input tokens", "output tokens", "quota"], rows)
+        table(
+            ["day (UTC)", "swarm", "type", "input tokens", "from cache", "output tokens", "est. cost", "quota"], rows
+        )
     else:
         say("no tokens were spent; only agents that use the model gateway are counted")
 
 
 def _row(who: str, row: Result) -> list[str | None]:
-    day = time.strftime("%Y-%m-%d", time.gmtime(row["day_ms"] // 1000))
-    spent, quota = row["input_tokens"] + row["output_tokens"], row["tokens_per_day"]
-    used = f"{spent / quota:.0%} of {quota:,}" if quota else None
-    return [day, who, row["type"], f"{row['input_tokens']:,}", f"{row['output_tokens']:,}", used]
+    day, cost = time.strftime("%Y-%m-%d", time.gmtime(row["day_ms"] // 1000)), row.get("cost", {})
+    tokens = row["input_tokens"], cost.get("cache_read_tokens", 0), row["output_tokens"]
+    usd = usd_text(cost.get("usd"))
+    partly = "+" if cost.get("unpriced_tokens") else ""
+    return [day, who, row["type"], *(f"{count:,}" for count in tokens), usd and usd + partly, _used(row, cost)]
+
+
+def _used(row: Result, cost: Result) -> str | None:
+    """The quota of which most is used."""
+    quotas = [
+        (row["input_tokens"] + row["output_tokens"], row["tokens_per_day"], "{:,}".format),
+        (cost.get("usd") or 0, row.get("usd_per_day"), usd_text),
+        (cost.get("unpriced_tokens"), row.get("unpriced_tokens_per_day"), "{:,}".format),
+    ]
+    shares = [(spent / most, text(most)) for spent, most, text in quotas if most]
+    return "{:.0%} of {}".format(*max(shares)) if shares else None

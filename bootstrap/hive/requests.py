@@ -45,6 +45,7 @@ class Submit(_Request):
     budget: float | None = None
     max_tokens: int | None = None
     deadline_s: float | None = None
+    max_usd: float | None = None
 
 
 class Cancel(_Request):

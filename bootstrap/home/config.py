@@ -23,6 +23,7 @@ from consensus.fields import NAME_RULE, is_name
 from consensus.governance.actions import ACTIONS
 from consensus.governance.proposals import Choice
 from mesh.agents.gateway.apis import APIS
+from mesh.agents.gateway.named_prices import named_price
 from mesh.agents.packages import INDEXES, index_host
 from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import TOKENS_PER_DAY, Engine, Mode, Pool
@@ -329,6 +330,16 @@ def _models(value: object) -> tuple[str, ...]:
     return tuple(names)
 
 
+def _dollars(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not (value == 0 or 0.0001 <= value <= 1e6):
+        raise ValueError("dollars from 0.0001 to 1000000, or 0 for no limit")
+    return value
+
+
+def _prices(value: object) -> tuple[str, ...]:
+    return tuple(text for text in _texts(value, 64, "prices") if named_price(text))
+
+
 def _headers(value: object) -> tuple[str, ...]:
     headers = _texts(value, 16, "headers")
     for header in headers:
@@ -426,7 +437,13 @@ POOL_FIELDS: dict[str, _Field] = {
     "vendor_tools": _Field(_switch, False, "Allow tools that run at the vendor, such as web search."),
     "allow_hosts": _Field(_hosts, [], "Hosts that it may reach through the gateway, such as package registries."),
     "indexes": _Field(_indexes, [], 'Package indexes of your own, each as "KIND=URL". Their hosts are allowed.'),
-    "tokens_per_day": _Field(_number(0, 10**15), TOKENS_PER_DAY, "What each borrower may spend; 0: no limit."),
+    "tokens_per_day": _Field(_number(0, 10**15), TOKENS_PER_DAY, "Tokens for each borrower; 0: no limit."),
+    "usd_per_day": _Field(_dollars, 0, "Dollars for each borrower; 0: no limit. It replaces the default of tokens."),
+    "unpriced_quota": _Field(
+        _number(0, 10**15), 0, "Beside usd_per_day: tokens of models without a price; 0: they are refused."
+    ),
+    "prices": _Field(_prices, [], 'Dollars for a million tokens: "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE]]".'),
+    "premium_tiers": _Field(_switch, False, "Let requests choose the vendor's faster and dearer tiers."),
     "available": _Field(_schedule, "", 'When others may borrow it, such as "Mon-Fri 19:00-07:00".'),
     "max_processes": _Field(_number(0, 2**22), 0, "Processes of one agent; 0: no limit."),
     "disk_mib": _Field(_number(0, 2**30), 0, "Files of one agent; 0: no limit."),
@@ -478,6 +495,8 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
     elif table.get("model_url"):
         vendors = [name for name, api in APIS.items() if str(table["model_url"]).removesuffix("/v1") == api.url]
         implied["model_api"] = vendors[0] if vendors else "openai"  # what Ollama, vLLM and llama.cpp speak
+    if "usd_per_day" in table:
+        implied["tokens_per_day"] = 0
     given = {**implied, **table}
     if given.get("mode") == "acp" or given.get("runs_code") or given.get("knows"):
         implied["lend_to"] = []
@@ -514,6 +533,10 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         yield "model_api", "name the API of the model: " + ", ".join(APIS)
     if pool.model_api and not (pool.key_file or pool.key_env or pool.model_url):
         yield "key_file", "the agent needs an API key, or the address of a model server of your own"
+    if pool.unpriced_quota and not pool.usd_per_day:
+        yield "unpriced_quota", "it needs usd_per_day; without that, use tokens_per_day"
+    if (pool.usd_per_day or pool.prices) and not pool.model_api:
+        yield "usd_per_day" if pool.usd_per_day else "prices", "only an agent with a model has a cost in dollars"
     if pool.context_window and (pool.preset not in PRESETS or not PRESETS[pool.preset].takes_window):
         yield "context_window", "only the presets claude, codex and opencode can be told their context window"
     if 0 < pool.context_window < 1024:

@@ -62,6 +62,7 @@ class Tools:
         lease: str = "",
         max_tokens: int | None = None,
         budget: float | None = None,
+        max_usd: float | None = None,
     ) -> str:
         """Give a task to an agent of `type` (see find_agents), and return its id for wait_task.
 
@@ -77,11 +78,12 @@ class Tools:
             to=swarms,
             lease=lease or None,
             max_tokens=max_tokens,
+            max_usd=max_usd,
             budget=budget,
         )
         return _submitted(task)
 
-    def continue_task(self, task: str, text: str, max_tokens: int | None = None) -> str:
+    def continue_task(self, task: str, text: str, max_tokens: int | None = None, max_usd: float | None = None) -> str:
         """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
         last = self._node.task(task)
         if sent := last.info.get("sent_files"):
@@ -89,7 +91,7 @@ class Tools:
             if origin is None or not last.info["repo"]:
                 raise UsageError("that task did not get a repository from here: submit a new task")
             self._inside(origin.directory)
-        return _submitted(self._node.submit(text=text, continues=last.id, max_tokens=max_tokens))
+        return _submitted(self._node.submit(text=text, continues=last.id, max_tokens=max_tokens, max_usd=max_usd))
 
     def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0) -> str:
         """Wait up to 40 seconds for a task. Return its result, or how far it is: then call this again."""

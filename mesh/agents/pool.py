@@ -374,7 +374,7 @@ class Agents:
             case StopRun() if run:
                 run.stop()
             case LimitRun() if run:
-                run.limit(order.max_tokens)
+                run.limit(order.max_tokens, order.quota)
             case AnswerCall() if run and run.socket:
                 run.socket.answer(order)
             case AnswerEffect() | CopyRun() | FreezeRun() | ThawRun() | DropRun() if isinstance(agent, RayAgent):
@@ -403,4 +403,4 @@ def _without_terms(pool: Pool) -> Pool:
     """The pool without what only the node reads: a change of that restarts no process."""
     count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0)
-    return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, available="")
+    return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -26,6 +26,7 @@ from mesh.agents.processes import Process
 from mesh.agents.program import TASK_SOCKET, keeps_process
 from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Mode, RunEnded, RunTask, RunUsage
+from mesh.protocol.spending import NO_USAGE, Quota
 from wire.errors import ZenmeshError
 from wire.manifest import read_root
 from zenmesh import files
@@ -54,8 +55,8 @@ class Run:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
         self.refused: list[str] = []  # hosts that it asked the gateway for in vain
         self._place = place
-        self._max_tokens = order.max_tokens
-        self._spent = (0, 0)
+        self._limits = order.max_tokens, order.quota
+        self._spent = NO_USAGE
         self._tree: tuple[Key, int] | None = None  # the key and size of a repository that is kept afterwards
         self._trouble: Trouble | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
@@ -102,11 +103,11 @@ class Run:
         """Set the outcome of a run that never reached the agent."""
         self.fail(f"it cannot begin: {self._place.workspace.without_paths(str(error))}", lost=True)
 
-    def limit(self, max_tokens: int | None) -> None:
-        """Replace the number of tokens that it may spend."""
-        self._max_tokens = max_tokens
+    def limit(self, max_tokens: int | None, quota: Quota | None = None) -> None:
+        """Replace the number of tokens that it may spend, and its borrower's quota."""
+        self._limits = max_tokens, quota
         if self._place.shared.gateway is not None:
-            self._place.shared.gateway.limit(self.order.run, max_tokens)
+            self._place.shared.gateway.limit(self.order.run, max_tokens, quota)
 
     # its course
 
@@ -245,7 +246,7 @@ class Run:
     # the gateway
 
     async def _open_gateway(self) -> None:
-        gateway, granted = self._place.shared.gateway, self._max_tokens
+        gateway, granted = self._place.shared.gateway, self._limits
         if gateway is None:
             return
         self._unanswered = ""
@@ -253,20 +254,22 @@ class Run:
             await gateway.open(
                 self.order.run,
                 self._place.workspace.sockets,
-                max_tokens=granted,
+                max_tokens=granted[0],
+                quota=granted[1],
+                max_micro_usd=self.order.max_micro_usd,
                 spent=self._spent,
-                on_usage=self._on_usage,
+                on_spent=self._on_spent,
                 on_trouble=self._on_trouble,
                 on_refused=self.refused.append,
             )
         except OSError as error:
             self.end(RunEnded(run=self.order.run, error=f"it cannot begin: {error}", lost=True, trouble=True))
-        if self._max_tokens != granted:  # it changed meanwhile
-            self.limit(self._max_tokens)
+        if self._limits != granted:  # they changed meanwhile
+            self.limit(*self._limits)
 
-    def _on_usage(self, input_tokens: int, output_tokens: int) -> None:
-        self._spent = (input_tokens, output_tokens)
-        self._place.report(RunUsage(run=self.order.run, input_tokens=input_tokens, output_tokens=output_tokens))
+    def _on_spent(self, report: RunUsage) -> None:
+        self._spent = report.usage
+        self._place.report(report)
 
     def _on_trouble(self, trouble: Trouble) -> None:
         if not trouble.of_task:

@@ -15,8 +15,11 @@ from enum import StrEnum
 
 import msgspec
 
+from mesh.protocol.spending import Quota, Usage
+
 WAITS = "it waits for"  # begins the reason of an `AgentGone` that is no failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
+USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
 
 
 class Mode(StrEnum):
@@ -74,6 +77,10 @@ class Pool:
     context_window: int = 0  # of its models, in tokens; 0: the agent knows it
     tools: tuple[str, ...] = ()  # paths of programs that its sandbox shows, with what they need
     indexes: tuple[str, ...] = ()  # "KIND=URL": where its package managers look; `allow_hosts` has their hosts
+    usd_per_day: float = 0  # for each other swarm; 0: no limit
+    unpriced_quota: int = 0  # beside `usd_per_day`, for models without a price; 0: these are refused
+    prices: tuple[str, ...] = ()  # "MODEL=INPUT,OUTPUT", in dollars for a million tokens
+    premium_tiers: bool = False  # a request may choose a faster and dearer tier
 
     @property
     def confined(self) -> bool:
@@ -115,13 +122,16 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     max_tokens: int | None = None  # that it may spend here; `LimitRun` changes it
     exact_output: bool = False  # the borrower reads `output` and `output_files`
     calls: bool = False  # it gets a task socket
+    max_micro_usd: int | None = None  # that it may spend here
+    quota: Quota | None = None  # of its borrower, if its pool has a model
 
 
 class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Replace the run's `max_tokens`, which includes what it has spent: parallel runs share one quota."""
+    """Replace the run's `max_tokens`, which includes what it has spent, and the quota that it shares with others."""
 
     run: str
     max_tokens: int | None
+    quota: Quota | None = None
 
 
 class StopRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -235,11 +245,21 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
-    """All tokens since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
+    """All that it has used since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
 
     run: str
     input_tokens: int
     output_tokens: int
+    cache_read_tokens: int = 0
+    cache_write_tokens: int = 0
+    priced_tokens: int = 0
+    micro_usd: int = 0
+    models: tuple[str, ...] = ()
+    hosts: tuple[str, ...] = ()  # that it has reached, as HOST:PORT
+
+    @property
+    def usage(self) -> Usage:
+        return Usage(*(getattr(self, name) for name in Usage.__struct_fields__))
 
 
 class RunCall(msgspec.Struct, frozen=True, kw_only=True):
@@ -289,6 +309,6 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     output_files: bytes | None = None  # root of a directory with the single file `output`, for larger output
     retry_after_s: float = 0  # the next attempt should wait so long
     trouble: bool = False  # the error is the lender's own: a 429, a bad key, a model server that is down
-    out_of_tokens: bool = False  # it reached `max_tokens`; the node knows whose limit that was
+    out_of_tokens: bool = False  # a limit of its spending ended it; the node knows whose limit that was
     state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there
     warning: str = ""  # for the borrower

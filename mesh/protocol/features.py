@@ -25,6 +25,7 @@ class Feature(StrEnum):
     REPORTS = "reports"  # answers REPORT_REQUEST
     RESTING_LINKS = "resting-links"  # needs no regular pings, and sends and heeds PROBE_ALARM
     EVENTS = "events"  # takes typed events in TASK_OUTPUT, not only lines
+    DOLLARS = "dollars"  # prices requests, and limits what a task costs
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

@@ -14,7 +14,7 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from mesh.agents.gateway.control import Gateway
 from mesh.agents.gateway.messages import SOCKET, Trouble
-from mesh.protocol.agent_io import Pool
+from mesh.protocol.agent_io import Pool, RunUsage
 
 
 class Run:
@@ -22,13 +22,18 @@ class Run:
 
     def __init__(self, portal: BlockingPortal, gateway: Gateway, directory: Path, **options: Any) -> None:
         self.usage = (0, 0)
+        self.spent = RunUsage(run=directory.name, input_tokens=0, output_tokens=0)
         self.ended_by: list[Trouble] = []
         self.socket = str(directory / SOCKET)
         transport = httpx.HTTPTransport(uds=self.socket, verify=False)
         self.http = httpx.Client(transport=transport, base_url="http://gateway", timeout=30, trust_env=False)
         self.close = partial(portal.call, gateway.close, directory.name)
         self.limit = partial(portal.call, gateway.limit, directory.name)
-        options |= {"on_usage": self._on_usage, "on_trouble": self.ended_by.append}
+        options |= {
+            "on_usage": self._on_usage,
+            "on_spent": partial(setattr, self, "spent"),
+            "on_trouble": self.ended_by.append,
+        }
         portal.call(partial(gateway.open, directory.name, directory, **options))
 
     def _on_usage(self, input_tokens: int, output_tokens: int) -> None:

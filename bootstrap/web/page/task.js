@@ -5,7 +5,7 @@ import { call } from "./api.js";
 import { diffCard } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
-import { clock, duration, number, plain, pretty, shortId, shorten, title } from "./format.js";
+import { clock, cost, duration, number, plain, pretty, shortId, shorten, title } from "./format.js";
 import { badge, card, empty, facts, heading, meter, notice, tone } from "./widgets.js";
 
 const MAX_RESULT = 100_000; // characters
@@ -78,6 +78,8 @@ function details(task) {
         Took: task.ended_ms && duration(task.ended_ms - task.submitted_ms),
         "Next attempt": task.not_before_ms && clock(task.not_before_ms),
         Tokens: usage && `${number(usage.input_tokens)} in, ${number(usage.output_tokens)} out`,
+        "From the cache": task.cost?.cache_read_tokens > 0 && number(task.cost.cache_read_tokens),
+        "Estimated cost": cost(task),
         "Exit status": task.exit_status,
         Key: task.key !== task.id && h("span.mono", {}, task.key),
         Continues: link(task.continues),

@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { ago, distinct, duration, number, shortId, title, tokens } from "./format.js";
+import { ago, cost, distinct, duration, number, shortId, title, tokens } from "./format.js";
 import { badge, empty, heading, muted, select, table, tabs, withQuery } from "./widgets.js";
 
 const PAGE = 50;
@@ -72,6 +72,7 @@ function taskTable(rows) {
         ["Type", (task) => task.type, "wide"],
         ["Swarm", (task) => task.swarm, "wide"],
         ["Tokens", (task) => task.usage && number(tokens(task.usage)), "wide right"],
+        ["Cost", cost, "wide right"],
         ["Took", (task) => task.ended_ms && duration(task.ended_ms - task.submitted_ms), "wide right"],
         ["Submitted", (task) => ago(task.submitted_ms), "wide right muted"],
     ]);

@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { distinct, number, percent, plural, sum, tokens } from "./format.js";
+import { cost, distinct, number, percent, plural, sum, tokens } from "./format.js";
 import { card, empty, heading, legend, muted, series, table } from "./widgets.js";
 
 const DAYS = 14;
@@ -63,6 +63,14 @@ function chart(rows, days, swarms) {
     );
 }
 
+function costOf(rows) {
+    const priced = rows.filter((row) => row.cost?.usd != null);
+    return {
+        usd: priced.length ? sum(priced, (row) => row.cost.usd) : null,
+        unpriced_tokens: sum(rows, (row) => row.cost?.unpriced_tokens ?? 0),
+    };
+}
+
 function totals(rows, today, swarms) {
     const total =
         (value) =>
@@ -73,5 +81,6 @@ function totals(rows, today, swarms) {
         ["Today", total((row) => (row.day_ms === today ? tokens(row) : 0)), "right"],
         ["Input", total((row) => row.input_tokens), "right"],
         ["Output", total((row) => row.output_tokens), "right"],
+        ["Est. cost", ([, spent]) => cost({ cost: costOf(spent) }), "right"],
     ]);
 }

@@ -1,8 +1,10 @@
-"""The tokens of one run: reserve before a request, settle after it.
+"""Hold the limits of a task and of its borrower's day: reserve before a request, settle after it.
 
 Nobody knows the cost of a request before its answer. So each request reserves the most that it can cost, and starts
-only while the spent and the reserved tokens are below the limit. Otherwise it waits for the requests under way.
-However many requests come at once, only the last one to start can pass the limit.
+only while the spent and the reserved amounts are below the limits. Otherwise it waits for the requests under way.
+
+Towards the day's quota, the largest reservation of each *other* task is left out. So a task seldom waits for another,
+and when the last request has started, only one request of each task can lie beyond the quota.
 """
 
 from __future__ import annotations
@@ -11,32 +13,76 @@ from collections.abc import Callable
 
 import trio
 
+from mesh.protocol.spending import NO_USAGE, Limits, Quota, Usage
+
+
+class Account:
+    """The day of one borrower, which all its runs at this gateway share."""
+
+    def __init__(self) -> None:
+        self.limits = Limits()
+        self.spent = NO_USAGE
+        self.reserved: dict[Budget, list[Usage]] = {}
+        self._day = -1
+        self._changed = trio.Event()
+
+    def update(self, quota: Quota) -> None:
+        """Take the node's word. Its count may lack the last reports, so within a day it can only raise this one."""
+        self.spent = self.spent + (quota.spent - self.spent) if quota.day == self._day else quota.spent
+        self.limits, self._day = quota.limits, quota.day
+        self.notify()
+
+    def committed(self, asker: Budget) -> Usage:
+        """What is spent and reserved, without the largest reservation of each other run."""
+        total = self.spent
+        for budget, reserved in self.reserved.items():
+            total += sum(reserved, NO_USAGE) - (NO_USAGE if budget is asker else _largest(reserved))
+        return total
+
+    def notify(self) -> None:
+        """Wake the requests that wait."""
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def changed(self) -> None:
+        """Wait for `notify`."""
+        await self._changed.wait()
+
 
 class Budget:
-    """`limit` is None for no limit. `on_spent` gets the sums of input and output tokens when they grow."""
+    """The spending of one run. `on_spent` gets its sum when that grows."""
 
-    def __init__(self, limit: int | None, spent: tuple[int, int], on_spent: Callable[[int, int], None]) -> None:
+    def __init__(
+        self, limit: Limits, spent: Usage, on_spent: Callable[[Usage], None], account: Account | None = None
+    ) -> None:
         self.limit = limit
-        self._input, self._output = spent
-        self._reserved = 0
+        self.spent = spent
+        self.account = account or Account()
         self._on_spent = on_spent
-        self._settled = trio.Event()
 
-    async def reserve(self, tokens: int) -> bool:
-        """Wait until a request may start. Return False if the tokens are used up."""
-        while self.limit is not None and self._input + self._output + self._reserved >= self.limit:
-            if not self._reserved:
-                return False
-            await self._settled.wait()
-        self._reserved += tokens
-        return True
+    async def reserve(self, most: Usage) -> bool:
+        """Wait until a request may start. Return False if a limit is reached."""
+        account = self.account
+        while not (self.limit.reached_by(self.spent) or account.limits.reached_by(account.spent)):
+            own = sum(account.reserved.get(self, ()), self.spent)
+            if not (self.limit.reached_by(own) or account.limits.reached_by(account.committed(self))):
+                account.reserved.setdefault(self, []).append(most)
+                return True
+            await account.changed()
+        return False
 
-    def settle(self, reserved: int, input_tokens: int, output_tokens: int) -> None:
+    def settle(self, reserved: Usage, used: Usage) -> None:
         """Replace a reservation by what the request has cost."""
-        self._reserved -= reserved
-        self._input += input_tokens
-        self._output += output_tokens
-        self._settled.set()
-        self._settled = trio.Event()
-        if input_tokens or output_tokens:
-            self._on_spent(self._input, self._output)
+        account = self.account
+        account.reserved[self].remove(reserved)
+        if not account.reserved[self]:
+            del account.reserved[self]
+        self.spent += used
+        account.spent += used
+        account.notify()
+        if used.total:
+            self._on_spent(self.spent)
+
+
+def _largest(reserved: list[Usage]) -> Usage:
+    return max(reserved, key=lambda usage: (usage.micro_usd, usage.total))

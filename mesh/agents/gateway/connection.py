@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
 
 import h11
 import msgspec
@@ -25,12 +25,13 @@ class Refused(Exception):
 
 
 class Connection:
-    """Reading raises `Refused`. Writing never fails: an answer is counted to its end, even if nobody reads it."""
+    """Reading raises `Refused`. Writing never fails: an answer that has begun is counted to its end."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
         self._http = h11.Connection(h11.SERVER)
         self._gone = False
+        self._answered = False
 
     @property
     def unread(self) -> bytes:
@@ -55,12 +56,27 @@ class Connection:
                 raise Refused(f"a request may have at most {MAX_BODY >> 20} MiB", 413)
         return bytes(body)
 
+    @asynccontextmanager
+    async def while_awaited(self) -> AsyncIterator[None]:
+        """Cancel the block if the agent hangs up before the first part of its answer."""
+        refused = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch, nursery.cancel_scope)
+            try:
+                yield
+            except Refused as error:  # the nursery would put it into a group
+                refused = error
+            nursery.cancel_scope.cancel()
+        if refused:
+            raise refused
+
     async def begin(self, status: int, headers: Iterable[tuple[bytes, bytes]]) -> None:
         """Send the status and the headers of the answer."""
         await self._send(h11.Response(status_code=status, headers=[*headers, (b"connection", b"close")]))
 
     async def write(self, data: bytes) -> None:
         """Send a part of the answer."""
+        self._answered = True
         await self._send(h11.Data(data=data))
 
     async def end(self) -> None:
@@ -81,6 +97,13 @@ class Connection:
             await self.stream.send_eof()
             async for _ in self.stream:  # closing with unread input would reset the connection, and lose the answer
                 pass
+
+    async def _watch(self, scope: trio.CancelScope) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for _ in self.stream:
+                pass
+        if not self._answered:
+            scope.cancel()
 
     async def _next(self) -> object:
         try:

@@ -30,7 +30,8 @@ from mesh.agents.gateway.messages import (
     Trouble,
 )
 from mesh.agents.gateway.refused import RefusedHosts
-from mesh.protocol.agent_io import Mode, Pool
+from mesh.protocol.agent_io import Mode, Pool, RunUsage
+from mesh.protocol.spending import NO_USAGE, Quota, Usage
 
 __all__ = ["Gateway", "Trouble", "json_lines", "key_problem", "uses_gateway"]
 
@@ -66,7 +67,8 @@ async def json_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[bytes]:
 
 @dataclass(slots=True)
 class _Run:
-    on_usage: Callable[[int, int], object]
+    on_usage: Callable[[int, int], object] | None
+    on_spent: Callable[[RunUsage], object] | None
     on_trouble: Callable[[Trouble], object]
     on_refused: Callable[[str], object]
     opened: trio.Event = field(default_factory=trio.Event)
@@ -111,21 +113,30 @@ class Gateway:
         directory: Path,
         *,
         max_tokens: int | None = None,
-        spent: tuple[int, int] = (0, 0),
-        on_usage: Callable[[int, int], object],
+        spent: Usage = NO_USAGE,
+        on_usage: Callable[[int, int], object] | None = None,
         on_trouble: Callable[[Trouble], object],
         on_refused: Callable[[str], object] = lambda host: None,
+        on_spent: Callable[[RunUsage], object] | None = None,
+        max_micro_usd: int | None = None,
+        quota: Quota | None = None,
     ) -> None:
         """Put a socket for `run` into `directory`. The key is read anew, so the lender can replace it at any time.
 
-        `on_usage` gets the run's input and output tokens after each request. `on_trouble` is called when the run
-        cannot go on. Raises OSError with a message that the borrower may read.
+        After each request, `on_spent` gets all that the run has used, and `on_usage` its input and output tokens.
+        `on_trouble` is called when the run cannot go on. Raises OSError with a message that the borrower may read.
         """
         order = Open(
-            run=run, directory=os.fsencode(directory), access=self._access(), max_tokens=max_tokens, spent=spent
+            run=run,
+            directory=os.fsencode(directory),
+            access=self._access(),
+            max_tokens=max_tokens,
+            spent=spent,
+            max_micro_usd=max_micro_usd,
+            quota=quota,
         )
         state = self._runs[run] = _Run(
-            on_usage, on_trouble, on_refused, error="the lender's model gateway does not answer"
+            on_usage, on_spent, on_trouble, on_refused, error="the lender's model gateway does not answer"
         )
         self._orders.send_nowait(order)
         try:
@@ -138,10 +149,10 @@ class Gateway:
             self._orders.send_nowait(Close(run=run))
             raise
 
-    def limit(self, run: str, max_tokens: int | None) -> None:
-        """Replace the limit of `run`, which includes what it has spent."""
+    def limit(self, run: str, max_tokens: int | None, quota: Quota | None = None) -> None:
+        """Replace the limit of `run`, which includes what it has spent, and its borrower's quota."""
         if run in self._runs:
-            self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens))
+            self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens, quota=quota))
 
     async def close(self, run: str) -> Trouble | None:
         """Cut the requests of `run` and report their usage. Return the reason why the run must not count as done."""
@@ -172,6 +183,8 @@ class Gateway:
             headers=pool.model_headers,
             takes_turns=pool.mode is Mode.ACP and bool(pool.model_api),
             preset=bool(pool.preset),
+            prices=pool.prices,
+            premium_tiers=pool.premium_tiers,
         )
 
     async def _one_life(self) -> None:
@@ -207,7 +220,10 @@ class Gateway:
                 run.error = report.error
                 run.opened.set()
             case Spent():
-                run.on_usage(report.input_tokens, report.output_tokens)
+                if run.on_spent:
+                    run.on_spent(RunUsage(**msgspec.structs.asdict(report)))
+                if run.on_usage:
+                    run.on_usage(report.input_tokens, report.output_tokens)
             case Failed():
                 run.trouble = report.trouble
                 run.on_trouble(report.trouble)

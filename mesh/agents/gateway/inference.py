@@ -11,18 +11,32 @@ import httpx
 import trio
 from msgspec.structs import replace
 
+from mesh.agents.gateway.billing import Billing, Pace
 from mesh.agents.gateway.budget import Budget
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
-from mesh.agents.gateway.failures import CUT, REFUSES_ALL, UNREACHABLE, error_in, failure_of, is_too_long, words_of
+from mesh.agents.gateway.failures import (
+    CUT,
+    MEND_S,
+    REFUSES_ALL,
+    UNREACHABLE,
+    error_in,
+    failure_of,
+    is_too_long,
+    words_of,
+)
 from mesh.agents.gateway.messages import Access, Trouble
-from mesh.agents.gateway.meter import Meter
+from mesh.agents.gateway.meter import BYTES_PER_TOKEN, Meter
 from mesh.agents.gateway.model_server import ModelServer
+from mesh.agents.gateway.prices import MAX_NAME, Prices
 from mesh.agents.gateway.progress import Progress
 from mesh.agents.gateway.requests import Upstream, check_request
+from mesh.protocol.spending import NO_USAGE, Usage
 
 MAX_REQUESTS = 8  # under way for one run; more wait
 MAX_ANSWER = 128 * 1024 * 1024
+MAX_MODELS = 16  # that are reported for one run
+USUAL_IMAGE = 1600  # tokens
 
 _ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
 _HEADERS = (b"content-type", b"retry-after", b"retry-after-ms", b"x-should-retry")  # others name the account
@@ -34,11 +48,19 @@ class Inference:
     """The model of one run. `on_failed` is called once, when the run cannot go on."""
 
     def __init__(
-        self, access: Access, budget: Budget, client: httpx.AsyncClient, on_failed: Callable[[Trouble], None]
+        self,
+        access: Access,
+        budget: Budget,
+        client: httpx.AsyncClient,
+        on_failed: Callable[[Trouble], None],
+        pace: Pace | None = None,
     ) -> None:
+        self.models: list[str] = []  # that the run has spent tokens on
         self.progress = Progress(access, on_failed)
         self._access = access
         self._budget = budget
+        self._prices = Prices(access.url, access.prices)
+        self._billing = Billing(self._prices, pace or Pace())
         self._server = ModelServer(client)
         self._under_way = trio.Semaphore(MAX_REQUESTS)
 
@@ -58,15 +80,34 @@ class Inference:
                 raise
             if self.progress.final:
                 raise Refused(self.progress.final.reason)
-            if not await self._budget.reserve(upstream.most_tokens):
-                reason = "the tokens that this task may spend are used up"
-                self.progress.give_up(Trouble(reason=reason, limit=True))
-                raise Refused(reason)
-            await self._forward(upstream, connection)
+            if upstream.most_tokens and (trouble := self._lacks_price(upstream.model)):
+                asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
+                self.progress.failed(asked, trouble)
+                if asked.is_work:
+                    self.progress.give_up(trouble)
+                raise Refused(trouble.reason)
+            async with connection.while_awaited():
+                if not await self._budget.reserve(most := self._billing.most(upstream)):
+                    reason = "what this task may spend is used up"
+                    self.progress.give_up(Trouble(reason=reason, limit=True))
+                    raise Refused(reason)
+                await self._forward(upstream, most, connection)
 
-    async def _forward(self, upstream: Upstream, connection: Connection) -> None:
-        began, cut_after_s = trio.current_time(), 0.0
-        meter = Meter(len(upstream.body), hide_usage=upstream.hide_usage)
+    def _lacks_price(self, model: str) -> Trouble | None:
+        """A limit in dollars cannot hold a model without a price."""
+        unknown = f"the lender knows no price for the model {model[:MAX_NAME]!r}"
+        if self._prices.of(model) is not None:
+            return None
+        if self._budget.account.limits.need_a_price:
+            remedy = "name it with `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT`"
+            return Trouble(reason=f"{unknown}, and has a quota in dollars", remedy=remedy, retry_after_s=MEND_S)
+        if self._budget.limit.need_a_price:
+            return Trouble(reason=f"{unknown}, so --max-usd cannot hold; use --max-tokens", of_task=True)
+        return None
+
+    async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
+        began, cut, size = trio.current_time(), False, upstream.size
+        meter = Meter(size.text_bytes + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
         billed = bool(upstream.most_tokens)  # a request that is cut costs tokens, too
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
 
@@ -78,6 +119,7 @@ class Inference:
             else:
                 self.progress.answered(asked, result)
 
+        answer = None
         try:
             async with aclosing(await self._server.send(upstream)) as answer:
                 if answer.is_success:
@@ -87,15 +129,18 @@ class Inference:
                     await self._pass_error(answer, upstream, connection, note)
         except httpx.HTTPError as error:
             unsent = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)
-            billed = billed and not unsent
+            billed = billed and answer is not None
             note(trouble := replace(UNREACHABLE if unsent else CUT, words=words_of(error, self._access.key)))
             raise Refused(trouble.reason, 502) from None
         except trio.Cancelled:
-            cut_after_s = trio.current_time() - began
+            cut = True
             raise
         finally:
             meter.finish()
-            self._budget.settle(upstream.most_tokens, *(meter.tokens(cut_after_s) if billed else (0, 0)))
+            used = self._billing.cost(upstream, meter, trio.current_time() - began, cut=cut) if billed else NO_USAGE
+            if used.total and (model := upstream.model[:MAX_NAME]) not in self.models:
+                self.models = [*self.models, model][:MAX_MODELS]
+            self._budget.settle(reserved, used)
         await connection.end()
 
     async def _pass_answer(self, answer: httpx.Response, meter: Meter, connection: Connection, note: _Note) -> None:

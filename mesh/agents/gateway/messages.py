@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from mesh.protocol.agent_io import RunUsage
+from mesh.protocol.spending import NO_USAGE, Quota, Usage
+
 SOCKET = "socket"  # its name in the directory of a run
 
 
@@ -11,7 +14,7 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
     """Why a run could not use its model. The borrower reads `reason`. Only the lender reads `words` and `remedy`."""
 
     reason: str
-    limit: bool = False  # the run's tokens are used up; otherwise the lender's key or server is at fault
+    limit: bool = False  # a limit of its spending ends the run; otherwise the lender's key or server is at fault
     retry_after_s: int = 0
     of_task: bool = False  # the lender is not at fault: the model refused or spoiled the turn, and the task fails
     words: str = ""  # of the model server; they may name the lender's account
@@ -38,6 +41,8 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     headers: tuple[str, ...] = ()  # "name: value"
     takes_turns: bool = False  # a coding agent: its turn is done only after a whole answer of the model
     preset: bool = False  # a known one: it works with tools, and chooses some models by itself
+    prices: tuple[str, ...] = ()  # that the lender names
+    premium_tiers: bool = False
 
 
 class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -47,14 +52,17 @@ class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     directory: bytes
     access: Access
     max_tokens: int | None = None
-    spent: tuple[int, int] = (0, 0)  # input and output tokens so far
+    spent: Usage = NO_USAGE
+    max_micro_usd: int | None = None
+    quota: Quota | None = None
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Replace the run's limit, which includes what it has spent."""
+    """Replace the run's limit of tokens, which includes what it has spent, and its borrower's quota."""
 
     run: str
     max_tokens: int | None
+    quota: Quota | None = None
 
 
 class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -70,12 +78,8 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     error: str = ""
 
 
-class Spent(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """All tokens that the run has used."""
-
-    run: str
-    input_tokens: int
-    output_tokens: int
+class Spent(RunUsage, frozen=True, kw_only=True, tag=True):
+    """All that the run has used."""
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -6,6 +6,8 @@
     OpenAI Chat       prompt_tokens (cached ones included)          completion_tokens (reasoning included)
     Gemini            promptTokenCount + toolUsePromptTokenCount    candidatesTokenCount + thoughtsTokenCount
 
+The tokens that were read from the cache or written to it are counted apart, too: they have their own prices.
+
 In a stream all counts are cumulative. Where a count is missing, because the answer was cut or the server reports
 none, it is estimated from the length of the text.
 """
@@ -18,9 +20,11 @@ from typing import Any
 import msgspec
 
 from mesh.agents.gateway.endings import Ending
+from mesh.agents.gateway.tiers import tier_in
+from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
 
 BYTES_PER_TOKEN = 3  # code and English have 3 to 4, so an estimate is rather too high
-TOKENS_PER_SECOND = 100  # that a model may write unseen: as reasoning, or in an answer that is not streamed
+TOKENS_PER_SECOND = 100  # the most that a model is taken to write unseen, such as hidden reasoning
 
 _INPUT = (
     ("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"),
@@ -28,6 +32,9 @@ _INPUT = (
     ("promptTokenCount", "toolUsePromptTokenCount"),
 )
 _OUTPUT = (("output_tokens",), ("completion_tokens",), ("candidatesTokenCount", "thoughtsTokenCount"))
+_CACHE_READ = ("cache_read_input_tokens", "cached_tokens", "prompt_cache_hit_tokens", "cachedContentTokenCount")
+_CACHE_WRITE = ("cache_creation_input_tokens", "cache_write_tokens")
+_DETAILS = ("cache_creation", "input_tokens_details", "prompt_tokens_details")
 _EVENT_END = re.compile(rb"\r?\n\r?\n")
 _TEXT = re.compile(
     rb'"(?:text|content|delta|thinking|reasoning(?:_content)?|partial_json|arguments)": ?"((?:[^"\\]++|\\.)*+)'
@@ -41,6 +48,7 @@ class Meter:
         self.streamed = False  # the answer consists of server-sent events
         self.error: dict[str, Any] = {}
         self.ending = Ending()
+        self.tier: dict[str, str] = {}  # that served the request, if the answer says so
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
         self._unread = bytearray()
@@ -69,18 +77,35 @@ class Meter:
         self._read(rest)
         return b""
 
-    def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
-        """The input and output tokens of the request.
+    @property
+    def has_counts(self) -> bool:
+        """True if the server has reported the tokens of the prompt."""
+        return self._sum(_INPUT) > 0
 
-        If the end of its run cut it, its time counts too. Otherwise short tasks could spend without being counted.
-        """
-        read, written = (
-            max(sum(self._counts.get(name, 0) for name in names) for names in spellings)
-            for spellings in (_INPUT, _OUTPUT)
+    @property
+    def cached_for_an_hour(self) -> int:
+        """The tokens that were written to Anthropic's dearer cache."""
+        return self._counts.get("ephemeral_1h_input_tokens", 0)
+
+    def usage(self, least_output: int = 0) -> Usage:
+        """The tokens of the request. An error that came before any count or text is a refusal, and has none."""
+        if self.error and not (self.has_counts or self._text_bytes):
+            return NO_USAGE
+        read, written = self._sum(_INPUT) or _estimate(self._prompt_bytes), self._sum(_OUTPUT)
+        written += _estimate(self._uncounted_bytes if written else self._text_bytes)
+        from_cache, to_cache = (
+            max(self._counts.get(name, 0) for name in names) for names in (_CACHE_READ, _CACHE_WRITE)
         )
-        uncounted = self._uncounted_bytes if written else self._text_bytes
-        unseen = int(cut_after_s) * TOKENS_PER_SECOND
-        return read or _estimate(self._prompt_bytes), max(written + _estimate(uncounted), unseen)
+        from_cache = min(from_cache, read)
+        return Usage(read, max(written, least_output), from_cache, min(to_cache, read - from_cache))
+
+    def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
+        """The input and output tokens, for a server of the highest pace."""
+        usage = self.usage(int(cut_after_s) * TOKENS_PER_SECOND)
+        return usage.input_tokens, usage.output_tokens
+
+    def _sum(self, spellings: tuple[tuple[str, ...], ...]) -> int:
+        return min(MAX_TOKENS, max(sum(self._counts.get(name, 0) for name in names) for names in spellings))
 
     def _read_event(self, event: bytes) -> bytes:
         value = self._read(b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:")))
@@ -98,7 +123,10 @@ class Meter:
         for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too
             self.ending.read(event)
             answer = as_object(event.get("message")) or as_object(event.get("response")) or event
-            self._count(as_object(answer.get("usage") or answer.get("usageMetadata")))
+            usage = as_object(answer.get("usage") or answer.get("usageMetadata"))
+            for counts in (usage, *(as_object(usage[name]) for name in _DETAILS if name in usage)):
+                self._count(counts)
+            self.tier |= tier_in(answer) | tier_in(usage)
             if answer.get("error") or event.get("type") == "error":
                 self.error = as_object(answer.get("error")) or {"message": answer.get("error"), **event}
         return value

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,11 +18,10 @@ import msgspec
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.messages import Access
+from mesh.agents.gateway.reservations import Size, longest_answer, size_of
+from mesh.agents.gateway.tiers import remove_dearer_tiers, tier_in
 
 MAX_VALUES = 1_000_000  # in one body; decoded, each takes about 100 bytes
-LONGEST_ANSWER = 128_000  # tokens, for a request that names no limit
-LONGEST_PROMPT = 2_000_000  # tokens, for a request with compressed media, whose size says little
-PROMPT_OVERHEAD = 2_000  # tokens that a server may add to a prompt
 
 Json = dict[str, Any]
 
@@ -38,9 +37,7 @@ _UPLOADED = re.compile(r"(^|/v1\w*/)files/")  # the address of a file that Gemin
 _UNCOUNTED = ("background", "models", "fallbacks")
 _VENDOR_TOOLS = ("mcpservers", "websearchoptions", "searchparameters", "plugins")
 _CHOICES = ("n", "ncmpl", "bestof", "candidatecount")
-_ANSWER_LIMITS = ("maxtokens", "maxcompletiontokens", "maxoutputtokens", "npredict")
 _LINKS = ("url", "imageurl", "fileurl", "videourl", "audiourl", "fileuri")
-_MEDIA = ("mediatype", "inlinedata", "filedata", "inputaudio", *_LINKS)
 # Schemas, arguments and results of the agent's own tools. The server does not act on their fields.
 _OPAQUE = frozenset(
     {"inputschema", "inputexamples", "parameters", "parametersjsonschema", "schema", "outputschema", "jsonschema"}
@@ -61,6 +58,8 @@ class Upstream:
     hide_usage: bool  # the gateway asked for a last event with the usage, and the agent does not expect it
     model: str = ""
     offers_tools: bool = False  # the model may call the agent's own tools, and answers in free text
+    size: Size = field(default_factory=Size)
+    tier: dict[str, str] = field(default_factory=dict)
 
 
 def check_request(request: h11.Request, content: bytes, access: Access) -> Upstream:
@@ -78,8 +77,10 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     if access.preset and access.models and model not in access.models:
         model, path = access.models[0], _with_model(access.models[0], route, body)
     _check_model(model, access)
-    answer = _check_options(body, access)
-    media = _check_content(body, access)
+    answer = longest_answer(path, _check_options(body, access))
+    _check_content(body, access)
+    if not access.premium_tiers:
+        remove_dearer_tiers(body)
     hide_usage = False
     if path.endswith("/chat/completions") and _fields(body).get("stream"):
         options = body.get("stream_options")
@@ -92,12 +93,15 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     headers |= {b"content-type": b"application/json", b"accept-encoding": b"identity"}
     headers |= {name.encode(): value.encode() for name, value in _lenders_headers(access).items()}
     encoded = msgspec.json.encode(body)
-    prompt = LONGEST_PROMPT if media else len(encoded) + PROMPT_OVERHEAD  # a token has at least one byte
+    searches = access.vendor_tools and _offers_vendor_tools(body)
+    size = size_of(_objects(body), len(encoded), answer, vendor_tools=searches)
     return Upstream(
         url=_url(access, path, query),
         headers=headers,
         body=encoded,
-        most_tokens=0 if counting else prompt + answer,
+        most_tokens=0 if counting else size.prompt + size.answer,
+        size=size,
+        tier=tier_in(body),
         hide_usage=hide_usage,
         model=str(model or ""),
         offers_tools=_offers_tools(body),
@@ -135,6 +139,13 @@ def _offers_tools(body: Json) -> bool:
     return has_tools and _fields(_fields(body.get("text")).get("format")).get("type") != "json_schema"
 
 
+def _offers_vendor_tools(body: Json) -> bool:
+    offers = (fields["tools"] for fields in _objects(body) if isinstance(fields.get("tools"), list))
+    return any(map(_fields(body).__contains__, _VENDOR_TOOLS)) or not all(
+        _runs_at_the_agent(tool) for tools in offers for tool in tools
+    )
+
+
 def _url(access: Access, path: str, query: str) -> str:
     """People write an address with and without its /v1, or paste a whole endpoint. An address for OpenAI's libraries
     has its version anywhere, as in /v1beta/openai. For the other APIs, a version in the middle is a proxy's own."""
@@ -169,8 +180,8 @@ def _fields(value: object) -> Json:
     return fields
 
 
-def _check_options(body: Json, access: Access) -> int:
-    """Check the fields at the top of a request. Return the most tokens that its answer can have."""
+def _check_options(body: Json, access: Access) -> Json:
+    """Check the fields at the top of a request. Return them with Gemini's options, by their plain names."""
     forbidden = (*_ACCOUNT, *_UNCOUNTED, *(() if access.vendor_tools else _VENDOR_TOOLS))
     for name, value in body.items():
         if _plain(name) in forbidden and (value or value == {}):
@@ -179,17 +190,14 @@ def _check_options(body: Json, access: Access) -> int:
     options = [*fields.items(), *_fields(fields.get("generationconfig")).items()]
     if any(name in _CHOICES and value not in (None, 1) for name, value in options):
         raise Refused("ask for one answer in each request")
-    # A server may ignore a limit that it does not know, so a limit can only raise the reservation.
-    return max([LONGEST_ANSWER, *(value for name, value in options if name in _ANSWER_LIMITS and type(value) is int)])
+    return dict(options)
 
 
-def _check_content(body: Json, access: Access) -> bool:
-    """Refuse what makes the server fetch something, and remove its tools. Return True if the prompt has media."""
-    media = False
+def _check_content(body: Json, access: Access) -> None:
+    """Refuse what makes the server fetch something, and remove its tools."""
     for fields in _objects(body):
         if _names_stored(fields):
             raise Refused("files and items that the lender's account stores are not lent")
-        media = media or not fields.keys().isdisjoint(_MEDIA)
         if access.vendor_tools:
             listed = fields["tools"] if isinstance(fields.get("tools"), list) else []
             for tool in map(_fields, (*listed, fields.get("definition"))):
@@ -204,7 +212,6 @@ def _check_content(body: Json, access: Access) -> bool:
             if not isinstance(tools, list) or not any(map(_runs_at_the_agent, tools)):
                 raise Refused(_NO_VENDOR_TOOLS)
             tools[:] = filter(_runs_at_the_agent, tools)
-    return media or access.vendor_tools  # what those tools find joins the prompt
 
 
 def _check_model(model: object, access: Access) -> None:

@@ -6,14 +6,17 @@ import logging
 import os
 import socket
 import sys
+from collections import defaultdict
 from contextlib import chdir, suppress
-from functools import cache, partial
+from functools import cache
 
 import httpx
 import msgspec
 import trio
+from msgspec.structs import asdict, replace
 
-from mesh.agents.gateway.budget import Budget
+from mesh.agents.gateway.billing import Pace
+from mesh.agents.gateway.budget import Account, Budget
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.control import json_lines
 from mesh.agents.gateway.hosts import Proxy
@@ -31,6 +34,7 @@ from mesh.agents.gateway.messages import (
     Report,
     Spent,
 )
+from mesh.protocol.spending import Limits, Quota, Usage
 
 LOGGER = logging.getLogger("zenmesh.gateway")
 
@@ -40,21 +44,46 @@ SILENCE_S = 900.0  # a model may think for minutes before its first byte
 KEEP_ALIVE_S = 60.0  # longer than most tool calls, to save a TLS handshake after each
 
 
+class _Run:
+    """One run, and what it has used."""
+
+    def __init__(self, order: Open, account: Account) -> None:
+        self.order = order
+        self.scope = trio.CancelScope()
+        self.budget = Budget(Limits(order.max_tokens, order.max_micro_usd), order.spent, self.report, account)
+        self.model: Inference | None = None
+
+    def report(self, spent: Usage) -> None:
+        models = tuple(self.model.models) if self.model else ()
+        _report(Spent(run=self.order.run, models=models, **asdict(spent)))
+
+
 async def serve() -> None:
     """Follow the node's orders until its pipe closes."""
-    runs: dict[str, tuple[trio.CancelScope, Budget]] = {}
+    runs: dict[str, _Run] = {}
+    accounts: defaultdict[str, Account] = defaultdict(Account)  # one for each borrower
+    pace = Pace()
+
+    def account_of(quota: Quota | None) -> Account:
+        if quota is None:
+            return Account()
+        accounts[quota.account].update(quota)
+        return accounts[quota.account]
+
     os.chdir("/")  # the directory in which the node started may be removed
     _client(False)  # the first run does not wait for imports
     async with trio.open_nursery() as nursery:
         async for line in json_lines(trio.lowlevel.FdStream(os.dup(0))):
             match order := msgspec.json.decode(line, type=Order):
                 case Open(run=run):
-                    runs[run] = trio.CancelScope(), Budget(order.max_tokens, order.spent, partial(_report_spent, run))
-                    nursery.start_soon(_serve_run, order, *runs[run])
+                    runs[run] = _Run(order, account_of(order.quota))
+                    nursery.start_soon(_serve_run, runs[run], pace)
                 case Limit(run=run) if run in runs:
-                    runs[run][1].limit = order.max_tokens
+                    budget = runs[run].budget
+                    budget.limit = replace(budget.limit, tokens=order.max_tokens)
+                    account_of(order.quota)
                 case Close(run=run) if run in runs:
-                    runs.pop(run)[0].cancel()
+                    runs.pop(run).scope.cancel()
         nursery.cancel_scope.cancel()
 
 
@@ -73,12 +102,8 @@ def _report(report: Report) -> None:
         os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
 
 
-def _report_spent(run: str, input_tokens: int, output_tokens: int) -> None:
-    _report(Spent(run=run, input_tokens=input_tokens, output_tokens=output_tokens))
-
-
-async def _serve_run(order: Open, scope: trio.CancelScope, budget: Budget) -> None:
-    run = order.run
+async def _serve_run(state: _Run, pace: Pace) -> None:
+    order, run, scope = state.order, state.order.run, state.scope
     try:
         client = _client(order.access.url.startswith("https:"))
         listener = _listen(order.directory)
@@ -86,8 +111,10 @@ async def _serve_run(order: Open, scope: trio.CancelScope, budget: Budget) -> No
         LOGGER.error("the gateway cannot open: %s", error)
         _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return
-    model = Inference(order.access, budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)))
     proxy = Proxy(order.access.hosts, lambda host: _report(HostRefused(run=run, host=host)))
+    model = state.model = Inference(
+        order.access, state.budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)), pace
+    )
     _report(Opened(run=run))
     free = trio.Semaphore(MAX_CONNECTIONS)
     with scope:

@@ -22,6 +22,7 @@ from msgspec import Meta, Struct
 
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
+from mesh.protocol.spending import NO_USAGE, MicroUsd, Tokens, Usage
 from mesh.protocol.task_events import MAX_EVENT
 from wire.time import seconds
 
@@ -33,7 +34,6 @@ MAX_LINE = MAX_EVENT  # characters in one line of live output; a longer line is 
 MAX_LINES = 10_000  # in one TASK_OUTPUT
 MAX_AHEAD = 32  # tasks that wait on one lease
 MAX_AHEAD_INPUT = 16 * 1024  # bytes of each
-MAX_TOKENS = 1 << 53
 LEASE_TTL = seconds(30)  # a lease ends so long after its last renewal
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after its last turn
 
@@ -46,32 +46,8 @@ EffectKey = Annotated[str, Meta(min_length=1, max_length=256)]
 Conversation = Annotated[str, Meta(max_length=64)]  # the id of its first task; empty: none
 Peer = Annotated[str, Meta(max_length=128)]
 Delay = Annotated[int, Meta(ge=0, le=366 * 24 * 3600)]  # seconds
-Tokens = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
 RunToken = Annotated[bytes, Meta(max_length=32)]  # the secret whose hash is in the permit
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
-
-
-class Usage(Struct, frozen=True, array_like=True):
-    """Tokens of a model. Sums and differences stay between 0 and MAX_TOKENS."""
-
-    input_tokens: Tokens = 0
-    output_tokens: Tokens = 0
-
-    @property
-    def total(self) -> int:
-        return self.input_tokens + self.output_tokens
-
-    def __add__(self, other: Usage) -> Usage:
-        return Usage(
-            min(MAX_TOKENS, self.input_tokens + other.input_tokens),
-            min(MAX_TOKENS, self.output_tokens + other.output_tokens),
-        )
-
-    def __sub__(self, other: Usage) -> Usage:
-        return Usage(max(0, self.input_tokens - other.input_tokens), max(0, self.output_tokens - other.output_tokens))
-
-
-NO_USAGE = Usage()
 
 
 class Offer(Struct, frozen=True, array_like=True):
@@ -196,11 +172,17 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     calls: bool = False  # the agent gets a task socket
     token: RunToken = b""
     ahead: bool = False  # it waits for the runs that were sent on this lease before it
+    max_micro_usd: MicroUsd | None = None  # for this run
 
     def may_wait(self) -> bool:
         """Return True if it is small and plain enough to be sent ahead."""
         extras = self.files or self.input_files or self.want_files or self.conversation or self.calls
-        return not extras and self.max_tokens is None and len(self.input) <= MAX_AHEAD_INPUT
+        return (
+            not extras
+            and self.max_tokens is None
+            and self.max_micro_usd is None
+            and len(self.input) <= MAX_AHEAD_INPUT
+        )
 
     def needs(self) -> list[Feature]:
         """The features without which a lender would do something else than this order says."""
@@ -210,6 +192,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.CONVERSATIONS: self.resumes,
             Feature.TOKENS: self.max_tokens is not None,
             Feature.CALLS: self.calls,
+            Feature.DOLLARS: self.max_micro_usd is not None,
         }
         return [feature for feature, needed in used.items() if needed]
 

@@ -139,4 +139,5 @@ def _keys_of(context: Context, peer: PeerId) -> list[bytes]:
 
 
 def _digest(order: TaskOrder) -> bytes:
-    return sha256(cbor.encode([order.task, order.key, order.input, order.input_files, order.max_tokens, order.calls]))
+    work = [order.task, order.key, order.input, order.input_files, order.max_tokens, order.calls]
+    return sha256(cbor.encode(work if order.max_micro_usd is None else [*work, order.max_micro_usd]))

@@ -1,4 +1,4 @@
-"""The ledger of tokens: what others spent on this node's agents, and what this node spent on theirs.
+"""The ledger of tokens and their cost: what others spent on this node's agents, and what this node spent on theirs.
 
 There is one row for each day (UTC), side, swarm and type of agent. A row is written whenever it grows, so a restart
 gives nobody a fresh quota. The lender counts at its gateway; the borrower has the lender's word.
@@ -18,7 +18,7 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.effects import RecordKind, Reply
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.messages import NO_USAGE, Usage
+from mesh.protocol.spending import NO_USAGE, USD, Limits, Usage
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant
@@ -30,7 +30,7 @@ KEEP_DAYS = 90
 @operation("usage")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetUsage(ServiceOperation):
-    """Tokens spent in the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
+    """What was spent in the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
 
     days: Annotated[int, Meta(ge=1, le=KEEP_DAYS)] = 30
 
@@ -45,12 +45,14 @@ class Account(Struct, frozen=True, array_like=True, order=True):
 
 
 class Spent(Struct, frozen=True, array_like=True):
-    """One row; the body of a USAGE record. `quota`: the pool's `tokens_per_day` at that time, or 0."""
+    """One row; the body of a USAGE record. The quotas are the pool's at that time, or 0."""
 
     account: Account
     name: str
     usage: Usage
-    quota: Natural = 0
+    quota: Natural = 0  # tokens
+    quota_micro_usd: Natural = 0
+    quota_unpriced: Natural = 0
 
 
 class Ledger(Service):
@@ -75,18 +77,18 @@ class Ledger(Service):
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
         return [(RecordKind.USAGE, cbor.encode_struct(row)) for row in self._rows.values()]
 
-    def lent(self, borrower: PeerId, type_: str, more: Usage, quota: int, now: Instant, out: Outbox) -> None:
+    def lent(self, borrower: PeerId, type_: str, more: Usage, quota: Limits, now: Instant, out: Outbox) -> None:
         """Book tokens that `borrower` spent here."""
         self._book(self._account(True, borrower, type_, now), borrower, more, quota, out)
 
     def borrowed(self, lender: PeerId, type_: str, more: Usage, now: Instant, out: Outbox) -> None:
         """Book tokens that this node spent at `lender`."""
-        self._book(self._account(False, lender, type_, now), lender, more, 0, out)
+        self._book(self._account(False, lender, type_, now), lender, more, Limits(), out)
 
-    def spent_today(self, borrower: PeerId, type_: str, now: Instant) -> int:
-        """Tokens that all nodes of the borrower's swarm spent on one pool today."""
+    def spent_today(self, borrower: PeerId, type_: str, now: Instant) -> Usage:
+        """What all nodes of the borrower's swarm spent on one pool today."""
         row = self._rows.get(self._account(True, borrower, type_, now))
-        return 0 if row is None else row.usage.total
+        return NO_USAGE if row is None else row.usage
 
     def workload(self) -> Mapping[str, int]:
         return {
@@ -97,14 +99,15 @@ class Ledger(Service):
     def _account(self, lent: bool, peer: PeerId, type_: str, now: Instant) -> Account:
         return Account(self._context.wall_ms(now) // DAY_MS, lent, self._context.swarm_of(peer) or b"", type_)
 
-    def _book(self, account: Account, peer: PeerId, more: Usage, quota: int, out: Outbox) -> None:
+    def _book(self, account: Account, peer: PeerId, more: Usage, quota: Limits, out: Outbox) -> None:
         if not more.total:
             return
         before = self._rows.get(account)
         if before is None:
             self._rows = {key: row for key, row in self._rows.items() if key.day > account.day - KEEP_DAYS}
         usage = (NO_USAGE if before is None else before.usage) + more
-        row = self._rows[account] = Spent(account, self._context.name_of_peer(peer), usage, quota)
+        quotas = quota.tokens or 0, quota.micro_usd or 0, quota.unpriced_tokens or 0
+        row = self._rows[account] = Spent(account, self._context.name_of_peer(peer), usage, *quotas)
         out.persist(RecordKind.USAGE, cbor.encode_struct(row))
 
     def _show(self, request_id: int, operation: GetUsage, now: Instant, out: Outbox) -> None:
@@ -122,7 +125,9 @@ def _shown(row: Spent) -> dict[str, object]:
         "day_ms": row.account.day * DAY_MS,
         "swarm": row.name,
         "type": row.account.type,
-        "input_tokens": row.usage.input_tokens,
-        "output_tokens": row.usage.output_tokens,
+        **row.usage.tokens_shown(),
         "tokens_per_day": row.quota or None,
+        "cost": row.usage.cost_shown(),
+        "usd_per_day": row.quota_micro_usd / USD or None,
+        "unpriced_tokens_per_day": row.quota_unpriced or None,
     }

@@ -14,7 +14,7 @@ from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.failures import error_in, trouble_of
 from mesh.agents.gateway.messages import Access
 from mesh.agents.gateway.meter import Meter
-from mesh.agents.gateway.requests import LONGEST_PROMPT, check_request
+from mesh.agents.gateway.requests import check_request
 
 LINK = "https://elsewhere.test/secret"
 FUNCTION = {"type": "function", "name": "read", "parameters": {"properties": {"file_id": {"type": "string"}}}}
@@ -114,9 +114,36 @@ def test_no_request_escapes_its_reservation(body):
         checked(body)
 
 
-def test_a_reservation_grows_with_the_request():
-    assert checked({"max_output_tokens": 500_000, "input": "x" * 100_000}).most_tokens > 600_000
-    assert checked({"input": [{"image_url": "data:image/png;base64,AA"}]}).most_tokens > LONGEST_PROMPT
+PICTURE = "A" * 3_000_000
+
+
+@pytest.mark.parametrize(
+    ("body", "least", "most"),
+    [
+        ({"max_output_tokens": 500_000, "input": "x" * 100_000}, 600_000, 603_000),
+        ({"max_output_tokens": 100}, 100, 3_000),
+        ({"max_tokens": 100, "max_output_tokens": -1}, 128_000, 131_000),  # this API ignores the first
+        ({"input": [{"image_url": f"data:image/png;base64,{PICTURE}"}]}, 138_000, 141_000),
+        ({"input": [{"source": {"media_type": "image/png", "data": PICTURE}}]}, 138_000, 141_000),
+        ({"input": [{"inlineData": {"mimeType": "image/png", "data": PICTURE}}]}, 138_000, 141_000),
+        ({"input": [{"text": f"data:image/png;base64,{PICTURE}"}]}, 3_128_000, 3_131_000),
+        ({"input": [{"source": {"media_type": "application/pdf", "data": "AA"}}]}, 328_000, 331_000),
+        ({"tools": [FUNCTION]}, 128_000, 131_000),
+        ({"tools": [FUNCTION, {"type": "web_search"}]}, 328_000, 331_000),
+    ],
+    ids=range(10),
+)
+def test_a_reservation_follows_the_request(body, least, most):
+    assert least < checked(body, vendor_tools=True).most_tokens < most
+
+
+@pytest.mark.parametrize(
+    "tier", [{"service_tier": "priority"}, {"serviceTier": "PRIORITY"}, {"speed": "fast"}, {"inference_geo": "us"}]
+)
+def test_only_the_lender_allows_a_dearer_tier(tier):
+    assert json.loads(checked(tier).body) == {"store": False}
+    assert json.loads(checked(tier, premium_tiers=True).body) == {"store": False, **tier}
+    assert b"flex" in checked({"service_tier": "flex"}).body
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"a": "\xff"}', b'{"a":' * 99_999, b"[" * 1_000_001], ids=len)

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from bootstrap.cli.lend_quota import DEFAULT_QUOTA, with_quota
 from bootstrap.home.config_edit import editing
 from mesh.agents.knows import update_copy
 from mesh.agents.sandbox import find_sandbox
@@ -212,3 +213,35 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     assert lent["pool"]["tools"] == [f"{tmp_path}/tool", f"{tmp_path}/helper"]
     assert [warning.partition(":")[0] for warning in lent["warnings"]] == ["agents cannot reach localhost"]
     assert "tools" not in lend("x", "--tool", "")["pool"]
+
+
+def quota_of(home):
+    [pool] = home.config().agents
+    return pool.usd_per_day, pool.unpriced_quota, pool.tokens_per_day
+
+
+@sandboxed
+def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
+    ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
+    assert "$10.00 a day for each borrower; 2,000,000 tokens of models without a price" in ran.out
+    assert ("no price is known for mine" in ran.err, quota_of(home)) == (True, (10, 2_000_000, 0))
+    refused = command("lend", "a", "--usd-per-day", "3")
+    assert (refused.code, "--price mine=INPUT,OUTPUT" in refused.err) == (2, True)
+    lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
+    assert quota_of(home) == (3, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("before", "given", "after"),
+    [
+        ({}, {"preset": "claude", "tokens_per_day": 5}, {"tokens_per_day": 5}),
+        ({"preset": "claude"}, {"count": 2}, {}),
+        ({"preset": "claude", **DEFAULT_QUOTA}, {"count": 2}, DEFAULT_QUOTA),
+        ({"preset": "claude", **DEFAULT_QUOTA}, {"tokens_per_day": 0}, {"tokens_per_day": 0}),
+        ({"command": ["cat"]}, {"model_url": URL}, DEFAULT_QUOTA),
+        ({}, {"command": ["cat"]}, {}),
+    ],
+)
+def test_pools_that_exist_and_limits_in_tokens_keep_their_meaning(before, given, after):
+    table = with_quota(before | given, before, given)
+    assert {name: value for name, value in table.items() if name.endswith(("per_day", "quota"))} == after

@@ -23,6 +23,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import MAX_TOKENS, Usage
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
@@ -30,7 +31,6 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import (
-    MAX_TOKENS,
     EffectAnswer,
     EffectRequest,
     OutputAck,
@@ -40,7 +40,6 @@ from mesh.protocol.work.messages import (
     TaskOutput,
     TaskProgress,
     TaskResult,
-    Usage,
 )
 from mesh.protocol.work.permits import shown_by
 from mesh.protocol.work.senders import Sender, guarded
@@ -127,6 +126,7 @@ class Reports(Service):
         self._store.save(task, now)
         for ancestor in self._store.ancestors(task):
             ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)
+            ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
             self._store.save(ancestor, now)
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(stay.lender), task.type, more, now, out)
@@ -134,8 +134,8 @@ class Reports(Service):
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """A lender limits one run. Only this node sees what a task and its subtasks spend together."""
         for one in (task, *self._store.ancestors(task)):
-            if one.subtask_tokens and one.tokens_left == 0:
-                why = f"it has used its {one.max_tokens} tokens, together with its subtasks"
+            if one.subtask_tokens and one.used_up:
+                why = f"it has used its {one.used_up}, together with its subtasks"
                 self._tasks.terminate(one, TaskState.FAILED, why, now, out)
 
     def _on_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:

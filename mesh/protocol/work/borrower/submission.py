@@ -12,6 +12,7 @@ from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import want_of
@@ -124,6 +125,7 @@ class Submission(Service):
             retries=options.retries,
             deadline_ms=None if options.deadline_s is None else wall_ms + options.deadline_s * 1000,
             max_tokens=options.max_tokens,
+            max_micro_usd=None if options.max_usd is None else micro_usd(options.max_usd),
             batch=isinstance(options, TaskSubmitMany),
             memory_prefix=options.memory_prefix,
             subtask_depth=options.subtask_depth,
@@ -236,6 +238,7 @@ def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
     draft.priority = min(draft.priority, parent.priority)
     draft.budget_milli = _lower(draft.budget_milli, parent.budget_milli)
     draft.max_tokens = _lower(draft.max_tokens, parent.tokens_left)
+    draft.max_micro_usd = _lower(draft.max_micro_usd, parent.micro_usd_left)
 
 
 def _other_work(known: Task, asked: Task) -> str:

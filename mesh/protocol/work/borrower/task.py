@@ -7,9 +7,10 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
+from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.messages import NO_USAGE, TaskOrder, Usage
+from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import sha256
@@ -125,6 +126,8 @@ class Task(Struct, array_like=True, kw_only=True):
     note: str = ""
     files_known: bool = True  # earlier versions forgot `files` when a task ended
     value_only: bool = False  # its lender was too old to send the exact output
+    max_micro_usd: Natural | None = None
+    subtask_micro_usd: Natural = 0
 
     @property
     def ended(self) -> bool:
@@ -143,6 +146,18 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def tokens_left(self) -> int | None:
         return None if self.max_tokens is None else max(0, self.max_tokens - self.usage.total - self.subtask_tokens)
+
+    @property
+    def micro_usd_left(self) -> int | None:
+        most = self.max_micro_usd
+        return None if most is None else max(0, most - self.usage.micro_usd - self.subtask_micro_usd)
+
+    @property
+    def used_up(self) -> str:
+        """Name the limit of its spending that it has reached, if any."""
+        if self.micro_usd_left == 0:
+            return dollars(self.max_micro_usd or 0)
+        return f"{self.max_tokens} tokens" if self.tokens_left == 0 else ""
 
     @property
     def sent_roots(self) -> list[bytes]:
@@ -209,6 +224,7 @@ class Task(Struct, array_like=True, kw_only=True):
             conversation="" if self.batch else self.conversation or self.id,
             resumes=bool(self.keeper),
             max_tokens=self.tokens_left,
+            max_micro_usd=self.micro_usd_left,
             calls=self.calls,
             ahead=ahead,
         )

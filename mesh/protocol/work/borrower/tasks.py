@@ -326,7 +326,7 @@ class Tasks(Service):
         self.borrowing.start(loan, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
-        if task.keeper or task.max_tokens:  # a forgotten attempt would repeat a turn, or spend tokens twice
+        if task.keeper or task.max_tokens or task.max_micro_usd:  # a forgotten attempt would repeat a turn or a cost
             self._store.commit(now, out)
         order = task.order(wall_ms, ahead=task.run != loan.run)
         order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
@@ -412,7 +412,7 @@ class Tasks(Service):
             # A lender in trouble pauses its own offer, so its `retry_after_s` need not keep the task from others.
             delay = self._backoff(task, 0 if result.trouble else result.retry_after_s)
             self._again(task, result.error, delay, now, out)
-        elif result.error and task.retries > 0 and task.tokens_left != 0:
+        elif result.error and task.retries > 0 and not task.used_up:
             task.retries, task.lost = task.retries - 1, 0
             self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
         else:
@@ -497,6 +497,8 @@ class Tasks(Service):
             return "several attempts in a row ended without an answer, the last one"
         if task.lease is not None and self.borrowing.loan(task.lease) is None:
             return "the lease that it was for has ended"
+        if task.micro_usd_left == 0:
+            return "it has no money left for another attempt"
         return "it has no tokens left for another attempt" if task.tokens_left == 0 else ""
 
     # the end of a task

@@ -8,6 +8,7 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.schedule import DAY_S, parse_schedule
+from mesh.protocol.spending import Limits, Quota, micro_usd
 from mesh.protocol.work.usage import DAY_MS, Ledger
 from wire.ids import PeerId
 from wire.time import Instant
@@ -50,8 +51,9 @@ class Availability:
             hours, cost = clipped(pool.available, 200), pool.cost_milli / 1000
             reason = f"it is lent {hours}; the next window opens {self._clock(opens_ms)}, at {cost:g} an hour"
             return Pause(reason, opens_ms)
-        if self.tokens_left(peer, pool, now) == 0:
-            return self._quota_pause(pool, now)
+        if (quota := self.quota(peer, pool, now)) and (limit := quota.limits.reached_by(quota.spent)):
+            renews_ms = (quota.day + 1) * DAY_MS
+            return Pause(f"the quota of {limit} a day is used up until {self._clock(renews_ms)}", renews_ms)
         pause = self._pauses.get((peer, pool.type))
         return pause if pause is not None and wall_ms < pause.until_ms else None
 
@@ -69,11 +71,22 @@ class Availability:
         wait_s = parse_schedule(pool.available).changes_in_s(wall_s + self._utc_offset_s)
         return None if wait_s is None else (wall_s + wait_s) * 1000
 
-    def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
-        """What is left of today's quota; None where there is no quota."""
-        if not (pool.model_api and pool.tokens_per_day) or peer == self._context.me.peer:
+    def quota(self, peer: PeerId, pool: Pool, now: Instant) -> Quota | None:
+        """The borrower's limits for today, and what it has spent. None for a pool without a model."""
+        if not pool.model_api:
             return None
-        return max(0, pool.tokens_per_day - self._ledger.spent_today(peer, pool.type, now))
+        day, spent = self._context.wall_ms(now) // DAY_MS, self._ledger.spent_today(peer, pool.type, now)
+        if peer == self._context.me.peer:
+            return Quota("", day, Limits(), spent)
+        limits = Limits(pool.tokens_per_day or None, micro_usd(pool.usd_per_day) or None, pool.unpriced_quota or None)
+        return Quota((self._context.swarm_of(peer) or b"").hex(), day, limits, spent)
+
+    def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
+        """What is left of today's quota of tokens; None where there is no such quota."""
+        quota = self.quota(peer, pool, now)
+        return (
+            None if quota is None or quota.limits.tokens is None else max(0, quota.limits.tokens - quota.spent.total)
+        )
 
     def troubled(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
         """Pause after a run failed through no fault of its task."""
@@ -83,11 +96,6 @@ class Availability:
     def reconfigured(self) -> None:
         """End the pauses that runs caused: the lender may have mended the key."""
         self._pauses.clear()
-
-    def _quota_pause(self, pool: Pool, now: Instant) -> Pause:
-        renews_ms = (self._context.wall_ms(now) // DAY_MS + 1) * DAY_MS
-        reason = f"the quota of {pool.tokens_per_day:,} tokens a day is used up until {self._clock(renews_ms)}"
-        return Pause(reason, renews_ms)
 
     def _clock(self, wall_ms: int) -> str:
         """A time like "Mon 19:00 UTC+02:00"."""

@@ -14,8 +14,9 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE, Limits, Usage
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.messages import NO_USAGE, Lease, TaskMoved, TaskOrder, Usage
+from mesh.protocol.work.messages import Lease, TaskMoved, TaskOrder
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import PeerId
 from wire.manifest import MAX_SIZE
@@ -129,6 +130,15 @@ class Run:
     @property
     def usage(self) -> Usage:
         return self.spent_before + self.spent
+
+    @property
+    def limits(self) -> Limits:
+        """What its task may spend here."""
+        tokens, cost, before = self.order.max_tokens, self.order.max_micro_usd, self.spent_before
+        return Limits(
+            None if tokens is None else max(0, tokens - before.total),
+            None if cost is None else max(0, cost - before.micro_usd),
+        )
 
 
 class Arriving(NamedTuple):

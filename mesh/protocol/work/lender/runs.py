@@ -202,7 +202,9 @@ class Runs(Service):
             repo=order.repo,
             conversation=order.conversation,
             state=None if before is None or run.checkpoint is not None else before.state,
-            max_tokens=self._parts.metering.open(run, now, out),
+            max_tokens=run.limits.tokens,
+            max_micro_usd=run.limits.micro_usd,
+            quota=self._parts.metering.open(run, now, out),
             exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
             calls=order.calls,
         )
@@ -372,10 +374,7 @@ class Runs(Service):
         wait_s = math.ceil(min(ended.retry_after_s, MAX_RETRY_AFTER_S)) if ended.retry_after_s > 0 else 0
         error, pause = ended.error, None
         if ended.out_of_tokens:
-            error, pause = (
-                "the task reached its limit of tokens (--max-tokens)",
-                self._parts.metering.ran_out(run, now),
-            )
+            error, pause = _own_limit(run), self._parts.metering.ran_out(run, now)
         elif ended.trouble:
             pause = availability.troubled(run.borrower, run.pool, error, wait_s or TROUBLE_PAUSE_S, now)
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
@@ -416,6 +415,12 @@ class Runs(Service):
 
     def _needed(self, now: Instant) -> list[bytes]:
         return [root for run in self._roster.runs.values() for root in _directories(run.order)]
+
+
+def _own_limit(run: Run) -> str:
+    if run.limits.micro_usd is not None and run.spent.micro_usd >= run.limits.micro_usd:
+        return "the task reached its limit in dollars (--max-usd)"
+    return "the task reached its limit of tokens (--max-tokens)"
 
 
 def _directories(order: TaskOrder) -> list[bytes]:

@@ -20,7 +20,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
-from mesh.protocol.work.messages import NO_USAGE, Delay, Lease, RunToken, Sentence, TaskOrder, Usage
+from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.work.messages import Delay, Lease, RunToken, Sentence, TaskOrder
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):

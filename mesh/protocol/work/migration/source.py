@@ -37,6 +37,7 @@ from mesh.protocol.effects import Instruct, RecordKind, Reply
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.offers import Want
@@ -44,7 +45,7 @@ from mesh.protocol.work.commands import CancelMove, GetMoves, MoveAgent, Reclaim
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
-from mesh.protocol.work.messages import NO_USAGE, Offer, Usage
+from mesh.protocol.work.messages import Offer
 from mesh.protocol.work.migration.departures import Departures, Work
 from mesh.protocol.work.migration.messages import (
     MoveAbort,

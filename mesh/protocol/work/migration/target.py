@@ -32,13 +32,14 @@ from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.conversations import MAX_CONVERSATIONS, Conversation
 from mesh.protocol.work.lender.lending import OWNER_GRACE, Lending
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Agent, Arriving, LentState, Run
-from mesh.protocol.work.messages import CONVERSATION_S, LEASE_TTL, NO_USAGE, TaskMoved, Usage
+from mesh.protocol.work.messages import CONVERSATION_S, LEASE_TTL, TaskMoved
 from mesh.protocol.work.migration.messages import (
     MoveAbort,
     MoveActive,

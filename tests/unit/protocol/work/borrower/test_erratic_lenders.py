@@ -7,9 +7,9 @@ import random
 import pytest
 
 from mesh.protocol.agent_io import Mode
+from mesh.protocol.spending import MAX_TOKENS, Usage
 from mesh.protocol.work.commands import Drain, RequestAgents, TaskList, TaskStop, TaskSubmit
 from mesh.protocol.work.messages import (
-    MAX_TOKENS,
     EffectRequest,
     LeaseState,
     OutputLine,
@@ -17,7 +17,6 @@ from mesh.protocol.work.messages import (
     TaskOutput,
     TaskProgress,
     TaskResult,
-    Usage,
 )
 from tests.support.borrower import ask, batch, overhear, pool, restart, running, says, status, town_of
 from tests.support.small_swarms import Town

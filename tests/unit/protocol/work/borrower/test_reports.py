@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh.protocol.agent_io import Mode
+from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.live import MAX_CHARACTERS
 from mesh.protocol.work.commands import Drain, GetLeases, TaskEvents, TaskStop, TaskSubmit
 from mesh.protocol.work.messages import (
@@ -16,7 +17,6 @@ from mesh.protocol.work.messages import (
     TaskOutput,
     TaskProgress,
     TaskResult,
-    Usage,
 )
 from mesh.protocol.work.usage import GetUsage
 from tests.support.borrower import ask, overhear, pool, refused, restart, running, says, show, submit, town_of, wait

@@ -10,8 +10,9 @@ from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut, SharedRemove
+from mesh.protocol.spending import Usage
 from mesh.protocol.work.commands import Drain, TaskList, TaskRemove, TaskShow, TaskStop, TaskSubmit, TaskWaitMany
-from mesh.protocol.work.messages import MAX_VALUE, TaskCall, TaskProgress, Usage
+from mesh.protocol.work.messages import MAX_VALUE, TaskCall, TaskProgress
 from tests.support.borrower import (
     ask,
     batch,

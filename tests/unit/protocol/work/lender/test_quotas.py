@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
+
+import pytest
 
 from mesh.protocol.agent_io import (
     PoolsChanged,
     RunUsage,
 )
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.spending import Limits, micro_usd
 from mesh.protocol.work.commands import Drain, TaskStop
 from mesh.protocol.work.usage import GetUsage
 from tests.support.lenders import (
@@ -33,13 +37,51 @@ def spend(town: Town, run: Any, tokens: int) -> None:
     tell(town, run.host, RunUsage(run=run.order.run, input_tokens=tokens - 1, output_tokens=1))
 
 
-def test_parallel_runs_of_a_borrower_share_one_quota() -> None:
+def pay(town: Town, run: Any, usd: float) -> None:
+    cost = {"priced_tokens": 10, "micro_usd": micro_usd(usd), "cache_read_tokens": 7}
+    tell(town, run.host, RunUsage(run=run.order.run, input_tokens=9, output_tokens=1, **cost))
+
+
+def test_the_gateway_learns_what_all_runs_of_a_borrower_have_spent() -> None:
     town, agents = lenders(beta=METERED)
     for name in ("alpha", "alpha", "gamma"):
         submit(town, name)
-    assert [run.order.max_tokens for run in agents.runs] == [500, 500, 1000]
     spend(town, agents.runs[0], 400)
-    assert [run.order.max_tokens for run in agents.runs] == [700, 300, 1000]
+    first, second, other = (run.order.quota for run in agents.runs)
+    assert (first, first.limits, first.spent.total) == (second, Limits(tokens=1000), 400)
+    assert (other.account != first.account, other.spent.total) == (True, 0)
+    tell(town, "beta", PoolsChanged(pools=(replace(METERED, usd_per_day=2),)))
+    assert [run.order.quota.limits for run in agents.runs] == [Limits(1000, 2_000_000)] * 3
+
+
+@pytest.mark.parametrize(
+    ("use", "amount", "named"), [(pay, 2.5, "$2.50"), (spend, 500, "500 tokens of models without a price")]
+)
+def test_a_quota_in_dollars_has_one_in_tokens_for_models_without_a_price(use, amount, named) -> None:
+    town, agents = lenders(beta=replace(METERED, tokens_per_day=0, usd_per_day=2.5, unpriced_quota=500))
+    agents.ends = lambda run: {"out_of_tokens": True}
+    task = submit(town)
+    use(town, agents.runs[0], amount)
+    town.world.run(12 * SECOND)
+    restart(town, "beta")
+    town.world.run(20 * SECOND)
+    assert f"the quota of {named} a day is used up" in shown(town, task)["reason"]
+    (lent,), (borrowed,) = ask(town, "beta", GetUsage())["lent"], ask(town, "alpha", GetUsage())["borrowed"]
+    assert (lent["usd_per_day"], lent["cost"]["usd"]) == (2.5, 2.5 if use is pay else None)
+    assert lent["cost"] == borrowed["cost"] == shown(town, task)["cost"]
+
+
+def test_the_dollars_of_a_task_move_with_it_and_fail_it() -> None:
+    town, agents = lenders(beta=METERED, gamma=METERED)
+    agents.ends = lambda run: {"out_of_tokens": True}
+    task = start_at(town, "beta", max_usd=1, retries=3)
+    pay(town, agents.runs[0], 0.6)
+    ask(town, "beta", Drain(wait=True))
+    assert [run.order.max_micro_usd for run in agents.runs] == [1_000_000, 400_000]
+    pay(town, agents.runs[1], 0.5)
+    done = ended(town, task)
+    assert (done["state"], done["cost"]["usd"], len(agents.runs)) == ("FAILED", 1.1, 2)
+    assert "--max-usd" in done["error"]
 
 
 def test_a_used_up_quota_outlives_a_restart_and_ends_with_the_day() -> None:
@@ -110,5 +152,5 @@ def test_a_snapshot_holds_all_that_the_journal_did() -> None:
     town.world.run(3 * SECOND)
     submit(town, "gamma", key="nightly")
     _, turn, other = (run.order for run in agents.runs)
-    assert (turn.state, turn.max_tokens) == (bytes(32), 600)
+    assert (turn.state, turn.quota.spent.total) == (bytes(32), 400)
     assert other.key != "nightly"

@@ -1,0 +1,47 @@
+"""The quota that `zenmesh lend` gives a pool, and what it says about it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from mesh.protocol.agent_io import TOKENS_PER_DAY, USD_PER_DAY, Pool
+from mesh.protocol.spending import dollars, micro_usd
+from wire.errors import UsageError
+
+DEFAULT_QUOTA = {"usd_per_day": USD_PER_DAY, "unpriced_quota": TOKENS_PER_DAY}
+
+_NAMED = ("usd_per_day", "tokens_per_day")
+_GIVE_A_MODEL = ("preset", "model_api", "model_url")
+
+
+def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """A pool that gets its first model gets the default quota. A limit that the lender names replaces it."""
+    had_model, has_model = (any(map(one.get, _GIVE_A_MODEL)) for one in (before, table))
+    has_default = all(before.get(name) == value for name, value in DEFAULT_QUOTA.items())
+    if has_default and (not has_model or given.keys() & _NAMED):
+        return {name: value for name, value in table.items() if name not in DEFAULT_QUOTA or name in given}
+    return table | DEFAULT_QUOTA if has_model and not had_model and not table.keys() & _NAMED else table
+
+
+def quota_text(pool: Pool) -> str:
+    """The quota in words."""
+    limits = [dollars(micro_usd(pool.usd_per_day))] * bool(pool.usd_per_day)
+    limits += [f"{pool.tokens_per_day:,} tokens"] * bool(pool.tokens_per_day)
+    text = f"{' and '.join(limits)} a day for each borrower" if limits else "no limit"
+    unpriced = pool.unpriced_quota
+    return f"{text}; {unpriced:,} tokens of models without a price" if unpriced else text
+
+
+def price_warnings(pool: Pool) -> Iterator[str]:
+    """Name the pool's models that have no price. Raises UsageError if the gateway would refuse them."""
+    if not pool.usd_per_day:
+        return
+    from mesh.agents.gateway.prices import Prices  # slow to load
+
+    prices = Prices(pool.model_url, pool.prices)
+    for model in (model for model in pool.models if prices.of(model) is None):
+        remedy = f"name its dollars for a million tokens with --price {model}=INPUT,OUTPUT"
+        if not pool.unpriced_quota:
+            raise UsageError(f"--usd-per-day: no price is known for the model {model}; {remedy}")
+        yield f"no price is known for {model}, so its quota is in tokens; to count dollars, {remedy}"

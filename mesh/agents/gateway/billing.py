@@ -1,0 +1,54 @@
+"""Work out what a request can cost, and what it did cost.
+
+A server reports the tokens of a whole answer. Those of a cut answer are estimated from what is known: its text, the
+share of the cache in the run's last prompt, and how fast this server has written before.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from mesh.agents.gateway.meter import TOKENS_PER_SECOND, Meter
+from mesh.agents.gateway.prices import Prices, priced
+from mesh.agents.gateway.requests import Upstream
+from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
+
+
+@dataclass(slots=True)
+class Pace:
+    """The most output tokens in a second that a server has shown in a whole answer."""
+
+    tokens_per_s: float = 0
+
+
+class Billing:
+    """The costs of one run's requests."""
+
+    def __init__(self, prices: Prices, pace: Pace) -> None:
+        self._prices = prices
+        self._pace = pace
+        self._cached_share = 0.0
+
+    def most(self, upstream: Upstream) -> Usage:
+        """The reservation for a request: the longest prompt at its dearest rate, and the longest answer."""
+        if not upstream.most_tokens:
+            return NO_USAGE
+        prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)
+        fresh = Usage(prompt, min(MAX_TOKENS, upstream.size.answer))
+        written = priced(replace(fresh, cache_write_tokens=prompt), price, prompt * (b'"1h"' in upstream.body))
+        return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
+
+    def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
+        """The usage of a request that the server accepted. If it was `cut`, the model may have written unseen."""
+        unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
+        usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
+        if not meter.has_counts:
+            usage = replace(usage, cache_read_tokens=int(usage.input_tokens * self._cached_share))
+        elif not unseen_s and usage.total:
+            self._cached_share = usage.cache_read_tokens / usage.input_tokens
+            pace = min(TOKENS_PER_SECOND, usage.output_tokens / max(took_s, 0.001))
+            self._pace.tokens_per_s = max(self._pace.tokens_per_s, pace)
+        price = self._prices.of(upstream.model, {**upstream.tier, **meter.tier})
+        return priced(usage, price, meter.cached_for_an_hour) if usage.total else NO_USAGE

@@ -1,0 +1,75 @@
+"""Find the price of a model: the lender's own word first, then the table of `genai-prices`.
+
+The table takes memory and time to load, so the node never imports this module. Its updater stays off.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from functools import lru_cache
+
+from genai_prices import types as table
+from genai_prices.data_snapshot import get_snapshot
+from msgspec.structs import replace
+
+from mesh.agents.gateway.named_prices import ANY_MODEL, named_price
+from mesh.protocol.spending import MAX_TOKENS, USD, Usage
+
+MAX_NAME = 200  # characters of a model's name
+
+# Only these sell their models, so an unknown server that has one is a proxy. Others' may run at home for nothing.
+_CLOSED_VENDORS = ("anthropic", "openai", "google")
+_OPEN_MODELS = re.compile(r"gpt-oss|gemma")
+
+Price = table.ModelPrice
+
+
+class Prices:
+    """The prices at one model server. `named` has the lender's, as `named_price` reads them."""
+
+    def __init__(self, url: str, named: Iterable[str] = ()) -> None:
+        self._seller = next((one.id for one in get_snapshot().providers if re.match(one.api_pattern, url)), "")
+        self._named = {
+            one.model: Price(
+                input_mtok=one.input,
+                output_mtok=one.output,
+                cache_read_mtok=one.cache_read,
+                cache_write_mtok=one.cache_write,
+            )
+            for one in map(named_price, named)
+        }
+
+    def of(self, model: str, tier: Mapping[str, str] | None = None) -> Price | None:
+        """The price of a model today, or None if it is unknown."""
+        if (named := self._named.get(model, self._named.get(ANY_MODEL))) is not None:
+            return named
+        listed = _listed(self._seller, model.lower()) if len(model) <= MAX_NAME else None
+        return None if listed is None else listed.get_prices(datetime.now(UTC), dict(tier or {}))
+
+
+def priced(usage: Usage, price: Price | None, cached_for_an_hour: int = 0) -> Usage:
+    """Add the cost to the usage of a single request: a long prompt has its own rates."""
+    if price is None:
+        return usage
+    tokens = table.Usage(
+        input_tokens=usage.input_tokens,
+        output_tokens=usage.output_tokens,
+        cache_read_tokens=usage.cache_read_tokens,
+        cache_write_tokens=usage.cache_write_tokens,
+        cache_write_1h_tokens=min(cached_for_an_hour, usage.cache_write_tokens),
+    )
+    cost = math.ceil(price.calc_price(tokens)["total_price"] * USD)
+    return replace(usage, priced_tokens=min(MAX_TOKENS, usage.total), micro_usd=min(MAX_TOKENS, cost))
+
+
+@lru_cache(maxsize=256)
+def _listed(seller: str, model: str) -> table.ModelInfo | None:
+    providers = get_snapshot().providers
+    if not seller and _OPEN_MODELS.search(model):
+        return None
+    sellers, name = ((seller,), model) if seller else (_CLOSED_VENDORS, model.rpartition("/")[2])
+    found = (one.find_model(name, all_providers=providers) for one in providers if one.id in sellers)
+    return next(filter(None, found), None)

@@ -1,0 +1,28 @@
+"""Keep requests at the vendor's standard price.
+
+Vendors sell speed and regions for up to several times that price. A setting in a borrower's repository is enough to
+make an agent ask for them, so the gateway removes the choice and the request goes on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+_CHOICES = {"servicetier": "service_tier", "speed": "speed", "inferencegeo": "inference_geo"}
+_NOT_DEARER = ("default", "standard", "standard_only", "flex", "global")
+
+
+def remove_dearer_tiers(body: dict[str, Any]) -> None:
+    """Remove the fields of a request that may raise its price."""
+    for name in [name for name, value in body.items() if _choice(name) and value not in _NOT_DEARER]:
+        del body[name]
+
+
+def tier_in(fields: Mapping[str, Any]) -> dict[str, str]:
+    """The tier that a request asks for or an answer reports, as the table of prices names it."""
+    return {choice: value for name, value in fields.items() if (choice := _choice(name)) and type(value) is str}
+
+
+def _choice(name: str) -> str | None:
+    return _CHOICES.get(name.casefold().replace("_", ""))

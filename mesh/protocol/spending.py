@@ -1,0 +1,101 @@
+"""What a model costs, and the limits on that. The node and its model gateway both count in these values.
+
+Money is counted in millionths of a US dollar, so sums are exact.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+from msgspec.structs import astuple
+
+MAX_TOKENS = 1 << 53
+USD = 1_000_000
+
+Tokens = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
+MicroUsd = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
+
+
+class Usage(Struct, frozen=True, array_like=True):
+    """Tokens of a model, and their estimated cost. Sums and differences stay between 0 and MAX_TOKENS."""
+
+    input_tokens: Tokens = 0  # with those of the cache
+    output_tokens: Tokens = 0
+    cache_read_tokens: Tokens = 0
+    cache_write_tokens: Tokens = 0
+    priced_tokens: Tokens = 0  # the input and output of models with a known price
+    micro_usd: MicroUsd = 0  # what those cost
+
+    @property
+    def total(self) -> int:
+        return self.input_tokens + self.output_tokens
+
+    @property
+    def unpriced_tokens(self) -> int:
+        return max(0, self.total - self.priced_tokens)
+
+    def __add__(self, other: Usage) -> Usage:
+        return Usage(*(min(MAX_TOKENS, a + b) for a, b in zip(astuple(self), astuple(other), strict=True)))
+
+    def __sub__(self, other: Usage) -> Usage:
+        return Usage(*(max(0, a - b) for a, b in zip(astuple(self), astuple(other), strict=True)))
+
+    def tokens_shown(self) -> dict[str, int]:
+        """The tokens as the API shows them."""
+        return {"input_tokens": self.input_tokens, "output_tokens": self.output_tokens}
+
+    def cost_shown(self) -> dict[str, float | None]:
+        """The cost as the API shows it."""
+        return {
+            "usd": self.micro_usd / USD if self.priced_tokens else None,
+            "cache_read_tokens": self.cache_read_tokens,
+            "cache_write_tokens": self.cache_write_tokens,
+            "unpriced_tokens": self.unpriced_tokens,
+        }
+
+
+NO_USAGE = Usage()
+
+
+class Limits(Struct, frozen=True, array_like=True):
+    """How much may be spent. None means no limit."""
+
+    tokens: int | None = None
+    micro_usd: int | None = None
+    unpriced_tokens: int | None = None
+
+    @property
+    def need_a_price(self) -> bool:
+        """True if a model without a price would escape the limit in dollars."""
+        return self.micro_usd is not None and self.unpriced_tokens is None
+
+    def reached_by(self, usage: Usage) -> str:
+        """Name the first limit that `usage` reaches, such as "$10.00". Empty if it reaches none."""
+        if self.tokens is not None and usage.total >= self.tokens:
+            return f"{self.tokens:,} tokens"
+        if self.micro_usd is not None and usage.micro_usd >= self.micro_usd:
+            return dollars(self.micro_usd)
+        if self.unpriced_tokens is not None and usage.unpriced_tokens >= self.unpriced_tokens:
+            return f"{self.unpriced_tokens:,} tokens of models without a price"
+        return ""
+
+
+class Quota(Struct, frozen=True, array_like=True):
+    """The limits of one borrower at one pool, and what all its tasks have spent on this day."""
+
+    account: str
+    day: int
+    limits: Limits
+    spent: Usage
+
+
+def micro_usd(usd: float) -> int:
+    """Dollars in millionths."""
+    return round(usd * USD)
+
+
+def dollars(micro: int) -> str:
+    """An amount for people: "$1,200.50", and "$0.0042" below ten cents."""
+    whole_cents = micro >= USD // 10 or micro % (USD // 100) == 0
+    return f"${micro / USD:,.2f}" if whole_cents else f"${max(micro, 100) / USD:.4f}"

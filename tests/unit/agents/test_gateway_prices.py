@@ -1,0 +1,225 @@
+"""What requests cost, on the gateway's real process in front of a scripted model."""
+
+from __future__ import annotations
+
+import json
+import socket
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+
+import pytest
+from genai_prices.data_snapshot import get_snapshot
+
+from mesh.agents.gateway.billing import Billing, Pace
+from mesh.agents.gateway.meter import Meter
+from mesh.agents.gateway.named_prices import named_price
+from mesh.agents.gateway.prices import Prices, priced
+from mesh.agents.gateway.requests import Upstream
+from mesh.agents.gateway.reservations import Size
+from mesh.protocol.spending import NO_USAGE, Limits, Quota, Usage
+from tests.support.gateways import gateway
+from tests.support.processes import patiently
+from tests.support.scripted_model import Raw, Say, ScriptedModel, stream_of
+
+MESSAGES = "/v1/messages"
+ASK = {"model": "mine", "max_tokens": 64_000, "messages": [{"role": "user", "content": "Hello"}]}
+RATES = {  # dollars for a million tokens: fresh input, cache reads, cache writes, output
+    "mine": ("3", "0.5", "4", "7"),
+    "claude-haiku-4-5": ("1", "0.1", "1.25", "5"),
+    "gpt-4o": ("2.5", "1.25", "2.5", "10"),
+    "gemini-3.1-pro-preview": ("2", "0.2", "2", "12"),
+    "gemini-3.1-pro-preview, long": ("4", "0.4", "4", "18"),
+}
+
+
+def micro_usd_of(rates: str, *tokens: int) -> Decimal:
+    return sum(Decimal(rate) * count for rate, count in zip(RATES[rates], tokens, strict=True))
+
+
+def cost_of(model, usage, *, url="http://127.0.0.1", cut_after_s=0, pace=None, **request):
+    upstream = Upstream(url=url, headers={}, body=b"", most_tokens=1, hide_usage=False, model=model, **request)
+    meter = Meter(3000)
+    meter.feed(json.dumps(usage).encode())
+    meter.finish()
+    billing = Billing(Prices(url, ["mine=3,7,0.5,4"]), pace or Pace())
+    return billing.cost(upstream, meter, cut_after_s or 10, cut=bool(cut_after_s))
+
+
+ANTHROPIC = {
+    "input_tokens": 1000,
+    "cache_read_input_tokens": 20_000,
+    "cache_creation_input_tokens": 400,
+    "output_tokens": 60,
+}
+RESPONSES = {"input_tokens": 21_000, "input_tokens_details": {"cached_tokens": 20_000}, "output_tokens": 60}
+CHAT = {"prompt_tokens": 21_000, "prompt_tokens_details": {"cached_tokens": 20_000}, "completion_tokens": 60}
+GEMINI = {
+    "promptTokenCount": 21_000,
+    "cachedContentTokenCount": 20_000,
+    "candidatesTokenCount": 20,
+    "thoughtsTokenCount": 40,
+}
+
+
+@pytest.mark.parametrize(
+    ("rates", "answer", "tokens"),
+    [
+        ("mine", {"usage": ANTHROPIC}, (1000, 20_000, 400, 60)),
+        ("claude-haiku-4-5", {"usage": ANTHROPIC}, (1000, 20_000, 400, 60)),
+        ("gpt-4o", {"usage": RESPONSES}, (1000, 20_000, 0, 60)),
+        ("gpt-4o", {"usage": CHAT}, (1000, 20_000, 0, 60)),
+        ("gemini-3.1-pro-preview", {"usageMetadata": GEMINI}, (1000, 20_000, 0, 60)),
+        (
+            "gemini-3.1-pro-preview, long",
+            {"usageMetadata": GEMINI | {"promptTokenCount": 320_000}},
+            (300_000, 20_000, 0, 60),
+        ),
+    ],
+)
+def test_each_kind_of_token_has_its_own_price(rates, answer, tokens):
+    fresh, read, written, output = tokens
+    expected = Usage(fresh + read + written, output, read, written, sum(tokens), micro_usd_of(rates, *tokens))
+    assert cost_of(rates.partition(",")[0], answer) == expected
+
+
+def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
+    hour = {"usage": ANTHROPIC | {"cache_creation": {"ephemeral_1h_input_tokens": 400}}}
+    assert cost_of("claude-haiku-4-5", hour).micro_usd == micro_usd_of(
+        "claude-haiku-4-5", 1000 + 2 * 400, 20_000, 0, 60
+    )
+    usual, fast = cost_of("gpt-6-sol", {"usage": RESPONSES}), {"service_tier": "priority"}
+    assert cost_of("gpt-6-sol", {"usage": RESPONSES}, tier=fast).micro_usd > usual.micro_usd
+    assert cost_of("gpt-6-sol", {"usage": RESPONSES, "service_tier": "default"}, tier=fast) == usual
+
+
+@pytest.mark.parametrize(
+    ("url", "model", "known"),
+    [
+        ("https://api.deepseek.com", "deepseek-chat", True),
+        ("http://localhost:11434", "deepseek-chat", False),
+        ("http://localhost:11434", "gpt-oss-120b", False),
+        ("http://localhost:4000", "anthropic/claude-haiku-4-5", True),
+        ("https://api.openai.com", "claude-haiku-4-5", False),
+        ("https://api.openai.com", "", False),
+    ],
+)
+def test_a_price_is_that_of_the_server_that_sells_the_model(url, model, known):
+    assert (Prices(url).of(model) is not None) == known
+    assert Prices(url, ["*=0,0"]).of(model) is not None
+
+
+def test_every_model_of_the_three_vendors_can_be_priced():
+    names = [
+        model.id
+        for one in get_snapshot().providers
+        if one.id in ("anthropic", "openai", "google")
+        for model in one.models
+    ]
+    prices = [price for price in map(Prices("").of, names) if price is not None]
+    assert len(prices) > 100
+    assert all(priced(Usage(300_000, 10, 100, 100), price, 50).priced_tokens == 300_010 for price in prices)
+
+
+@pytest.mark.parametrize(
+    "text", ["m", "m=1", "=1,2", "m=1,2,", "m=-1,2", "m=1,2,3,4,5", "m=$1,$2", "m=nan,1", "m=1,2\n"]
+)
+def test_a_malformed_price_says_how_to_write_one(text):
+    with pytest.raises(ValueError, match="MODEL=INPUT,OUTPUT"):
+        named_price(text)
+
+
+def test_a_cut_answer_counts_at_the_pace_that_its_server_has_shown():
+    pace = Pace()
+    assert cost_of("local", {}, cut_after_s=300, pace=pace) == Usage(1000, 0)
+    cost_of("local", {"usage": CHAT | {"completion_tokens": 20}}, pace=pace)  # in 10 s
+    assert cost_of("local", {}, cut_after_s=300, pace=pace) == Usage(1000, 600)
+    assert cost_of("local", {}, cut_after_s=300, pace=pace, size=Size(answer=50)) == Usage(1000, 50)
+
+
+def test_the_node_does_not_load_the_table():
+    line = "import sys, bootstrap.daemon.daemon, bootstrap.cli.main; sys.exit('genai_prices' in sys.modules)"
+    subprocess.run([sys.executable, "-c", line], check=True)
+
+
+@pytest.fixture(scope="module")
+def served():
+    with ScriptedModel() as model:
+        with gateway(model_api="anthropic", model_url=model.url, prices=("mine=3,7",), vendor_tools=True) as open_run:
+            yield model, open_run
+
+
+@pytest.fixture
+def model(served):
+    served[0].requests.clear()
+    served[0].queue.clear()
+    return served[0]
+
+
+@pytest.fixture
+def open_run(served):
+    return served[1]
+
+
+def answer(output_tokens):
+    return Raw(200, [json.dumps({"usage": {"input_tokens": 1000, "output_tokens": output_tokens}}).encode()])
+
+
+def test_the_runs_of_a_borrower_share_its_dollars(open_run, model):
+    model.queue.extend([answer(1000)] * 9)  # a cent each
+    quota = Quota("alice", 1, Limits(micro_usd=40_000), Usage(micro_usd=10_000))
+    runs = [open_run(quota=quota), open_run(quota=quota)]
+    assert [runs[turn % 2].http.post(MESSAGES, json=ASK).status_code for turn in range(5)] == [200] * 3 + [400] * 2
+    assert [(run.close().limit, run.spent.micro_usd, run.spent.models) for run in runs] == [
+        (True, 20_000, ("mine",)),
+        (True, 10_000, ("mine",)),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("limit", "of_task"),
+    [({"max_micro_usd": 5}, True), ({"quota": Quota("bob", 1, Limits(micro_usd=5), NO_USAGE)}, False)],
+)
+def test_a_limit_in_dollars_names_a_model_without_a_price(open_run, model, limit, of_task):
+    run = open_run(**limit)
+    assert "no price for the model 'other'" in run.http.post(MESSAGES, json=ASK | {"model": "other"}).text
+    assert (run.close().of_task, len(run.ended_by), model.requests) == (of_task, 1, [])
+
+
+def test_requests_with_images_run_in_parallel_within_the_default_quota(open_run, model):
+    together = threading.Barrier(8, timeout=20)
+    model.queue.extend([lambda _: Say(str(together.wait()))] * 8)
+    image = {"type": "image", "source": {"type": "base64", "media_type": "image/png", "data": "A" * 1_000_000}}
+    body = ASK | {"messages": [{"role": "user", "content": [image]}]}
+    run = open_run(quota=Quota("carol", 1, Limits(None, 10_000_000, 2_000_000), NO_USAGE))
+    with ThreadPoolExecutor(8) as threads:
+        assert set(threads.map(lambda _: run.http.post(MESSAGES, json=body).status_code, range(8))) == {200}
+
+
+def test_a_refusal_inside_a_stream_costs_nothing(open_run, model):
+    model.queue.append(stream_of([{"type": "error", "error": {"type": "billing_error", "message": "no credit"}}]))
+    run = open_run()
+    run.http.post(MESSAGES, json=ASK | {"stream": True})
+    assert (run.close() is not None, run.usage) == (True, (0, 0))
+
+
+def test_a_request_without_an_answer_is_closed_when_its_agent_hangs_up():
+    with socket.create_server(("127.0.0.1", 0)) as slow:
+        slow.settimeout(30)
+        with gateway(model_api="anthropic", model_url=f"http://127.0.0.1:{slow.getsockname()[1]}") as open_run:
+            run, body = open_run(), json.dumps(ASK).encode()
+            with socket.socket(socket.AF_UNIX) as agent:
+                agent.connect(run.socket)
+                agent.sendall(
+                    b"POST /v1/messages HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body)
+                )
+                upstream = slow.accept()[0]
+                upstream.settimeout(30)
+                assert upstream.recv(4) == b"POST"
+            with upstream:
+                while upstream.recv(4096):
+                    pass
+            assert any(run.usage[0] for _ in patiently(20))
+            assert (run.close(), run.usage[1]) == (None, 0)
