@@ -32,6 +32,7 @@ SEAM = tuple(
         "archive_io",
         "call_io",
         "work.commands",
+        "work.borrower.notices",
         "core.notices",
     )
 )

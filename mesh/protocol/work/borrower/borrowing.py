@@ -18,13 +18,15 @@ from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.borrower.lease import BorrowedLease, BorrowedState, HeldLease, LeaseLost, LeaseMoved
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, unknown_swarm
-from mesh.protocol.work.borrower.requests import (
+from mesh.protocol.work.borrower.lease import BorrowedLease, BorrowedState, HeldLease
+from mesh.protocol.work.borrower.notices import (
     AgentsMayBeFree,
     Granted,
-    LeaseRequests,
+    LeaseLost,
+    LeaseMoved,
 )
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, unknown_swarm
+from mesh.protocol.work.borrower.requests import LeaseRequests
 from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.messages import (
     LEASE_TTL,

@@ -1,4 +1,4 @@
-"""A lease as its borrower sees it: its states, its runs, and the notices about its end."""
+"""A lease as its borrower sees it: the request for it, its states, and its runs."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from consensus.governance.proposals import ProposalId
 from mesh.protocol.messages import Bytes16, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.borrower.offers import Want
 from mesh.protocol.work.messages import (
     Lease,
 )
@@ -34,6 +36,22 @@ LOANS = Transitions[BorrowedState](
         BorrowedState.BUSY: (BorrowedState.IDLE, BorrowedState.ENDED),
     },
 )
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A LEASE_REQUEST that was sent."""
+
+    peer: PeerId
+    want: Want
+    sent: Instant
+    count: int = 1
+    command: int | None = None  # the request id of the `zenmesh request` that it serves
+    decision: ProposalId | None = None  # the queens gave these agents to this swarm
+
+    @property
+    def for_task(self) -> bool:
+        return self.command is None and self.decision is None
 
 
 class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
@@ -78,17 +96,3 @@ class BorrowedLease:
 
     def step(self, state: BorrowedState, out: Outbox, **fields: str) -> None:
         self.state = LOANS.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)
-
-
-class LeaseLost(Struct, frozen=True):
-    """Notice: the agent is gone, with the runs that it had."""
-
-    loan: BorrowedLease
-    why: str
-
-
-class LeaseMoved(Struct, frozen=True):
-    """Notice: the lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
-
-    loan: BorrowedLease
-    to: PeerId

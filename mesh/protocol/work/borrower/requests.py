@@ -10,9 +10,6 @@ Each request ends with one notice, `Granted` or `Declined`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-
-from msgspec import Struct
 
 from consensus.governance.proposals import ProposalId
 from mesh.protocol.core.context import Context
@@ -20,7 +17,11 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.borrower.lease import BorrowedLease
+from mesh.protocol.work.borrower.lease import Request
+from mesh.protocol.work.borrower.notices import (
+    Declined,
+    OffersChanged,
+)
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
 from mesh.protocol.work.borrower.task import YEAR_S
 from mesh.protocol.work.messages import (
@@ -38,45 +39,6 @@ SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 MAX_REQUESTS = 64  # without an answer: a lender may claim any number of free agents
 TOLD_AT_MOST = 4  # lenders are told that we wait
-
-
-@dataclass(frozen=True, slots=True)
-class Request:
-    """A LEASE_REQUEST that was sent."""
-
-    peer: PeerId
-    want: Want
-    sent: Instant
-    count: int = 1
-    command: int | None = None  # the request id of the `zenmesh request` that it serves
-    decision: ProposalId | None = None  # the queens gave these agents to this swarm
-
-    @property
-    def for_task(self) -> bool:
-        return self.command is None and self.decision is None
-
-
-class Granted(Struct, frozen=True):
-    """Notice: a lender gave these agents. The service that asked uses, holds or releases each of them at once."""
-
-    request: Request
-    loans: list[BorrowedLease]
-
-
-class Declined(Struct, frozen=True):
-    """Notice: a lender refused, or did not answer."""
-
-    request: Request
-    why: str
-    refusal: LeaseRefusal | None = None
-
-
-class OffersChanged(Struct, frozen=True):
-    """Notice: a lender sent new offers."""
-
-
-class AgentsMayBeFree(Struct, frozen=True):
-    """Notice: waiting tasks may get an agent now, although no offer changed."""
 
 
 class LeaseRequests(Service):

@@ -15,15 +15,15 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.borrowing import Borrowing
-from mesh.protocol.work.borrower.lease import BorrowedLease, LeaseLost
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, milli
-from mesh.protocol.work.borrower.requests import (
+from mesh.protocol.work.borrower.lease import BorrowedLease, Request
+from mesh.protocol.work.borrower.notices import (
     AgentsMayBeFree,
     Declined,
     Granted,
+    LeaseLost,
     OffersChanged,
-    Request,
 )
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, milli
 from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
 from wire.ids import PeerId, SwarmId

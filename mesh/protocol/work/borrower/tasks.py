@@ -24,15 +24,17 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.borrower.borrowing import Borrowing
-from mesh.protocol.work.borrower.lease import BorrowedLease, LeaseLost, LeaseMoved
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
-from mesh.protocol.work.borrower.queue import Group, Queue, want_of
-from mesh.protocol.work.borrower.requests import (
+from mesh.protocol.work.borrower.lease import BorrowedLease
+from mesh.protocol.work.borrower.notices import (
     AgentsMayBeFree,
     Declined,
     Granted,
+    LeaseLost,
+    LeaseMoved,
     OffersChanged,
 )
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
+from mesh.protocol.work.borrower.queue import Group, Queue, want_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, TASKS, Attempt, Effect, Task, task_of
 from mesh.protocol.work.borrower.waiters import Waiters

@@ -1,0 +1,46 @@
+"""The notices by which the scheduler and the reservations hear of leases."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from mesh.protocol.work.borrower.lease import BorrowedLease, Request
+from mesh.protocol.work.messages import LeaseRefusal
+from wire.ids import PeerId
+
+
+class Granted(Struct, frozen=True):
+    """A lender gave these agents. The service that asked uses, holds or releases each of them at once."""
+
+    request: Request
+    loans: list[BorrowedLease]
+
+
+class Declined(Struct, frozen=True):
+    """A lender refused, or did not answer."""
+
+    request: Request
+    why: str
+    refusal: LeaseRefusal | None = None
+
+
+class OffersChanged(Struct, frozen=True):
+    """A lender sent new offers."""
+
+
+class AgentsMayBeFree(Struct, frozen=True):
+    """Waiting tasks may get an agent now, although no offer changed."""
+
+
+class LeaseLost(Struct, frozen=True):
+    """The agent is gone, with the runs that it had."""
+
+    loan: BorrowedLease
+    why: str
+
+
+class LeaseMoved(Struct, frozen=True):
+    """The lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
+
+    loan: BorrowedLease
+    to: PeerId
