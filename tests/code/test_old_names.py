@@ -18,20 +18,26 @@ from tests.support.governed import town_of
 from zenmesh._renamed import ATTRIBUTES, MODULES, NAMES
 
 
+def present(name: str) -> str:
+    """`module:name` with today's name of the module. One exception holds for all its earlier names."""
+    module, _, rest = name.partition(":")
+    return f"{MODULES.get(module, module)}:{rest}"
+
+
 @pytest.mark.history
 def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
     broken = {}
     for commit in earlier.SUPPORTED:
-        source = earlier.unpack(tmp_path_factory.mktemp(commit), commit, *public_names.PACKAGES)
+        source = earlier.unpack(tmp_path_factory.mktemp(commit), commit)
         command = [sys.executable, "-P", public_names.__file__, source]
         names = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(source)}))
         broken |= {name: why for name, before in names.items() if (why := public_names.broken(name, before))}
     lines = Path(__file__).with_name("changed_names.txt").read_text().splitlines()
     rows = [line.split() for line in lines if line and line[0] != "#"]
-    listed = {module + name for module, *names in rows for name in names}
-    unlisted = [f"{name}: {why}" for name, why in broken.items() if name not in listed]
+    listed = {present(module + name) for module, *names in rows for name in names}
+    unlisted = [f"{name}: {why}" for name, why in broken.items() if present(name) not in listed]
     assert not unlisted, "\n".join(["add a row to zenmesh/_renamed.py, or a default to the parameter:", *unlisted])
-    assert listed - broken.keys() == set(), "these work again: remove them from changed_names.txt"
+    assert listed - set(map(present, broken)) == set(), "these work again: remove them from changed_names.txt"
 
 
 def test_every_old_attribute_can_be_read():

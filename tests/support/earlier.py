@@ -22,6 +22,7 @@ from tests.support.archives import extract
 ROOT = Path(__file__).resolve().parents[2]
 COMMIT = "HEAD~1"
 BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
+BEFORE_CHECKPOINTS = "df3967e"  # the last version whose lenders keep only whole turns
 SUPPORTED = ("8eff742", BEFORE_FEATURES)  # programs written against these keep working
 _PIP = [
     "-m",
@@ -57,7 +58,8 @@ class Earlier:
 
     def launch(self, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
         """As `Popen`, with a command of today's tests."""
-        return subprocess.Popen(command, **options, **self._surroundings)
+        env = {**(options.pop("env", None) or os.environ), "PYTHONPATH": str(self.packages)}
+        return subprocess.Popen(command, **options, cwd=self.place, env=env)
 
     def zenmesh(self, *arguments: str) -> None:
         """One command of that version, which has to succeed."""

@@ -13,11 +13,12 @@ import json
 import sys
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from inspect import Parameter
 from pathlib import Path
 from typing import Any, TypeVar
 
-PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos")
+PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos", "zenmesh")
 
 Parameters = list[tuple[str, int, bool]]  # name, kind, whether a call must give it
 
@@ -25,7 +26,8 @@ Parameters = list[tuple[str, int, bool]]  # name, kind, whether a call must give
 def public_names(root: Path) -> Iterator[tuple[str, Parameters | None]]:
     """Yield `module:name` and `module:Class.name` for all that the packages below `root` define."""
     for file in sorted(file for package in PACKAGES for file in (root / package).rglob("*.py")):
-        if file.stem == "__main__":
+        private = file.stem.startswith("_") and file.stem != "__init__"
+        if private or "\nimport ray\n" in file.read_text():  # the tests have no Ray
             continue
         module = import_module(".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__"))
         assert module.__file__ == str(file)
@@ -43,7 +45,7 @@ def broken(name: str, before: Parameters | None) -> str | None:
     """Say why a use of this name fails in the running version. Return None if it works."""
     module, _, path = name.partition(":")
     first, _, member = path.partition(".")
-    if not hasattr(import_module(module), first):
+    if find_spec(module) is None or not hasattr(import_module(module), first):
         return None if member else "gone"
     value = getattr(import_module(module), first)
     if member:
@@ -86,7 +88,7 @@ def _members(cls: type) -> set[str]:
     """Methods, fields, and the attributes that a constructor sets."""
     names: set[str] = set()
     for base in cls.__mro__:
-        if base.__module__.split(".")[0] in (*PACKAGES, "zenmesh"):
+        if base.__module__.split(".")[0] in PACKAGES:
             names |= {*vars(base), *inspect.get_annotations(base)}
             if inspect.isfunction(base.__init__):
                 names |= {step.argval for step in dis.get_instructions(base.__init__) if step.opname == "STORE_ATTR"}

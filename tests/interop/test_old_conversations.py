@@ -1,0 +1,75 @@
+"""Conversations with real nodes from before checkpoints: as lender, as borrower, and across an upgrade."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support import small_acp_agent
+from tests.support.coding import TURN_S, repository, submit, typed
+from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier, build
+from tests.support.processes import QUICK, Federation, Home
+
+pytestmark = [pytest.mark.processes, pytest.mark.history]
+
+
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory: pytest.TempPathFactory) -> Earlier:
+    return build(tmp_path_factory.mktemp("earlier"), BEFORE_CHECKPOINTS)
+
+
+@pytest.fixture
+def swarms(tmp_path: Path, earlier: Earlier) -> Iterator[dict[str, Home]]:
+    """A lender and a borrower of the old version. A home's `launch` decides the version of its commands too."""
+    with Federation(tmp_path) as federation:
+        lender, borrower = (federation.home(name, earlier.launch) for name in ("lender", "borrower"))
+        for home in (lender, borrower):
+            typed(home, "init", "--swarm", home.name, "--project", "demo")
+        typed(lender, "federation", "create", "--name", "test")
+        lender.run().wait_ready(TURN_S)
+        typed(borrower, "join", lender.invite())
+        borrower.run().wait_ready(TURN_S)
+        lend = "lend", "--to", "borrower"
+        typed(lender, *lend, "small", "--mode", "acp", "--", sys.executable, small_acp_agent.__file__)
+        typed(lender, *lend, "shell", "--closed", "--", "sh")
+        yield {"lender": lender, "borrower": borrower}
+
+
+def upgrade(home: Home) -> None:
+    assert home.stop() == 0
+    home.launch = QUICK
+    home.run().wait_ready(TURN_S)
+
+
+def turn(borrower: Home, prompt: str, *options: object) -> dict[str, Any]:
+    borrower.wait_until(lambda _: len(borrower.call("agents")["offers"]) == 2, "the offers", TURN_S)
+    task = submit(borrower, prompt, *options, "--wait")
+    assert task["state"] == "DONE", task["error"]
+    return task
+
+
+@pytest.mark.parametrize("order", [("lender", "borrower"), ("borrower", "lender")], ids="-then-".join)
+def test_conversations_go_on_while_the_nodes_are_upgraded(
+    swarms: dict[str, Home], tmp_path: Path, order: tuple[str, str]
+) -> None:
+    """One conversation has an agent's history, the other a repository. Each stage also begins a new one."""
+    borrower, repo = swarms["borrower"], repository(tmp_path / "repo", {"log": ""})
+    talk = turn(borrower, "old", "--type", "small")
+    edit = turn(borrower, "echo old >> log", "--type", "shell", "--repo", repo, "--apply")
+    said = ["old"]
+    for name in order:
+        upgrade(swarms[name])
+        said.append(name)
+        talk = turn(borrower, name, "--continue", talk["id"])
+        edit = turn(borrower, f"echo {name} >> log", "--continue", edit["id"], "--apply")
+        assert talk["result"].split() == (repo / "log").read_text().split() == said
+
+        first = turn(borrower, "one", "--type", "small", "--repo", repo)
+        assert turn(borrower, "two", "--continue", first["id"])["result"] == "one\ntwo"
+        for home in swarms.values():
+            assert not {name: count for name, count in home.metrics().items() if "offence" in name and count}
+            assert home.metrics()["node_unknown_messages_total"] == 0
