@@ -109,6 +109,7 @@ class AsyncTask(_Wrapper[Task]):
     changes = _call(Task.changes)
     diff = _call(Task.diff)
     apply = _call(Task.apply)
+    branch = _call(Task.branch)
 
 
 def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:

@@ -125,15 +125,21 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     origin: bytes = b""  # tells equal trees from different places apart
     checkout: Checkout | None = None
     rules: bytes = b""  # tells equal trees that were chosen by different rules apart
+    git: Listing = Listing()  # history and commits (`zenmesh.files.commits`); old nodes neither fetch nor miss it
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:
         """The entries that every version reads, then `extra` and `local`."""
         return Listing(self.entries, self.size, self.pages), self.extra, self.local
 
+    @property
+    def all_listings(self) -> tuple[Listing, ...]:
+        """`listings`, and `git`."""
+        return *self.listings, self.git
+
     def page_hashes(self) -> list[bytes]:
         """The hashes of all pages, in order."""
-        return hashes_of(self.pages + self.extra.pages + self.local.pages)
+        return hashes_of(self.pages + self.extra.pages + self.local.pages + self.git.pages)
 
 
 def encode(value: object) -> bytes:
@@ -165,12 +171,12 @@ def read_root(chunk: bytes) -> Root:
     root = _decode(chunk, Root)
     if root.version != VERSION:
         raise ManifestError(f"a directory of format {root.version}; this version reads {VERSION}: update it")
-    for listing in root.listings:
+    for listing in root.all_listings:
         if len(listing.pages) % HASH_SIZE or len(listing.pages) // HASH_SIZE > listing.entries:
             raise ManifestError("not the root of a directory")
         check_size(listing.entries, listing.size)
     if root.checkout is not None:
-        _check_path(root.checkout.prefix + b"file")
+        check_path(root.checkout.prefix + b"file")
     return root
 
 
@@ -219,7 +225,8 @@ def order(entry: Entry) -> bytes:
     return entry.path.replace(b"/", b"\0")
 
 
-def _check_path(path: bytes) -> None:
+def check_path(path: bytes) -> None:
+    """Raises ManifestError unless `path` names something inside a directory."""
     parts = path.split(b"/")
     if 0 in path or not _NO_NAMES.isdisjoint(parts) or len(parts) > MAX_DEPTH or len(path) > MAX_PATH:
         raise ManifestError(f"{shown(path)} is no path inside a directory")
@@ -227,7 +234,7 @@ def _check_path(path: bytes) -> None:
 
 def _check(entry: Entry) -> None:
     """Raises ManifestError for an entry that could do harm, or that has two spellings."""
-    _check_path(entry.path)
+    check_path(entry.path)
     size, offset, content, target = entry.size, entry.offset, entry.content, entry.target
     if entry.kind in FILES:
         sound = size <= MAX_FILE and offset < (CHUNK if 0 < size < SMALL else 1) and not target

@@ -30,6 +30,7 @@ class TaskOptions(TypedDict, total=False):
     dir: StrPath | None
     exclude: str | Sequence[str]
     include: str | Sequence[str]
+    history: bool
     want_files: bool
     to: str | Sequence[str]
     lease: str | None
@@ -112,6 +113,8 @@ def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | N
     include = _several(options.get("include"))
     if repo is not None and directory is not None:
         raise UsageError("send a repository or a directory, not both")
+    if options.get("history") and repo is None and not (last_turn and last_turn.get("repo")):
+        raise UsageError("only a repository has a history: add --repo DIR")
     named = directory if repo is None else repo
     if named == "":  # an unset variable must not send the current directory
         raise UsageError("the name of the directory is empty; the current directory is '.'")
@@ -121,19 +124,32 @@ def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | N
 
         result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
         root = send_next_turn(bytes.fromhex(sent), result, session.chunks(), session.warn, path, exclude, include)
-        return {"files": root.hex(), "repo": last_turn["repo"], "want_files": True}
+        if last_turn["repo"]:
+            return _repository_fields(session, root, path, options, (bytes.fromhex(sent), result))
+        return {"files": root.hex(), "repo": False, "want_files": True}
     if path is not None:
         from zenmesh.files import send_directory, send_repository
 
         if repo is None:
             return {"files": send_directory(path, session.chunks(), session.warn, exclude).hex()}
         root = send_repository(path, session.chunks(), session.warn, exclude, include)
-        return {"files": root.hex(), "repo": True, "want_files": True}
+        return _repository_fields(session, root, path, options, None)
     if last_turn is not None and last_turn.get("repo"):
         raise UsageError(f"the node no longer has the files of task {last_turn['id'][:8]}: name the repository again")
     if exclude or include:
         raise UsageError("there is nothing to exclude or include: the task has no repository and no directory")
     return {}
+
+
+def _repository_fields(
+    session: Session, root: bytes, path: Path | None, options: TaskOptions, last: tuple[bytes, bytes | None] | None
+) -> dict[str, object]:
+    from zenmesh.files import add_git, has_history
+
+    store = session.chunks()
+    history = options.get("history", False) or (last is not None and has_history(last[0], store))
+    root = add_git(root, store, session.warn, path, history=history, last_turn=last)
+    return given(files=root.hex(), repo=True, want_files=True, history=history or None)
 
 
 def _several(value: str | Sequence[str] | None) -> list[str]:

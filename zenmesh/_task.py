@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -15,7 +15,7 @@ from zenmesh._waiting import Deadline
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError
 
 if TYPE_CHECKING:
-    from zenmesh.files import Change
+    from zenmesh.files import Branch, Change
     from zenmesh.results import TaskEvent, TaskInfo
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
@@ -190,6 +190,27 @@ class Task:
 
         path = None if directory is None else Path(directory).expanduser()
         return apply(*self._roots(), self._session.chunks(), self._session.warn, path)
+
+    def branch(
+        self, name: str, directory: StrPath | None = None, *, source: str | None = None, include: Sequence[str] = ()
+    ) -> Branch:
+        """Make a git branch with the agent's commits, on top of what was sent. Your files and index stay as they are.
+
+        A later turn of the conversation goes on with the same branch. `source` names another branch of the agent.
+        """
+        from zenmesh.files import make_branch
+
+        return make_branch(
+            *self._roots(),
+            self._session.chunks(),
+            self._session.warn,
+            name,
+            conversation=self.info.get("conversation") or self.id,
+            subject=self.info.get("summary", ""),
+            directory=None if directory is None else Path(directory).expanduser(),
+            source=source,
+            include=include,
+        )
 
     def _update(self, row: dict[str, Any]) -> TaskInfo:
         known = self.info.get("warnings", [])

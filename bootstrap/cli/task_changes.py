@@ -12,7 +12,9 @@ import typer
 from bootstrap.cli.asking import Result, hand_over, node_of, print_json, warn
 from bootstrap.cli.console import on_terminal, say, show_text
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
-from bootstrap.cli.task_options import TaskArgument
+from bootstrap.cli.task_branches import make_branch, show_branch
+from bootstrap.cli.task_options import BranchOption, TaskArgument
+from wire.errors import UsageError
 from zenmesh import OperationFailed, Task
 
 if TYPE_CHECKING:
@@ -44,12 +46,24 @@ def apply(
     repo: Annotated[
         str | None, typer.Option("--repo", metavar="DIR", help="Apply it here. Default: where the files came from.")
     ] = None,
+    branch: BranchOption = None,
+    source: Annotated[
+        str | None, typer.Option("--from", metavar="NAME", help="With --branch: take this other branch of the agent.")
+    ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Merge the agent's changes into your files. A conflict changes nothing."""
     found = node_of(home, credentials).task(task)
+    if branch is not None:
+        made = make_branch(found, branch, repo, source)
+        if made["commits"] and found.info["state"] != "DONE":
+            warn(f"task {found.id[:8]} is not done, so its changes may be unfinished")
+        hand_over({"id": found.id, "branch": made}, as_json, show_branch)
+        return
+    if source is not None:
+        raise UsageError("--from needs --branch NAME")
     changes = apply_changes(found, repo)
     if changes and found.info["state"] != "DONE":
         warn(f"task {found.id[:8]} failed, so its changes may be unfinished")

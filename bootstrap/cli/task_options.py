@@ -35,6 +35,9 @@ IncludeOption = Annotated[
     list[str] | None,
     typer.Option("--include", metavar="PATTERN", help="Send these files although git ignores them. Repeatable."),
 ]
+HistoryOption = Annotated[
+    bool, typer.Option("--history", help="Send the branch's commits too, with tags and the default branch.")
+]
 FilesOption = Annotated[bool, typer.Option("--files", help="Keep the agent's files for `task wait ID --out DIR`.")]
 ToOption = Annotated[
     list[str] | None, typer.Option("--to", metavar="SWARM", help="Run it only at this swarm. Repeatable.")
@@ -68,6 +71,12 @@ OutOption = Annotated[
     Path | None, typer.Option("--out", metavar="DIR", help="Put the agent's files into this new or empty directory.")
 ]
 ApplyOption = Annotated[bool, typer.Option("--apply", help="Wait, then merge the agent's changes into your files.")]
+BranchOption = Annotated[
+    str | None,
+    typer.Option(
+        "--branch", metavar="NAME", help="Put the agent's commits on this branch. Your files stay the same."
+    ),
+]
 RawOption = Annotated[bool, typer.Option("--raw", help="Wait, then print exactly the bytes that the agent printed.")]
 QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Do not show the agent's words while it works.")]
 StateFilter = Annotated[
@@ -81,6 +90,7 @@ def _task_options(
     directory: DirOption = None,
     exclude: ExcludeOption = None,
     include: IncludeOption = None,
+    history: HistoryOption = False,
     files: FilesOption = False,
     to: ToOption = None,
     priority: PriorityOption = "normal",
@@ -97,6 +107,7 @@ def _task_options(
         "dir": directory,
         "exclude": exclude or (),
         "include": include or (),
+        "history": history,
         "want_files": files,
         "to": to or (),
         "priority": priority_of(priority),

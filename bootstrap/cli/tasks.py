@@ -16,6 +16,7 @@ from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_t
 from bootstrap.cli.console import on_terminal, say, show_text
 from bootstrap.cli.memories import PIPED, parsed
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from bootstrap.cli.task_branches import check_branch, make_branch, show_branch
 from bootstrap.cli.task_changes import apply_changes, show_changes
 from bootstrap.cli.task_options import PRIORITIES as PRIORITIES
 from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_events
@@ -39,6 +40,7 @@ class _Delivery:
 
     out: Path | None
     apply: bool
+    branch: str | None
     raw: bool
     quiet: bool
     as_json: bool
@@ -46,6 +48,8 @@ class _Delivery:
     def __post_init__(self) -> None:
         if self.raw and self.as_json:
             raise UsageError("--raw and --json exclude each other")
+        if self.apply and self.branch is not None:
+            raise UsageError("--apply and --branch exclude each other")
         if self.out is not None:
             from zenmesh.files import check_out
 
@@ -74,6 +78,7 @@ def submit(
         bool, typer.Option("--wait", help="Wait for the result: exit 0 if it is done, 6 if it failed.")
     ] = False,
     apply: shared.ApplyOption = False,
+    branch: shared.BranchOption = None,
     raw: shared.RawOption = False,
     quiet: shared.QuietOption = False,
     out: shared.OutOption = None,
@@ -89,20 +94,22 @@ def submit(
     as_json: JsonOption = False,
 ) -> int:
     """Have an idle agent of the federation do a task. Your own agents come first."""
-    wait = wait or apply or raw
+    wait = wait or apply or raw or branch is not None
     if type_ is None and continues is None:
         raise UsageError("--type is missing: `zenmesh agents` lists the types")
     if len(given(text=text, input=input_, input_file=input_file)) > 1:
         raise UsageError("give only one of --text, --input and --input-file")
     if out is not None and not wait:
         raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
-    delivery = _Delivery(out=out, apply=apply, raw=raw, quiet=quiet, as_json=as_json)
+    delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)
     options.update({"lease": lease, "want_files": options["want_files"] or apply or out is not None})
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
         if apply and not (sent or (continues and node.task(continues).info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
+        if branch is not None:
+            check_branch(branch, options["repo"], None if continues is None else node.task(continues))
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
         task = node.submit(type_, value, data=data, key=key, continues=continues, **options)
         bar.hide()
@@ -116,6 +123,7 @@ def wait(
     task: shared.TaskArgument,
     out: shared.OutOption = None,
     apply: shared.ApplyOption = False,
+    branch: shared.BranchOption = None,
     raw: shared.RawOption = False,
     quiet: shared.QuietOption = False,
     home: NodeOption = None,
@@ -123,11 +131,13 @@ def wait(
     as_json: JsonOption = False,
 ) -> int:
     """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
-    delivery = _Delivery(out=out, apply=apply, raw=raw, quiet=quiet, as_json=as_json)
+    delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)
     with Bar() as bar:
         found = node_of(home, credentials, bar.transfer).task(task)
         if (apply or out is not None) and not found.info.get("want_files", True):
             raise UsageError("its files were not asked for: `zenmesh task submit` needs --files or --repo")
+        if branch is not None:
+            check_branch(branch, None, found)
         return _deliver(found, delivery, bar, None)
 
 
@@ -276,10 +286,12 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -
     sys.stdout.flush()
     if delivery.apply and done:
         extra["applied"] = apply_changes(task, sent_from)
+    if delivery.branch is not None and done:
+        extra["branch"] = make_branch(task, delivery.branch, sent_from)
     if delivery.as_json:
         print_json({**task.info, "result": task.result() if done else None, **extra})
     elif done:
-        _show_next_steps(task.info, extra.get("applied"))
+        _show_next_steps(task.info, extra.get("applied"), extra.get("branch"))
     else:
         task_text.show_failure(task.info, with_output=not delivery.raw)
     return 0 if done else int(FailureKind.REJECTED)
@@ -295,16 +307,19 @@ def _on_screen(result: object, last_words: str) -> bool:
     )
 
 
-def _show_next_steps(task: Result, applied: object) -> None:
+def _show_next_steps(task: Result, applied: object, branch: object) -> None:
     short, steps = task["id"][:8], []
     if applied is not None:
         with redirect_stdout(sys.stderr):
             show_changes({"changes": applied})
+    elif branch is not None:
+        with redirect_stdout(sys.stderr):
+            show_branch({"branch": branch})
     elif task.get("repo"):
         steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
     if spent := task_text.tokens(task):
         cost = cost_text(task.get("cost"))
         steps.insert(0, f"tokens: {spent}, {cost}" if cost else f"tokens: {spent}")
-    if steps or applied is not None:
+    if steps or applied is not None or branch is not None:
         warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
         warn(f"for another turn: zenmesh task submit --continue {short} --text …")

@@ -1,7 +1,7 @@
 """The tools. A model reads their docstrings.
 
-Text of other swarms can steer that model. So no tool votes, invites, lends or writes a file, and only repositories
-below one directory can be sent.
+Text of other swarms can steer that model. So no tool votes, invites, lends or changes a working tree, and only
+repositories below one directory can be sent.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from bootstrap.mcp.quoting import MAX_BYTES, quoted
 from zenmesh import Client, Task, UsageError, WaitTimeout
-from zenmesh.files import origins
+from zenmesh.files import git, origins
 
 MAX_WAIT_S = 40  # clients give up on a tool after 45 to 60 s
 _MISSING = object()
@@ -63,13 +63,17 @@ class Tools:
         max_tokens: int | None = None,
         budget: float | None = None,
         max_usd: float | None = None,
+        history: bool = False,
     ) -> str:
         """Give a task to an agent of `type` (see find_agents), and return its id for wait_task.
 
         Give a prompt as `text`, or JSON as `input`. The agent knows nothing of your conversation. `repo` sends a
         copy of a git repository without ignored files: "." or a directory below it. The other swarm can read all
         that you send. `swarms` limits who may run the task, `budget` what the agent may cost an hour.
+        `history` sends the commits too, for `git log`, `blame` and `diff`.
         """
+        if history and repo and not _allows_history(self._inside(repo)):
+            raise UsageError("old commits can hold secrets: the user must run `git config zenmesh.allowHistory true`")
         task = self._node.submit(
             type,
             input,
@@ -80,17 +84,15 @@ class Tools:
             max_tokens=max_tokens,
             max_usd=max_usd,
             budget=budget,
+            history=history,
         )
         return _submitted(task)
 
     def continue_task(self, task: str, text: str, max_tokens: int | None = None, max_usd: float | None = None) -> str:
         """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
         last = self._node.task(task)
-        if sent := last.info.get("sent_files"):
-            origin = origins.recall(bytes.fromhex(sent))
-            if origin is None or not last.info["repo"]:
-                raise UsageError("that task did not get a repository from here: submit a new task")
-            self._inside(origin.directory)
+        if last.info.get("sent_files"):
+            self._check_sent_from_here(last)
         return _submitted(self._node.submit(text=text, continues=last.id, max_tokens=max_tokens, max_usd=max_usd))
 
     def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0) -> str:
@@ -130,6 +132,13 @@ class Tools:
         how = f"Review it first. The shell command `zenmesh task apply {found.id}` merges it into your files."
         return f"{how}\n{quoted(patch.decode(errors='replace'), max(0, offset))}"
 
+    def task_branch(self, task: str, name: str) -> str:
+        """Put the agent's commits on a new git branch. Your files, index and other branches stay as they are."""
+        self._check_sent_from_here(found := self._node.task(task))
+        if not (commits := found.branch(name).commits):
+            return "The agent changed nothing, so no branch was made."
+        return f"The branch has these commits. Review them before you check it out.\n{quoted(commits)}"
+
     def cancel_task(self, task: str) -> str:
         """Stop a task, wherever it runs."""
         return "The task is cancelled." if self._node.task(task).cancel() else "The task had ended already."
@@ -159,11 +168,21 @@ class Tools:
             getattr(memory, action)(key, value)
         return "Done."
 
+    def _check_sent_from_here(self, task: Task) -> None:
+        origin = origins.recall(bytes.fromhex(task.info.get("sent_files") or "00"))
+        if origin is None or not task.info["repo"]:
+            raise UsageError("that task did not get a repository from here: submit a new task")
+        self._inside(origin.directory)
+
     def _inside(self, directory: str) -> Path:
         path = (self._root / directory).resolve()
         if not path.is_relative_to(self._root):
             raise UsageError(f"only repositories below {self._root} can be sent, and {directory} is outside of it")
         return path
+
+
+def _allows_history(repo: Path) -> bool:
+    return git.run(repo, "config", "--type=bool", "--default=false", "zenmesh.allowHistory").stdout.strip() == b"true"
 
 
 def _submitted(task: Task) -> str:

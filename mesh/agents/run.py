@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
 from mesh.agents.gateway.refused import refusal
+from mesh.agents.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.kept_trees import Key
 from mesh.agents.live import LiveOutput
 from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place
@@ -55,6 +56,7 @@ class Run:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
         self.refused: list[str] = []  # hosts that it asked the gateway for in vain
         self._place = place
+        self._git = GitSteps(place, self.note)
         self._limits = order.max_tokens, order.quota
         self._spent = NO_USAGE
         self._tree: tuple[Key, int] | None = None  # the key and size of a repository that is kept afterwards
@@ -216,6 +218,8 @@ class Run:
                 size = await in_thread(place.workspace.receive_to_keep, sent, used)
             self._tree, sent = (key, size) if size else None, None
         await in_thread(partial(place.workspace.receive, sent, order.state, repo=order.repo))
+        if order.repo and order.files and not await self._git.restore(order.files, None) and order.state is None:
+            self.tell_agent(ONE_COMMIT)
 
     async def _begin_attempt(self) -> None:
         place = self._place
@@ -231,6 +235,8 @@ class Run:
             if ended.value is not None and len(ended.value) > MAX_VALUE:
                 root = await in_thread(files.pack_file, "output", ended.value, self._place.host.chunks)
                 ended = replace(ended, value=b"null", output_files=root)
+            if self.order.repo:
+                await self._git.collect()
             if self.order.want_files:
                 made = space.task if self.returns_changes else space.out
                 ended = replace(ended, files=await in_thread(space.pack, made, left_out.append, self.caps))

@@ -26,6 +26,7 @@ class Feature(StrEnum):
     RESTING_LINKS = "resting-links"  # needs no regular pings, and sends and heeds PROBE_ALARM
     EVENTS = "events"  # takes typed events in TASK_OUTPUT, not only lines
     DOLLARS = "dollars"  # prices requests, and limits what a task costs
+    HISTORY = "history"  # gives an agent the git history that travels with a repository
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

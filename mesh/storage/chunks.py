@@ -237,14 +237,14 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
         if root not in store:
             return [root]
         top = read_root(store.get(root))
-        if top.size > limit:
-            raise DecodeError(f"it has {top.size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are taken")
+        if (size := top.size + top.git.size) > limit:
+            raise DecodeError(f"it has {size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are taken")
         pages = top.page_hashes()
         lacking = [page for page in pages if page not in store]
         if lacking:
             return lacking[:most]
         found: dict[bytes, None] = {}
-        left = sum(2 * part.entries + part.size // CHUNK for part in top.listings)  # a file has two partial chunks
+        left = sum(2 * part.entries + part.size // CHUNK for part in top.all_listings)  # two partial chunks a file
         for page in pages:
             count, names = store.named_by(page)
             left -= count

@@ -10,9 +10,11 @@ Neither side trusts the other's manifests, and the lender does not trust what an
 
 from zenmesh.files.applying import apply
 from zenmesh.files.borrowing import download, send_directory, send_repository
+from zenmesh.files.branch import Branch, check_branch, make_branch
 from zenmesh.files.disk import disk_usage, empty, remove
 from zenmesh.files.errors import Conflict, DirectoryError, Tell
 from zenmesh.files.git import repository_paths
+from zenmesh.files.git_sending import add_git, has_history
 from zenmesh.files.lending import Baseline, pack_changes, receive
 from zenmesh.files.node import NodeChunks, Progress
 from zenmesh.files.packer import pack_file
@@ -26,6 +28,7 @@ Skip = Tell  # its name in `pack`
 
 __all__ = [
     "Baseline",
+    "Branch",
     "Caps",
     "Change",
     "Chunks",
@@ -35,8 +38,10 @@ __all__ = [
     "Progress",
     "Skip",
     "Tell",
+    "add_git",
     "apply",
     "changes",
+    "check_branch",
     "check_out",
     "deleted",
     "diff",
@@ -44,6 +49,8 @@ __all__ = [
     "download",
     "empty",
     "entries_of",
+    "has_history",
+    "make_branch",
     "pack",
     "pack_changes",
     "pack_file",

@@ -11,6 +11,7 @@ from zenmesh.files.conversation import Conversation
 from zenmesh.files.disk import opened
 from zenmesh.files.errors import Conflict, Report, Tell, explained
 from zenmesh.files.merging import Merge
+from zenmesh.files.other_work import name_other_work
 from zenmesh.files.patch import Change, Patch
 from zenmesh.files.store import Chunks
 from zenmesh.files.survey import Survey
@@ -34,6 +35,7 @@ def apply(
         conversation = Conversation(sent, store, directory)
         patch, place = Patch(conversation, result, store, include), conversation.place
         patch.tell_left_out(report)
+        name_other_work(result, store, tell)
         with explained(place), opened(place) as top:
             tree = WorkingTree(place, top)
             merge = Merge(patch.edits, patch.renames, tree)

@@ -6,10 +6,11 @@ import os
 import subprocess
 from codecs import BOM_UTF8
 from collections import defaultdict
-from collections.abc import Container
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
+from typing import IO
 
 from zenmesh._manifest import Checkout, shown
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
@@ -31,7 +32,13 @@ class Known:
 
 
 def run(
-    directory: Path, *arguments: str, stdin: bytes = b"", codes: Container[int] = (0,), scratch: bool = False
+    directory: Path,
+    *arguments: str,
+    stdin: bytes = b"",
+    codes: Container[int] = (0,),
+    scratch: bool = False,
+    variables: Mapping[str, str] | None = None,
+    stdout: IO[bytes] | int = subprocess.PIPE,
 ) -> subprocess.CompletedProcess[bytes]:
     """Run git, and raise DirectoryError unless it ends with one of `codes`. With `scratch` no settings apply."""
     if scratch:
@@ -40,8 +47,9 @@ def run(
     else:
         env = {name: value for name, value in os.environ.items() if name not in _OF_A_HOOK}
     command = ["git", "-C", str(directory), *_CAREFUL, *arguments]
+    env |= {"LC_ALL": "C", **(variables or {})}
     try:
-        done = subprocess.run(command, input=stdin, capture_output=True, env=env | {"LC_ALL": "C"}, check=False)
+        done = subprocess.run(command, input=stdin, stdout=stdout, stderr=subprocess.PIPE, env=env, check=False)
     except FileNotFoundError as error:
         raise DirectoryError("this needs git, which is not installed") from error
     if done.returncode not in codes:
@@ -142,6 +150,18 @@ def ignores_case(directory: Path) -> bool:
 def branch_of(directory: Path) -> str:
     """Return the branch that is checked out, or an empty text."""
     return _line(directory, "branch", "--show-current")
+
+
+def commit_of(directory: Path, name: str) -> str:
+    """Return the id of the commit that `name` stands for, or an empty text."""
+    return run(directory, "rev-parse", "-q", "--verify", f"{name}^{{commit}}", codes=(0, 1)).stdout.decode().strip()
+
+
+def filtered_among(top: Path, paths: Iterable[bytes]) -> set[bytes]:
+    """Return the paths whose contents `git add` converts, beyond their line endings."""
+    options = "-z", "--stdin", "filter", "ident", "working-tree-encoding"
+    rows = names(run(top, "check-attr", *options, stdin=b"".join(path + b"\0" for path in paths)).stdout)
+    return {path for path, how in zip(rows[::3], rows[2::3], strict=True) if how not in (b"unspecified", b"unset")}
 
 
 def rules_in(text: bytes) -> bytes:

@@ -146,7 +146,9 @@ class GitWriter(PackWriter):
         """Make the first commit, and an index that finds the files unchanged. `stamps` come from `index_stamp`."""
         tree = self.add_tree(blobs).hex().encode()
         body = b"tree %s\nauthor %s\ncommitter %s\n\nThe files as they were sent\n" % (tree, _AUTHOR, _AUTHOR)
-        self._create("refs/heads/main", self.add(len(body), [body], b"commit").hex().encode() + b"\n")
+        commit = self.add(len(body), [body], b"commit").hex().encode() + b"\n"
+        for ref in ("refs/heads/main", "refs/zenmesh/base"):  # the second one tells the agent's commits apart
+            self._create(ref, commit)
         rows = [struct.pack(">4sII", b"DIRC", 2, len(blobs))]
         for path in sorted(blobs):
             row = stamps[path] + blobs[path][1] + min(len(path), 0xFFF).to_bytes(2) + path

@@ -13,9 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, read_root
+from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root
 from zenmesh.files.disk import READ, Found, opened, stamp, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.git_lending import is_worktree, pack_work
 from zenmesh.files.ignoring import MAX_TEXT, Ignores
 from zenmesh.files.inventory import Inventory
 from zenmesh.files.packer import Packer
@@ -106,14 +107,15 @@ def pack_changes(
 ) -> bytes:
     """Store what is new, changed or deleted since `baseline`, and return the root. Raises DirectoryError.
 
-    The change of a repository has no `.git`, and no new files that the repository ignores. `ignored` gets the
-    outermost paths of those.
+    The change of a repository has its commits. It has no `.git`, no worktree, and no new files that the repository
+    ignores, unless the agent committed them. `ignored` gets the outermost paths of the ignored ones.
     """
     packer, unseen, unreadable = Packer(store, caps), dict(baseline.stamps), set[bytes]()
     with Report(tell) as report, explained("the task's directory"), opened(directory) as top:
         reader = Reader(directory, packer, report)
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
-        for found in _candidates(top, baseline, ignored):
+        commits, forced = pack_work(top, store, tell, caps or Caps()) if baseline.checkout else (Listing(), set())
+        for found in _candidates(top, baseline, forced, ignored):
             changed = unseen.pop(found.path, None) != stamp(found.status) or found.problem
             if not changed and found.inner is None:
                 continue
@@ -130,10 +132,12 @@ def pack_changes(
         for path in sorted(unseen):
             if unreadable.isdisjoint(parents(path)):
                 packer.add(Entry(path, Kind.DELETED))
-        return packer.finish()
+        return packer.finish(git=commits)
 
 
-def _candidates(top: int, baseline: Baseline, ignored: Callable[[bytes], object]) -> Iterator[Found]:
+def _candidates(
+    top: int, baseline: Baseline, forced: set[bytes], ignored: Callable[[bytes], object]
+) -> Iterator[Found]:
     """Walk what may come back. As in git, a file that was sent counts even if a rule ignores it."""
     if baseline.checkout is None:
         yield from walk(top)
@@ -149,13 +153,18 @@ def _candidates(top: int, baseline: Baseline, ignored: Callable[[bytes], object]
                 return True
         return False
 
+    def stays(found: Found) -> bool:
+        if in_git(found.name) or (found.inner is not None and is_worktree(found.inner)):
+            return True
+        if in_ignored_directory(found.path) or ignores.match(found.path, found.is_directory):
+            ignored(found.path)
+            return True
+        return False
+
+    forced = forced.union(*map(parents, forced))
     for found in walk(top):
-        if found.path not in baseline.stamps and (
-            in_git(found.name) or in_ignored_directory(found.path) or ignores.match(found.path, found.is_directory)
-        ):
+        if found.path not in baseline.stamps and found.path not in forced and stays(found):
             found.enter = False
-            if not in_git(found.name):
-                ignored(found.path)
             continue
         if found.inner is not None:
             ignores.enter(found.path, _gitignore(found.inner))

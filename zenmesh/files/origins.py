@@ -11,7 +11,7 @@ import tempfile
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
 
@@ -44,6 +44,12 @@ def recall(root: bytes) -> Origin | None:
 def remember(root: bytes, origin: Origin) -> None:
     """Write the note. If that fails, later commands ask for the directory."""
     write_note(_place(root), json.dumps(asdict(origin)).encode())
+
+
+def copy(root: bytes, other: bytes) -> None:
+    """Give the note about `root` to another root with the same files."""
+    if (origin := recall(root)) is not None:
+        remember(other, replace(recall(other) or origin, branch=origin.branch))
 
 
 def left_out(top: Path) -> list[bytes]:

@@ -18,6 +18,7 @@ from zenmesh.files.conversation import Conversation, SentTree
 from zenmesh.files.disk import opened
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_writer import GitWriter
+from zenmesh.files.other_work import name_other_work
 from zenmesh.files.paths import in_git, parents, safe_target
 from zenmesh.files.store import Chunks, deleted, entries_of
 
@@ -124,6 +125,7 @@ def diff(
     with Report(tell) as report, explained():
         patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
         patch.tell_left_out(report)
+        name_other_work(result, store, tell)
         return patch.diff(limit)
 
 
@@ -134,6 +136,7 @@ def changes(
     with Report(tell) as report, explained():
         patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
         patch.tell_left_out(report)
+        name_other_work(result, store, tell)
         return patch.describe(
             {path: (one.base, one.result) for path, one in patch.edits.items() if one.base != one.result}
         )

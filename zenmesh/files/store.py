@@ -134,7 +134,8 @@ def deleted(root: bytes, store: Chunks) -> list[str]:
 def size_of(root: bytes, store: Chunks) -> int:
     """Return the bytes of all files in `root`. Raises DirectoryError."""
     with explained():
-        return read_root(store.get(root)).size
+        top = read_root(store.get(root))
+        return top.size + top.git.size
 
 
 def read_file(root: bytes, store: Chunks) -> Iterator[bytes]:

@@ -61,6 +61,7 @@ class TaskOptions(ServiceOperation):
     memory_prefix: Key | None = None  # the task may use the shared keys that begin with it
     subtask_depth: Annotated[int, Meta(ge=0, le=MAX_DEPTH)] = 0  # levels of subtasks that it may submit
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # what its model may cost
+    history: bool = False  # `files` has the history of the repository
 
 
 @operation("task/submit")

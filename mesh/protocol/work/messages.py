@@ -173,6 +173,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     token: RunToken = b""
     ahead: bool = False  # it waits for the runs that were sent on this lease before it
     max_micro_usd: MicroUsd | None = None  # for this run
+    history: bool = False  # `files` has the history of the repository
 
     def may_wait(self) -> bool:
         """Return True if it is small and plain enough to be sent ahead."""
@@ -193,6 +194,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.TOKENS: self.max_tokens is not None,
             Feature.CALLS: self.calls,
             Feature.DOLLARS: self.max_micro_usd is not None,
+            Feature.HISTORY: self.history,
         }
         return [feature for feature, needed in used.items() if needed]
 

@@ -119,6 +119,7 @@ class Submission(Service):
             files=_root(options.files),
             want_files=options.want_files or options.repo,
             repo=options.repo,
+            history=options.history,
             budget_milli=milli(options.budget),
             lease=None if held is None else held.lease.id,
             swarms=tuple(member.swarm for member in members if member is not None),

@@ -128,6 +128,7 @@ class Task(Struct, array_like=True, kw_only=True):
     value_only: bool = False  # its lender was too old to send the exact output
     max_micro_usd: Natural | None = None
     subtask_micro_usd: Natural = 0
+    history: bool = False
 
     @property
     def ended(self) -> bool:
@@ -227,6 +228,7 @@ class Task(Struct, array_like=True, kw_only=True):
             max_micro_usd=self.micro_usd_left,
             calls=self.calls,
             ahead=ahead,
+            history=self.history,
         )
 
 

@@ -1,0 +1,50 @@
+"""`--branch`: the work of an agent as a git branch."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from bootstrap.cli.asking import Result
+from bootstrap.cli.console import say
+from wire.errors import UsageError
+from zenmesh import OperationFailed, Task
+from zenmesh._target import StrPath
+
+
+def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
+    """Refuse before the work what `make_branch` would refuse after it. `turn` is a task of the conversation."""
+    from zenmesh import files
+    from zenmesh.files import origins
+
+    if repo is None and not (turn and turn.info.get("repo")):
+        raise UsageError("--branch needs a repository: add --repo DIR")
+    sent = turn and turn.info.get("sent_files")
+    origin = origins.recall(bytes.fromhex(sent)) if sent else None
+    if (place := repo or (origin and origin.directory)) and Path(place).expanduser().is_dir():
+        conversation = (turn.info.get("conversation") or turn.id) if turn else ""
+        files.check_branch(Path(place).expanduser(), name, conversation)
+
+
+def make_branch(
+    task: Task, name: str, directory: str | None, source: str | None = None, include: Sequence[str] = ()
+) -> Result:
+    """Write the branch, and return it as JSON. An error names the task, which the user may not know yet."""
+    from zenmesh.files import DirectoryError
+
+    try:
+        branch = task.branch(name, directory, source=source, include=include)
+    except DirectoryError as error:
+        raise OperationFailed(f"task {task.id[:8]}: {error}") from error
+    return {"name": branch.name, "commits": [{"id": one, "subject": subject} for one, subject in branch.commits]}
+
+
+def show_branch(result: Result) -> None:
+    """Print the commits of the branch, the oldest first."""
+    name, commits = result["branch"]["name"], result["branch"]["commits"]
+    if not commits:
+        say("no changes, so no branch was made")
+        return
+    say(f"branch {name} has {len(commits)} commit{'s' * (len(commits) != 1)}:")
+    for commit in commits:
+        say(f"  {commit['id'][:8]}  {commit['subject']}")

@@ -1,0 +1,87 @@
+"""The git steps of a run: give the agent its repository before it works, and collect its commits afterwards.
+
+Git opens a task's repository only in a closed sandbox (`git_program.py`). In other pools the agent sees one commit,
+and only its files come back.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+
+import trio
+
+from mesh.agents.place import Place
+from mesh.agents.program import keeps_process
+from mesh.agents.steps import run_step
+from mesh.agents.threads import in_thread
+from zenmesh.files import has_history
+from zenmesh.files.git_lending import receive_git, stamp_of_refs
+
+RESTORE_S, COLLECT_S = 300.0, 60.0
+MAX_OUTPUT = 400  # bytes of an error
+
+ONE_COMMIT = (
+    "This repository is a copy without the project's history: its first commit holds the files as the user sent them."
+)
+
+
+class GitSteps:
+    """The steps of one run. `note` tells the borrower."""
+
+    def __init__(self, place: Place, note: Callable[[list[str]], None]) -> None:
+        self._place, self._note = place, note
+        self._may_run = place.pool.closed and not keeps_process(place.pool)  # it runs what borrowers send anyway
+        self._collected: int | None = None  # the stamp of the refs when the git data was last up to date
+        self._lock = trio.Lock()
+
+    async def restore(self, sent: bytes, changes: bytes | None) -> bool:
+        """Make the repository from the git data, and return whether it has the history. Raises ZenmeshError."""
+        task, store = self._place.workspace.task, self._place.host.chunks
+        history = await in_thread(has_history, sent, store)
+        if not self._may_run:
+            self._note(["the history is only for coding agents and closed pools, so this agent sees none"] * history)
+            return False
+        if await in_thread(receive_git, sent, changes, store, task) and (
+            why := await self._run("restore", RESTORE_S)
+        ):
+            self._note([f"the agent lacks the history or its earlier commits, but has all files: {why}"])
+            return False
+        self._collected = await in_thread(stamp_of_refs, task)
+        return history
+
+    async def collect(self) -> None:
+        """Bring the git data up to date, for `pack_changes`. The agent may still be working. This raises nothing."""
+        if not self._may_run:
+            return
+        async with self._lock:
+            stamp = await in_thread(stamp_of_refs, self._place.workspace.task)
+            if stamp is None or stamp != self._collected:
+                if why := await self._run("collect", COLLECT_S):
+                    self._note([f"the agent's newest commits cannot be read ({why}): left out"])
+                self._collected = stamp
+
+    async def _run(self, step: str, limit_s: float) -> str:
+        """Return why the step failed, or an empty text."""
+        output = bytearray()
+
+        def keep(part: bytes) -> None:
+            output[:] = (output + part)[-MAX_OUTPUT:]
+
+        command = sys.executable, "-I", "-S", "-c", _program(), step, str(self._place.view.task)
+        try:
+            with trio.fail_after(limit_s):
+                ended = await run_step(self._place, command, keep)
+        except trio.TooSlowError:
+            return f"git took longer than {limit_s:.0f} s"
+        except OSError as error:
+            return str(error)
+        return (" ".join(output.decode(errors="replace").split()) or str(ended)) if ended.status else ""
+
+
+@cache
+def _program() -> str:
+    """Return its source, since the sandbox does not show this package."""
+    return Path(__file__).with_name("git_program.py").read_text()
