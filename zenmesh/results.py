@@ -133,8 +133,9 @@ class TaskEvent(TypedDict):
     items: NotRequired[Annotated[list[Todo], _doc("todos: the whole list")]]
     what: NotRequired[Annotated[str, _doc("wait: setup, model, rate_limit or check")]]
     over: NotRequired[Annotated[bool, _doc("wait: it has ended")]]
-    input_tokens: NotRequired[Annotated[int, _doc("cost: of this attempt so far")]]
-    output_tokens: NotRequired[Annotated[int, _doc("cost: of this attempt so far")]]
+    input_tokens: NotRequired[Annotated[int, _doc("cost: of the task so far")]]
+    output_tokens: NotRequired[Annotated[int, _doc("cost: of the task so far")]]
+    usd: NotRequired[Annotated[float | None, _doc("cost: an estimate; null if no price is known")]]
 
 
 class TaskEvents(TypedDict):

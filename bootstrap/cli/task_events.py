@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from bootstrap.cli.console import harmless
+from bootstrap.cli.usage import usd_text
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -48,7 +49,7 @@ class EventView:
         self._waits: dict[str, str] = {}
         self._activity: deque[str] = deque(maxlen=OUTPUT_LINES)  # the latest thoughts, or output during a wait
         self._block: object = None  # what the last row belongs to
-        self._tokens = 0
+        self._cost: list[str] = []
 
     def take(self, event: TaskEvent) -> list[Row]:
         """Return the rows of the next event."""
@@ -75,9 +76,9 @@ class EventView:
         return [*rows, *(((f"  {line}", "dim italic"),) for line in self._activity)]
 
     def status(self) -> list[str]:
-        """What the lender waits for, and what the attempt has spent."""
+        """What the lender waits for, and what the task has spent."""
         waits = [f"waiting for {_AWAITED[what]}" for what in self._waits][-1:]
-        return [*waits, *([f"{self._tokens:,} tokens"] if self._tokens else [])]
+        return [*waits, *self._cost]
 
     def _rows(self, event: TaskEvent) -> Iterator[Row]:
         text = event["text"]
@@ -103,7 +104,8 @@ class EventView:
             case "wait" if event["what"] in _AWAITED:
                 yield from self._wait(event["what"], text, event["over"])
             case "cost":
-                self._tokens = event["input_tokens"] + event["output_tokens"]
+                self._cost = [f"{event['input_tokens'] + event['output_tokens']:,} tokens"]
+                self._cost += [f"about {usd}"] if (usd := usd_text(event["usd"])) else []
             case "restart":
                 yield from self.close()
                 yield from self._begin(event["seq"])
@@ -149,7 +151,7 @@ class EventView:
         yield from self._below([(f"{mark[0 if self._styled else 1]} {text}", mark[2]) for mark, text in items])
 
     def _wait(self, what: str, text: str, over: bool) -> Iterator[Row]:
-        if what != "model" and self._waits.get(what) != text:  # a late reader gets only the end of a wait
+        if (text or what != "model") and self._waits.get(what) != text:  # a late reader gets only the end of a wait
             yield from self._begin(what)
             yield self._remark("wait", f"waiting for {_AWAITED[what]}{': ' * bool(text)}{text}")
         self._waits[what] = text

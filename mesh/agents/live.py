@@ -4,9 +4,10 @@
 
     with run.live.waiting("setup", "npm ci"):  # the borrower sees what the run waits for, until the block ends
         run.live.write("stdout", data)         # output, in pieces of any size
-    run.live.emit(Cost(input_tokens=9, output_tokens=1))
+    run.live.emit(Wait(what="model"))          # any typed event
 
 A command with an outcome can also be shown as a tool call: emit `ToolStart`, then `ToolEnd` with the same `call`.
+The cost needs no call: the borrower makes that event from the usage that it books.
 """
 
 from __future__ import annotations

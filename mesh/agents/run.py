@@ -266,6 +266,7 @@ class Run:
                 spent=self._spent,
                 on_spent=self._on_spent,
                 on_trouble=self._on_trouble,
+                on_wait=self.live.emit,
                 on_refused=self.refused.append,
             )
         except OSError as error:

@@ -95,10 +95,11 @@ class Wait:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cost:
-    """What the attempt has spent so far."""
+    """What all attempts have spent so far. `usd` is an estimate, or None if no price is known."""
 
     input_tokens: Count
     output_tokens: Count
+    usd: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +121,7 @@ KINDS: Mapping[str, type[Event]] = {
 }
 LINES = ("text", "thought", "tool", "stdout", "stderr")
 OF_AGENTS = (*LINES, "tool_start", "tool_output", "tool_end", "diff", "todos")
-OF_LENDERS = (*OF_AGENTS, "wait", "cost")
+OF_LENDERS = (*OF_AGENTS, "wait")  # the borrower adds the others
 
 _NAMES = {type_: kind for kind, type_ in KINDS.items()}
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff]")

@@ -13,6 +13,7 @@ import subprocess
 
 import pytest
 
+import zenmesh
 from mesh.agents.acp.turn import UNKNOWN_OUTCOME
 from tests.support import npm
 from tests.support.coding import (
@@ -120,6 +121,24 @@ def test_an_agent_changes_a_repository_remembers_and_moves(swarms, model, tmp_pa
     assert (third["swarm"], third["result"]) == ("carol", "missing: []"), third
     typed(bob, "task", "apply", third["id"])
     assert (shop / "begun").read_text() == "once\n"
+
+
+@pytest.mark.parametrize("preset", MODELS)
+def test_a_tool_call_is_seen_while_it_runs_and_with_its_output(swarms, model, tmp_path, preset):
+    alice, bob, _ = swarms
+    lend_preset(alice, model, preset)
+    command = "touch testing; until test -e go; do sleep 0.1; done; echo broken >&2; exit 3"
+    prompt = model.prompt("Run the tests.", Shell(command), Say("They fail."))
+    row = submit(bob, prompt, "--type", preset, "--repo", repository(tmp_path / "shop", SHOP))
+    events = zenmesh.connect(bob.directory).task(row["id"]).typed_events(TURN_S)
+    assert next(event for event in events if event["kind"] == "tool_start")["command"] == command
+    wait_for_file(alice, "testing")
+    next((alice.directory / "agents").rglob("testing")).with_name("go").touch()
+    last = {event["kind"]: event for event in events}
+    assert "broken" in last["tool_end"]["output"]
+    assert last["tool_end"]["exit_status"] == (None if preset == "gemini" else 3)
+    assert (last["wait"]["what"], last["wait"]["over"], last["text"]["text"]) == ("model", True, "They fail.")
+    assert last["cost"]["input_tokens"] == last_task(bob)["usage"]["input_tokens"]
 
 
 def test_the_commands_of_the_manual_work(swarms, model, tmp_path, monkeypatch):

@@ -60,7 +60,7 @@ function row(item) {
         const todo = ({ status, text }) => h("li", { class: status }, `${MARKS[status]} ${visible(text)}`);
         return h("ul.todos", { key, "aria-label": "To-do list" }, item.items.map(todo));
     }
-    if (kind === "wait" && (item.active || item.what !== "model")) {
+    if (kind === "wait" && (item.active || text || item.what !== "model")) {
         return line(`${item.active ? "Waiting" : "Waited"} for ${AWAITED[item.what]}${text && ": "}${text}`);
     }
     return null;

@@ -28,10 +28,12 @@ from mesh.agents.gateway.messages import (
     Report,
     Spent,
     Trouble,
+    Waiting,
 )
 from mesh.agents.gateway.refused import RefusedHosts
 from mesh.protocol.agent_io import Mode, Pool, RunUsage
 from mesh.protocol.spending import NO_USAGE, Quota, Usage
+from mesh.protocol.task_events import Wait
 
 __all__ = ["Gateway", "Trouble", "json_lines", "key_problem", "uses_gateway"]
 
@@ -71,6 +73,7 @@ class _Run:
     on_spent: Callable[[RunUsage], object] | None
     on_trouble: Callable[[Trouble], object]
     on_refused: Callable[[str], object]
+    on_wait: Callable[[Wait], object]
     opened: trio.Event = field(default_factory=trio.Event)
     closed: trio.Event = field(default_factory=trio.Event)
     error: str = ""
@@ -120,6 +123,7 @@ class Gateway:
         on_spent: Callable[[RunUsage], object] | None = None,
         max_micro_usd: int | None = None,
         quota: Quota | None = None,
+        on_wait: Callable[[Wait], object] = lambda _: None,
     ) -> None:
         """Put a socket for `run` into `directory`. The key is read anew, so the lender can replace it at any time.
 
@@ -136,7 +140,7 @@ class Gateway:
             quota=quota,
         )
         state = self._runs[run] = _Run(
-            on_usage, on_spent, on_trouble, on_refused, error="the lender's model gateway does not answer"
+            on_usage, on_spent, on_trouble, on_refused, on_wait, error="the lender's model gateway does not answer"
         )
         self._orders.send_nowait(order)
         try:
@@ -224,6 +228,8 @@ class Gateway:
                     run.on_spent(RunUsage(**msgspec.structs.asdict(report)))
                 if run.on_usage:
                     run.on_usage(report.input_tokens, report.output_tokens)
+            case Waiting():
+                run.on_wait(report.wait)
             case Failed():
                 run.trouble = report.trouble
                 run.on_trouble(report.trouble)

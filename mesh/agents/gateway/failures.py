@@ -109,6 +109,7 @@ def trouble_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
     if status == 429:
         return Trouble(
             reason="the model server limits the lender's rate (HTTP 429)",
+            rate_limit=True,
             retry_after_s=wait,
             remedy="this passes; if it comes often, lower --count or ask the vendor for a higher rate",
         )

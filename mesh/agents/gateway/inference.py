@@ -31,7 +31,9 @@ from mesh.agents.gateway.model_server import ModelServer
 from mesh.agents.gateway.prices import MAX_NAME, Prices
 from mesh.agents.gateway.progress import Progress
 from mesh.agents.gateway.requests import Upstream, check_request
+from mesh.agents.gateway.waits import Waits
 from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.task_events import Wait
 
 MAX_REQUESTS = 8  # under way for one run; more wait
 MAX_ANSWER = 128 * 1024 * 1024
@@ -54,9 +56,11 @@ class Inference:
         client: httpx.AsyncClient,
         on_failed: Callable[[Trouble], None],
         pace: Pace | None = None,
+        on_wait: Callable[[Wait], None] = lambda _: None,
     ) -> None:
         self.models: list[str] = []  # that the run has spent tokens on
         self.progress = Progress(access, on_failed)
+        self.waits = Waits(on_wait)
         self._access = access
         self._budget = budget
         self._prices = Prices(access.url, access.prices)
@@ -110,16 +114,20 @@ class Inference:
         meter = Meter(size.text_bytes + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
         billed = bool(upstream.most_tokens)  # a request that is cut costs tokens, too
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
+        failure: Trouble | None = None
 
         def note(result: Trouble | Ending) -> None:
+            nonlocal failure
             if not upstream.most_tokens:  # many servers cannot count tokens, and agents do without
                 return
             if isinstance(result, Trouble):
-                self.progress.failed(asked, result)
+                self.progress.failed(asked, failure := result)
             else:
                 self.progress.answered(asked, result)
 
-        answer = None
+        answer, awaited = None, asked.is_work and bool(upstream.most_tokens)
+        if awaited:
+            self.waits.begin()
         try:
             async with aclosing(await self._server.send(upstream)) as answer:
                 if answer.is_success:
@@ -136,6 +144,8 @@ class Inference:
             cut = True
             raise
         finally:
+            if awaited:
+                self.waits.end(None if self.progress.final else failure)
             meter.finish()
             used = self._billing.cost(upstream, meter, trio.current_time() - began, cut=cut) if billed else NO_USAGE
             if used.total and (model := upstream.model[:MAX_NAME]) not in self.models:

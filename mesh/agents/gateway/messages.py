@@ -6,6 +6,7 @@ import msgspec
 
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.spending import NO_USAGE, Quota, Usage
+from mesh.protocol.task_events import Wait
 
 SOCKET = "socket"  # its name in the directory of a run
 
@@ -19,6 +20,7 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
     of_task: bool = False  # the lender is not at fault: the model refused or spoiled the turn, and the task fails
     words: str = ""  # of the model server; they may name the lender's account
     remedy: str = ""
+    rate_limit: bool = False
 
     @property
     def told(self) -> str:
@@ -82,6 +84,13 @@ class Spent(RunUsage, frozen=True, kw_only=True, tag=True):
     """All that the run has used."""
 
 
+class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The run begins or ends to wait for its model."""
+
+    run: str
+    wait: Wait
+
+
 class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The gateway refuses all further requests of the run."""
 
@@ -105,4 +114,4 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 Order = Open | Limit | Close
-Report = Opened | Spent | Failed | HostRefused | Closed
+Report = Opened | Spent | Waiting | Failed | HostRefused | Closed

@@ -33,6 +33,7 @@ from mesh.agents.gateway.messages import (
     Order,
     Report,
     Spent,
+    Waiting,
 )
 from mesh.protocol.spending import Limits, Quota, Usage
 
@@ -113,7 +114,12 @@ async def _serve_run(state: _Run, pace: Pace) -> None:
         return
     proxy = Proxy(order.access.hosts, lambda host: _report(HostRefused(run=run, host=host)))
     model = state.model = Inference(
-        order.access, state.budget, client, lambda trouble: _report(Failed(run=run, trouble=trouble)), pace
+        order.access,
+        state.budget,
+        client,
+        lambda trouble: _report(Failed(run=run, trouble=trouble)),
+        pace,
+        lambda wait: _report(Waiting(run=run, wait=wait)),
     )
     _report(Opened(run=run))
     free = trio.Semaphore(MAX_CONNECTIONS)
@@ -122,6 +128,7 @@ async def _serve_run(state: _Run, pace: Pace) -> None:
             while not scope.cancel_called:
                 await free.acquire()
                 nursery.start_soon(_serve_connection, await listener.accept(), model, proxy, free)
+    model.waits.close()
     _report(Closed(run=run, trouble=model.trouble, accepted=model.progress.accepted))
 
 

@@ -230,6 +230,18 @@ def test_an_agent_may_try_again_a_few_times(open_run, model, failures, recovers)
     assert (answers[-1].is_success, run.close() is None) == (recovers, recovers)
 
 
+def test_the_borrower_hears_what_the_work_waits_for(open_run, model):
+    waits = []
+    run = open_run(on_wait=waits.append)
+    model.queue.append(failure(429, {"retry-after": "2"}, message="the account of Alice"))
+    assert [run.http.post(CHAT, json=body).status_code for body in (WORK, ASK, WORK)] == [429, 200, 200]
+    run.close()
+    assert [(wait.what, wait.over) for wait in waits] == [
+        (what, over) for what in ("model", "rate_limit", "model") for over in (False, True)
+    ]
+    assert waits[2].text == "the model server limits the lender's rate (HTTP 429), and asks for 2 s"
+
+
 def test_a_title_neither_mends_nor_spoils_the_work(open_run, model):
     run = open_run()
     model.queue.append(failure(429))

@@ -45,10 +45,10 @@ def test_a_terminal_has_running_calls_apart_and_prints_each_once():
 
 def test_a_wait_is_said_once_and_is_in_the_status_while_it_lasts():
     view, wait = EventView(styled=False), event("wait", "npm ci", what="setup", over=False)
-    cost = event("cost", input_tokens=1000, output_tokens=50)
+    cost = event("cost", input_tokens=1000, output_tokens=50, usd=0.25)
     assert shown(view, cost, wait) == ["[wait] waiting for the set-up: npm ci"]
-    assert view.status() == ["waiting for the set-up", "1,050 tokens"]
-    assert (shown(view, {**wait, "over": True}), view.status()) == ([], ["1,050 tokens"])
+    assert view.status() == ["waiting for the set-up", "1,050 tokens", "about $0.25"]
+    assert (shown(view, {**wait, "over": True}), view.status()[0]) == ([], "1,050 tokens")
 
 
 def test_no_text_steers_the_terminal_or_is_read_as_markup():

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct, to_builtins
 
-from mesh.protocol.task_events import KINDS, Restart, as_line, checked, decode, encode, subject
+from mesh.protocol.task_events import KINDS, Event, Restart, as_line, checked, decode, encode, subject
 from mesh.protocol.work.borrower.task import Line
 from mesh.protocol.work.messages import TaskOutput
 
@@ -44,7 +44,7 @@ class Live:
         """Add the lines that are new and valid. A lender repeats lines until they are acknowledged."""
         stream = output.run, output.stream
         if self._next and stream not in self._next:
-            self._add(Line(self.seq + 1, *encode(Restart())))
+            self.add_event(Restart())
         expected = self._next.pop(stream, 0)
         if output.first > expected:
             self._add(Line(self.seq + 1, NOTICE, f"[{output.first - expected} line(s) were not kept]"))
@@ -54,6 +54,10 @@ class Live:
         self._next[stream] = max(expected, next_line(output))
         if len(self._next) > MAX_STREAMS:
             del self._next[next(iter(self._next))]
+
+    def add_event(self, event: Event) -> None:
+        """Add an event of this node."""
+        self._add(Line(self.seq + 1, *encode(event)))
 
     def lines(self) -> tuple[Line, ...]:
         """The lines that are kept. A notice takes the place of the last one that was dropped."""

@@ -119,7 +119,9 @@ class TaskOperations(Service):
         if not task.ended:
             return self._store.live(task).lines()
         # An old lender sends no live output, only the log at the end.
-        return task.lines or tuple(Line(seq, "stderr", text) for seq, text in enumerate(task.log.splitlines(), 1))
+        log = [] if any(plain_lines(task.lines)) else task.log.splitlines()
+        last = task.lines[-1].seq if task.lines else 0
+        return *task.lines, *(Line(seq, "stderr", text) for seq, text in enumerate(log, last + 1))
 
     def _events(self, request_id: int, operation: TaskEvents, now: Instant, out: Outbox) -> None:
         task = self._answers.whole(self._answers.find(operation.task))

@@ -24,6 +24,7 @@ from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import MAX_TOKENS, Usage
+from mesh.protocol.task_events import Cost
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
@@ -123,6 +124,7 @@ class Reports(Service):
         if not more.total:
             return
         stay.usage, task.usage = stay.usage + more, task.usage + more
+        self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
         self._store.save(task, now)
         for ancestor in self._store.ancestors(task):
             ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)

@@ -30,6 +30,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import Event
 from mesh.protocol.work.borrower.live import Live, SavedOutput
 from mesh.protocol.work.borrower.task import Effect, Line, Task
 from mesh.protocol.work.commands import TaskState
@@ -271,6 +272,12 @@ class TaskStore(Service):
         self._unsaved_lines.setdefault(task.id, self.live(task).seq)
         self.live(task).take(output)
         self.commit_soon(now, then)
+
+    def save_event(self, task: Task, event: Event) -> None:
+        """Write an event of this node with the next commit. An ended task gets no more."""
+        if not task.ended:
+            self._unsaved_lines.setdefault(task.id, self.live(task).seq)
+            self.live(task).add_event(event)
 
     def commit_soon(self, now: Instant, then: Call | None) -> None:
         """Have a commit within `SAVE_WITHIN`, and call `then` after it."""

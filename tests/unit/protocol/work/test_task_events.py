@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from mesh.protocol.agent_io import RunOutput
 from mesh.protocol.discovery import handshake
 from mesh.protocol.features import FEATURES
+from mesh.protocol.spending import Usage
 from mesh.protocol.task_events import (
     KINDS,
     MAX_EVENT,
     MAX_TODOS,
-    Cost,
     Todo,
     Todos,
     ToolEnd,
@@ -27,7 +27,7 @@ from mesh.protocol.task_events import (
     encode,
 )
 from mesh.protocol.work.commands import TaskEvents, TaskLogs
-from mesh.protocol.work.messages import OutputLine, TaskOutput
+from mesh.protocol.work.messages import OutputLine, TaskOutput, TaskProgress
 from tests.support.borrower import ask, pool, restart, running, says, town_of, wait
 from tests.support.documents import ROOT
 from tests.support.lenders import Tap, tell
@@ -37,13 +37,7 @@ from zenmesh.results import TaskEvent
 
 START = encode(ToolStart(call="1", text="pytest", action="execute", command="pytest"))
 END = encode(ToolEnd(call="1", text="pytest", failed=True, exit_status=1, output="1 failed", lines=9))
-TURN = (
-    ("text", "Let me see."),
-    START,
-    encode(Wait(what="model")),
-    END,
-    encode(Cost(input_tokens=9, output_tokens=1)),
-)
+TURN = (("text", "Let me see."), START, encode(Wait(what="model")), END)
 AS_LINES = [("text", "Let me see."), ("tool", "pytest"), ("tool", "failed: pytest")]
 
 
@@ -108,6 +102,18 @@ def test_a_second_attempt_keeps_the_calls_of_the_first():
     assert kinds == ["tool_start", "tool_end", "restart", "tool_start", "tool_end"]
 
 
+def test_the_cost_is_what_the_borrower_has_booked():
+    town, agents = town_of({"beta": (pool(),)})
+    task, run = running(town, agents)
+    for tokens in (100, 300, 200):
+        usage = Usage(tokens, 10, priced_tokens=tokens + 10, micro_usd=1000 * tokens)
+        says(town, "beta", MessageType.TASK_PROGRESS, TaskProgress(run, 0, "", usage))
+    restart(town)
+    assert events(town, task, typed=True) == [
+        {"seq": 2, "kind": "cost", "text": "", "input_tokens": 300, "output_tokens": 10, "usd": 0.3}
+    ]
+
+
 def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
     town, agents = town_of({"beta": (pool(),)})
     task, run = running(town, agents)
@@ -118,7 +124,8 @@ def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
         ("tool_start", "pytest"),
         ("tool_start", '{"call": "1", "text": 5}'),
         ("tool_start", '{"call": "1", "text": "\\ud800"}'),
-        ("cost", '{"input_tokens": -1, "output_tokens": 1e999}'),
+        ("cost", '{"input_tokens": 0, "output_tokens": 0}'),
+        ("tool_output", '{"call": "1", "output": "", "lines": -1}'),
         ("wait", '{"what": "godot"}'),
         ("todos", json.dumps({"items": [{"text": "", "status": "pending"}] * (MAX_TODOS + 1)})),
         ("todos", '{"x": ' + "[" * 8000),

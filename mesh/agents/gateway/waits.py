@@ -1,0 +1,47 @@
+"""What a run waits for at its model: an answer, or the pause of its agent after the server failed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from mesh.agents.gateway.messages import Trouble
+from mesh.protocol.task_events import Wait
+
+
+class Waits:
+    """Follows the requests of one run. A run waits for one thing at a time, and `tell` gets each change."""
+
+    def __init__(self, tell: Callable[[Wait], None]) -> None:
+        self._tell = tell
+        self._under_way = 0
+        self._wait: Wait | None = None
+
+    def begin(self) -> None:
+        """A request starts."""
+        self._under_way += 1
+        self._set(Wait(what="model"))
+
+    def end(self, trouble: Trouble | None) -> None:
+        """A request has ended. After the lender's `trouble`, agents pause and ask again."""
+        self._under_way -= 1
+        if self._under_way:
+            return
+        if trouble is None or trouble.of_task:
+            self._set(None)
+        elif trouble.rate_limit:
+            pause = f", and asks for {trouble.retry_after_s} s" if trouble.retry_after_s else ""
+            self._set(Wait(what="rate_limit", text=trouble.reason + pause))
+        else:
+            self._set(Wait(what="model", text=trouble.reason))
+
+    def close(self) -> None:
+        """The run asks no more."""
+        self._set(None)
+
+    def _set(self, wait: Wait | None) -> None:
+        before, self._wait = self._wait, wait
+        if before is not None and (wait is None or wait.what != before.what):
+            self._tell(replace(before, over=True))
+        if wait is not None and wait != before:
+            self._tell(wait)
