@@ -331,6 +331,31 @@ class Spending(TypedDict):
     borrowed: list[Spent]
 
 
+class LentRun(TypedDict):
+    """One attempt at a task on an agent of this node."""
+
+    task: Annotated[str, _doc("its id, which the borrower chose")]
+    borrower: str
+    type: str
+    agent: str
+    summary: Annotated[str, _doc("the beginning of its input")]
+    started_ms: int
+    ended_ms: int | None
+    state: Literal["running", "done", "failed", "lost", "stopped", "moved"]
+    error: str | None
+    models: Annotated[list[str], _doc("that it spent tokens on")]
+    hosts: Annotated[list[str], _doc("that it reached through the gateway, as HOST:PORT")]
+    usage: Tokens | None
+    cost: ModelCost | None
+
+
+class LentRuns(TypedDict):
+    """What ran on this node's agents."""
+
+    runs: list[LentRun]
+    next: Annotated[int | None, _doc("pass it as `before` to get the page of older runs")]
+
+
 # memory
 
 
@@ -889,6 +914,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "drain": (Drain,),
     "drain/status": (Drain,),
     "usage": (Spending,),
+    "lent/list": (LentRuns,),
+    "lent/stop": (LentRun,),
     "memory/put": (Written,),
     "memory/get": (Values, Value),
     "memory/list": (Keys,),

@@ -12,7 +12,7 @@ from bootstrap.cli.values import validated_late
 SECTIONS = {
     "Get started": ("up", "invite", "status", "web", "demo"),
     "Get work done": ("task", "agents", "memory", "usage", "request", "release", "leases"),
-    "Lend agents": ("lend", "reload", "drain", "migrate", "migration"),
+    "Lend agents": ("lend", "lent", "reload", "drain", "migrate", "migration"),
     "Connect other programs": ("mcp", "hive", "access"),
     "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),
     "Run a node step by step": ("init", "federation", "join", "run", "discover", "peers", "leave"),

@@ -82,6 +82,9 @@ COMMANDS = _Commands(
         "task rm": "tasks.rm",
         "agents": "agents.agents",
         "lend": "lend.lend",
+        "lent list": "lent.list_",
+        "lent show": "lent.show",
+        "lent stop": "lent.stop",
         "reload": "lend.reload",
         "leases": "agents.leases",
         "request": "agents.request",
@@ -134,6 +137,7 @@ COMMANDS = _Commands(
 GROUPS = {
     "access": "Let programs on other hosts use this node.",
     "hive": "Connect a Hive Mind of claude-flow or ruflo.",
+    "lent": "See what runs on your agents, and stop a task.",
     "migration": "List, show and cancel moves of agents.",
     "task": "Submit tasks, follow them, and get their results.",
     "federation": "Found a federation, admit swarms, hand out its genesis.",

@@ -111,6 +111,8 @@ def show_tasks(result: Result, filtered: bool) -> None:
     """Print one page of tasks as a table."""
     if not result["tasks"]:
         say("no tasks match" if filtered else "no tasks: `zenmesh task submit --type TYPE --wait` runs one")
+        if not filtered:
+            say("`zenmesh lent list` shows what others ran on your agents")
         return
     rows = [
         [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]

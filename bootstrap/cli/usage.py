@@ -16,7 +16,7 @@ def usage(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show tokens and their estimated cost, as lender and as borrower."""
+    """Show tokens and their cost, as lender and as borrower."""
     hand_over(ask(home, "usage", {"days": days}), as_json, _show)
 
 
@@ -25,6 +25,13 @@ def usd_text(usd: float | None) -> str | None:
     from mesh.protocol.spending import dollars, micro_usd
 
     return None if usd is None else dollars(micro_usd(usd))
+
+
+def usd_cell(cost: Result | None) -> str | None:
+    """A cost in a table. A plus sign says that some tokens have no price."""
+    if not cost or cost["usd"] is None:
+        return None
+    return f"{usd_text(cost['usd'])}{'+' if cost['unpriced_tokens'] else ''}"
 
 
 def cost_text(cost: Result | None) -> str | None:
@@ -51,9 +58,7 @@ def _show(result: Result) -> None:
 def _row(who: str, row: Result) -> list[str | None]:
     day, cost = time.strftime("%Y-%m-%d", time.gmtime(row["day_ms"] // 1000)), row.get("cost", {})
     tokens = row["input_tokens"], cost.get("cache_read_tokens", 0), row["output_tokens"]
-    usd = usd_text(cost.get("usd"))
-    partly = "+" if cost.get("unpriced_tokens") else ""
-    return [day, who, row["type"], *(f"{count:,}" for count in tokens), usd and usd + partly, _used(row, cost)]
+    return [day, who, row["type"], *(f"{count:,}" for count in tokens), usd_cell(cost), _used(row, cost)]
 
 
 def _used(row: Result, cost: Result) -> str | None:

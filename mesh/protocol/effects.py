@@ -42,6 +42,7 @@ class RecordKind(IntEnum):
     CONVERSATION = 19
     DRAIN = 20
     KEYS = 21
+    LENT_RUN = 22
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

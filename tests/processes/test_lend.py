@@ -30,6 +30,13 @@ for read in (lambda: urllib.request.urlopen(url, b"{}"), lambda: open(input())):
         print(error)
 print(dict(os.environ))
 """
+LINGER = """
+import contextlib, os, signal, urllib.request
+with contextlib.suppress(OSError):
+    urllib.request.urlopen(input())
+urllib.request.urlopen(os.environ["OPENAI_BASE_URL"] + "/responses", b'{"model": "mine"}').read()
+signal.pause()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -59,6 +66,43 @@ def test_a_program_has_a_model_but_no_key_and_outlives_a_change(swarms, model):
     assert "the answer" in task["result"]
     assert KEY not in task["result"]
     assert task["usage"] == {"input_tokens": INPUT_TOKENS, "output_tokens": OUTPUT_TOKENS}
+
+
+def test_the_lender_sees_what_runs_on_her_key_and_stops_it(swarms, model):
+    alice, bob = swarms
+    with ScriptedModel() as other:
+        host = f"127.0.0.1:{other.port}"
+        lend(
+            alice,
+            model,
+            "seen",
+            "--price",
+            "mine=1000,1000",
+            "--allow-host",
+            host,
+            "--",
+            sys.executable,
+            "-c",
+            LINGER,
+        )
+        task = submit(bob, f"http://{host}/", "--type", "seen", "--max-usd", 9)
+        alice.wait_until(
+            lambda _: alice.cli("lent", "list", "--type", "seen").json["runs"] and model.requests, "the request"
+        )
+        alice.wait_until(lambda _: alice.cli("lent", "show", task["id"]).json["runs"][0]["cost"], "its cost")
+    assert "bob is told" in typed(alice, "lent", "stop", task["id"][:8], "--reason", "enough").out
+    bob.wait_until(lambda _: bob.cli("task", "show", task["id"]).json["state"] == "FAILED", "the end")
+    assert bob.cli("task", "show", task["id"]).json["error"] == "the lender stopped it: enough"
+    cost = f"${(INPUT_TOKENS + OUTPUT_TOKENS) / 1000:.2f}"
+    seen = typed(alice, "lent", "show", task["id"]).out
+    assert [word for word in ("bob", "mine", host, cost, "stopped") if word not in seen] == []
+    for home, words in (
+        (alice, ["lent", "list"]),
+        (alice, ["usage"]),
+        (bob, ["usage"]),
+        (bob, ["task", "show", task["id"]]),
+    ):
+        assert cost in typed(home, *words).out
 
 
 def test_a_key_in_the_nodes_environment_reaches_only_the_gateway(swarms, model):

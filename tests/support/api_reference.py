@@ -95,6 +95,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "migration list": (results.Moves,),
     "drain": (results.Drain,),
     "usage": (results.Spending,),
+    **dict.fromkeys(("lent list", "lent show"), (results.LentRuns,)),
+    "lent stop": (results.LentRun,),
     **dict.fromkeys(("memory put", "memory add", "memory discard", "memory rm"), (results.Written,)),
     "memory incr": (results.Counted,),
     "memory ls": (results.Keys,),

@@ -205,6 +205,7 @@ def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: P
         "": {".list": text},
         "tasks": {"table": text},
         "agents": {"[aria-label='Offered to you']": "gpu"},
+        "lent": {"h1": "Lent"},
         "tokens": {"h1": "Tokens"},
         "memory": {".list": text, "pre": f'"<u>value", {2**63 - 1}'},
         "proposals": {"h1": "Proposals"},
@@ -218,6 +219,14 @@ def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: P
         assert page.locator("main :is(img, script, u)").count() == 0, view
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, view
     page.set_viewport_size({"width": 1280, "height": 720})
+
+
+def test_the_lender_stops_a_task(scene: Scene) -> None:
+    task = zenmesh.connect(scene.bob.directory).submit("editor", text="stay <u>here", to="alice")
+    scene.open("lent")
+    expect(scene.page.locator("main table")).to_contain_text("stay <u>here")
+    scene.press("Stop")
+    assert task.wait()["error"] == "the lender stopped it"
 
 
 def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> None:

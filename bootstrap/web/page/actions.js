@@ -19,6 +19,15 @@ export function cancelButton(task) {
     );
 }
 
+export function stopButton({ task, borrower }) {
+    const form = () => [
+        h("p", {}, `The task fails, and ${borrower} is told.`),
+        field("Reason", h("input", { name: "reason", maxlength: 200, autocomplete: "off" })),
+    ];
+    const stop = ({ reason }) => call("lent/stop", { task, reason, swarm: borrower });
+    return may("admin") && button("Stop", () => ask(`Stop task ${shortId(task)}?`, form(), "Stop task", stop));
+}
+
 export function moveButton(agent, swarms) {
     const form = () => [
         h("p", {}, "The agent saves its state, and its task goes on at the other swarm."),

@@ -7,6 +7,7 @@ import { submitButton } from "./actions.js";
 import { agents } from "./agents.js";
 import { ApiError, call, finishLogin } from "./api.js";
 import { h, render } from "./dom.js";
+import { lent } from "./lent.js";
 import { memory } from "./memory.js";
 import { overview } from "./overview.js";
 import { proposals } from "./proposals.js";
@@ -19,6 +20,7 @@ const SECTIONS = [
     { path: "", title: "Overview", view: overview },
     { path: "tasks", title: "Tasks", view: tasks, detail: task },
     { path: "agents", title: "Agents", view: agents },
+    { path: "lent", title: "Lent", view: lent },
     { path: "tokens", title: "Tokens", view: usage },
     { path: "proposals", title: "Proposals", view: proposals },
     { path: "memory", title: "Memory", view: memory },

@@ -42,7 +42,13 @@ class NotAllowed(Refused):
 class Proxy:
     """The proxy of one run. `on_refused` hears once of each host that is not allowed, if it has a plain name."""
 
-    def __init__(self, allowed: Iterable[str], on_refused: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        allowed: Iterable[str],
+        on_refused: Callable[[str], None],
+        on_reached: Callable[[str], None] | None = None,
+    ) -> None:
+        self._on_reached = on_reached
         self._allowed = allowed
         self._on_refused = on_refused
         self._refused: set[str] = set()
@@ -50,7 +56,7 @@ class Proxy:
     async def serve(self, request: h11.Request, connection: Connection) -> None:
         """Answer one request. Raises Refused."""
         try:
-            await serve_host(request, connection, self._allowed)
+            await serve_host(request, connection, self._allowed, self._on_reached)
         except NotAllowed as error:
             if (
                 _ENTRY.fullmatch(error.lacks)
@@ -103,7 +109,12 @@ def _is_public(address: IPv4Address | IPv6Address) -> bool:
     return address.is_global and not address.is_multicast and not address.is_reserved
 
 
-async def serve_host(request: h11.Request, connection: Connection, allowed: Iterable[str]) -> None:
+async def serve_host(
+    request: h11.Request,
+    connection: Connection,
+    allowed: Iterable[str],
+    on_reached: Callable[[str], None] | None = None,
+) -> None:
     """Open a tunnel for CONNECT, or pass on one request of plain HTTP. Raises Refused."""
     tunnel = request.method == b"CONNECT"
     try:
@@ -114,6 +125,8 @@ async def serve_host(request: h11.Request, connection: Connection, allowed: Iter
     if target.scheme != "http" or request.method not in (b"CONNECT", b"GET", b"HEAD"):
         raise Refused("the proxy takes CONNECT, and GET or HEAD for http:// addresses")
     async with await _connect(host, await allowed_addresses(host, port, allowed), port) as far:
+        if on_reached is not None:
+            on_reached(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         near = connection.stream
         if tunnel:
             async with trio.open_nursery() as nursery:

@@ -53,10 +53,16 @@ class _Run:
         self.scope = trio.CancelScope()
         self.budget = Budget(Limits(order.max_tokens, order.max_micro_usd), order.spent, self.report, account)
         self.model: Inference | None = None
+        self._hosts: list[str] = []  # no more than the lender allows
+
+    def reached(self, host: str) -> None:
+        if host not in self._hosts:
+            self._hosts.append(host)
+            self.report(self.budget.spent)
 
     def report(self, spent: Usage) -> None:
         models = tuple(self.model.models) if self.model else ()
-        _report(Spent(run=self.order.run, models=models, **asdict(spent)))
+        _report(Spent(run=self.order.run, models=models, hosts=tuple(self._hosts), **asdict(spent)))
 
 
 async def serve() -> None:
@@ -112,7 +118,7 @@ async def _serve_run(state: _Run, pace: Pace) -> None:
         LOGGER.error("the gateway cannot open: %s", error)
         _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return
-    proxy = Proxy(order.access.hosts, lambda host: _report(HostRefused(run=run, host=host)))
+    proxy = Proxy(order.access.hosts, lambda host: _report(HostRefused(run=run, host=host)), state.reached)
     model = state.model = Inference(
         order.access,
         state.budget,

@@ -45,7 +45,7 @@ def work_services(context: Context, memory: Mapping[type, OnCommand], archive: T
     moves = Moves(context, direct, parts, lending, borrowing)
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
-    lender = parts.keys, parts.conversations, parts.destinations, runs, lending
+    lender = parts.history, parts.keys, parts.conversations, parts.destinations, runs, lending
     return [files, ledger, *lender, borrowing, *borrower, moves, arrivals, draining]
 
 

@@ -50,17 +50,18 @@ class Metering:
         self._meters[run.name] = _Meter(run, quota)
         return quota
 
-    def book(self, report: RunUsage, now: Instant, out: Outbox) -> None:
-        """Write down what a run has spent since its last report."""
+    def book(self, report: RunUsage, now: Instant, out: Outbox) -> Run | None:
+        """Write down what a run has spent since its last report. Return the run, if it still counts."""
         meter = self._meters.get(report.run)
         if meter is None:
-            return
+            return None
         run, quota = meter.run, meter.quota
         more = report.usage - run.spent
         run.spent += more
         limits = Limits() if quota is None else quota.limits
         self._ledger.lent(run.borrower, meter.pool.type, more, limits, now, out)
         self.share(now, out)
+        return run
 
     def close(self, name: str, now: Instant, out: Outbox) -> None:
         """Stop counting."""

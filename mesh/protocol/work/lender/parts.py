@@ -9,6 +9,7 @@ from mesh.protocol.work.lender.availability import Availability
 from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.lender.destinations import Destinations
 from mesh.protocol.work.lender.entitlement import Entitlement
+from mesh.protocol.work.lender.history import History
 from mesh.protocol.work.lender.keys import Keys
 from mesh.protocol.work.lender.metering import Metering
 from mesh.protocol.work.lender.offers import OwnOffers
@@ -25,6 +26,7 @@ class Parts:
         self.entitlement = Entitlement(context, self.roster)
         self.availability = Availability(context, ledger)
         self.offers = OwnOffers(context, direct, self.roster, self.entitlement, self.availability)
+        self.history = History(context, self.roster)
         self.metering = Metering(context, ledger, self.availability)
         self.keys = Keys(context)
         self.conversations = Conversations(context, direct, self.roster, files)

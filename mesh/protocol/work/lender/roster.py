@@ -118,6 +118,7 @@ class Run:
     note: str = ""
     row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs
     admitted: Instant = 0
+    entry: int = 0  # its number in the lender's history; 0: it has none
 
     @property
     def borrower(self) -> PeerId:

@@ -27,15 +27,17 @@ from mesh.protocol.agent_io import (
     RunUsage,
     StopRun,
 )
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.sendable import Unsendable, sendable
-from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at_once
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
+from mesh.protocol.work.lender.history import LentStop
 from mesh.protocol.work.lender.output import LiveOutput
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.questions import Questions
@@ -61,6 +63,7 @@ from wire.types import MessageType
 TROUBLE_PAUSE_S = 15  # unless the model's server names a time
 MAX_RETRY_AFTER_S = 24 * 3600
 RECENT = 200  # runs that `agents` lists
+MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
 LEASE_ENDED = "the lease for this task has ended"
 
 
@@ -79,6 +82,7 @@ class Runs(Service):
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
+        self._stopped: dict[tuple[PeerId, str], str] = {}  # the error, by borrower and task
         parts.files.keep_found(self.name, self._needed)
 
     # tables
@@ -94,6 +98,9 @@ class Runs(Service):
         }
         parties = {Sender.LEASE_BORROWER: self._has_lease, Sender.RUN_BORROWER: self._has_run}
         return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._turn_away}))
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {LentStop: at_once(self._stop)}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {
@@ -173,6 +180,7 @@ class Runs(Service):
             "outcome": None,
         }
         self._recent.append(run.row)
+        self._parts.history.began(run, now, out)
         if run.moved is not None:
             self._direct.send(run.borrower, MessageType.TASK_MOVED, run.moved, now, out)
         self.start(run, now, out)
@@ -231,6 +239,27 @@ class Runs(Service):
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "moved", now, out)
 
+    # what the lender says
+
+    def _stop(self, asked: LentStop, now: Instant, out: Outbox) -> Outcome:
+        runs = [run for run in self._roster.runs.values() if run.order.task.startswith(asked.task)]
+        runs = [run for run in runs if asked.swarm in (None, self._context.name_of_peer(run.borrower))]
+        if not runs:
+            return Failure(
+                kind=FailureKind.USAGE, message=f"no task {asked.task} works here now: see `zenmesh lent list`"
+            )
+        if len({(run.borrower, run.order.task) for run in runs}) > 1:
+            why = f"several tasks begin with {asked.task}: give more of the id, or its borrower with --swarm"
+            return Failure(kind=FailureKind.USAGE, message=why)
+        shown = self._parts.history.shown(runs[0], now)
+        error = "the lender stopped it" + (f": {asked.reason}" if asked.reason else "")
+        self._stopped[runs[0].borrower, runs[0].order.task] = error
+        if len(self._stopped) > MAX_STOPPED:
+            del self._stopped[next(iter(self._stopped))]
+        for run in runs:
+            self._on_cancel(run.borrower, TaskCancel(run.order.run), now, out)
+        return Success(result=shown)
+
     # what borrowers say
 
     def _has_lease(self, peer: PeerId, order: Any) -> bool:
@@ -276,6 +305,8 @@ class Runs(Service):
         """Check again what was checked for the lease: a borrower may hold one for hours."""
         peer, pool = loan.borrower, loan.agent.pool
         later = partial(TaskResult, order.run, None, lost=True, trouble=True)
+        if stopped := self._stopped.get((peer, order.task)):
+            return TaskResult(order.run, None, stopped)
         if not self._parts.entitlement.may_keep(loan):
             return later("this agent is no longer lent to you")
         absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if order.resumes else None
@@ -328,7 +359,8 @@ class Runs(Service):
         self._output.write(run, notice.lines, now, out)
 
     def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
-        self._parts.metering.book(notice, now, out)
+        if (counted := self._parts.metering.book(notice, now, out)) is not None:
+            self._parts.history.used(counted, notice, now, out)
         if (run := self._roster.runs.get(notice.run)) is not None:
             self._tell_progress(run, now, out)
 
@@ -351,13 +383,15 @@ class Runs(Service):
 
     def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
         """Keep the result until the borrower has it, and begin the next task that waits."""
+        if stopped := self._stopped.get((run.borrower, run.order.task)):
+            ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
         loan, result = run.loan, _fitting(self._result(run, ended, now))
-        outcome = "lost" if result.lost else "failed" if result.error else "done"
+        outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
         if self._parts.conversations.turn_ended(run, None if result.lost else ended.state, now, out):
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
-        self._over(run, outcome, now, out)
+        self._over(run, outcome, now, out, result.error)
         loan.room = result.room
         if result.lost or result.others_wait:
             self._backlogs.give_back(loan, now, out)
@@ -404,9 +438,10 @@ class Runs(Service):
             or not parts.entitlement.may_keep(loan)
         )
 
-    def _over(self, run: Run, outcome: str, now: Instant, out: Outbox) -> None:
+    def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:
         """Release all that a run holds, however it left this node."""
         run.row.update(ended_ms=self._context.wall_ms(now), outcome=outcome)
+        self._parts.history.ended(run, outcome, error, now, out)
         self._context.timers.cancel(("on its way", run.name))
         self._output.close(run, now, out)
         self._questions.close(run)

@@ -1,0 +1,213 @@
+"""The lender's record of what ran on her key: who, what, when, which models and hosts, and at what cost.
+
+Only runs with a gateway are recorded. Other agents spend nothing, and may run thousands of tasks a second. An entry
+is written whenever it changes, so a crash loses no cost that the ledger has.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import RunUsage
+from mesh.protocol.commands import ServiceOperation, Success, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.effects import RecordKind, Reply
+from mesh.protocol.messages import Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.work.commands import Cursor, Key, Type
+from mesh.protocol.work.lender.roster import Roster, Run
+from mesh.protocol.work.messages import TaskOrder
+from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
+from wire import cbor
+from wire.time import Instant
+
+MAX_ENTRIES = 10_000  # of one borrower, so that none can push out the others
+MAX_NAMES = 32  # models of one entry, and hosts
+SUMMARY = 200  # characters of an input, and of an error
+
+
+@operation("lent/list")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LentList(ServiceOperation):
+    """The runs on this node's agents, the newest last: all that work now, and 90 days of those with a gateway."""
+
+    swarm: Type | None = None
+    type: Type | None = None
+    task: Key | None = None  # the beginning of its id
+    limit: Annotated[int, Meta(ge=1, le=1000)] = 50
+    before: Cursor | None = None
+
+
+@operation("lent/stop")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LentStop(ServiceOperation):
+    """Stop a task that works on this node's agents. It fails, and its borrower reads `reason`."""
+
+    task: Key  # the beginning of its id
+    reason: Annotated[str, Meta(max_length=SUMMARY)] = ""
+    swarm: Type | None = None  # its borrower, if two have the same id
+
+
+class Entry(Struct, frozen=True, array_like=True, kw_only=True):
+    """One run; the body of a LENT_RUN record."""
+
+    number: Natural
+    swarm: bytes
+    borrower: str  # the swarm's name at that time
+    task: str
+    type: str
+    agent: str
+    summary: str
+    started_ms: Natural
+    changed_ms: Natural
+    outcome: str = ""  # empty until it has ended
+    error: str = ""
+    usage: Usage = NO_USAGE
+    models: tuple[str, ...] = ()
+    hosts: tuple[str, ...] = ()
+
+
+class History(Service):
+    """The entries of 90 days."""
+
+    name = "lent"
+
+    def __init__(self, context: Context, roster: Roster) -> None:
+        self._context = context
+        self._roster = roster
+        self._entries: dict[int, Entry] = {}  # by number, ascending
+        self._of_swarm: defaultdict[bytes, dict[int, None]] = defaultdict(dict)
+        self._next = 1
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {LentList: self._list}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is not RecordKind.LENT_RUN:
+            return False
+        entry = cbor.decode_as(body, Entry)
+        if entry.number >= self._next or entry.number in self._entries:
+            self._keep(entry)
+        return True
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.LENT_RUN, cbor.encode_struct(entry)) for entry in self._entries.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._forget_old(now)
+
+    def began(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Open the entry of a run, if its pool has a gateway."""
+        if run.pool.model_api or run.pool.allow_hosts:
+            self._forget_old(now)
+            run.entry = self._next
+            self._write(self._entry_of(run, now), out)
+
+    def used(self, run: Run, report: RunUsage, now: Instant, out: Outbox) -> None:
+        """Note what a run has used. Its gateway forgets the names when a move fails, so they add up here."""
+        if (entry := self._entries.get(run.entry)) is not None:
+            models, hosts = _joined(entry.models, report.models), _joined(entry.hosts, report.hosts)
+            self._change(entry, now, out, usage=run.spent, models=models, hosts=hosts)
+
+    def ended(self, run: Run, outcome: str, error: str, now: Instant, out: Outbox) -> None:
+        """Note how a run left this node."""
+        if (entry := self._entries.get(run.entry)) is not None:
+            self._change(entry, now, out, outcome=outcome, error=error[:SUMMARY])
+
+    def shown(self, run: Run, now: Instant) -> dict[str, object]:
+        """A run that works now, as the API shows it."""
+        return _shown(self._entries.get(run.entry) or self._entry_of(run, now), running=True)
+
+    def _entry_of(self, run: Run, now: Instant) -> Entry:
+        return Entry(
+            number=run.entry,
+            swarm=self._context.swarm_of(run.borrower) or b"",
+            borrower=self._context.name_of_peer(run.borrower),
+            task=run.order.task,
+            type=run.pool.type,
+            agent=run.loan.agent.name,
+            summary=_summary(run.order),
+            started_ms=self._context.wall_ms(run.admitted),
+            changed_ms=self._context.wall_ms(now),
+        )
+
+    def _change(self, entry: Entry, now: Instant, out: Outbox, **fields: Any) -> None:
+        self._write(replace(entry, changed_ms=self._context.wall_ms(now), **fields), out)
+
+    def _write(self, entry: Entry, out: Outbox) -> None:
+        self._keep(entry)
+        out.persist(RecordKind.LENT_RUN, cbor.encode_struct(entry))
+
+    def _keep(self, entry: Entry) -> None:
+        self._entries[entry.number], self._next = entry, max(self._next, entry.number + 1)
+        numbers = self._of_swarm[entry.swarm]
+        numbers[entry.number] = None
+        if len(numbers) > MAX_ENTRIES:
+            self._forget(self._entries[next(iter(numbers))])
+
+    def _forget_old(self, now: Instant) -> None:
+        since_ms = self._context.wall_ms(now) - KEEP_DAYS * DAY_MS
+        while (oldest := next(iter(self._entries.values()), None)) and oldest.changed_ms < since_ms:
+            self._forget(oldest)
+
+    def _forget(self, entry: Entry) -> None:
+        del self._entries[entry.number], self._of_swarm[entry.swarm][entry.number]
+
+    def _list(self, request_id: int, asked: LentList, now: Instant, out: Outbox) -> None:
+        def fits(entry: Entry) -> bool:
+            named = asked.swarm in (None, entry.borrower) and asked.type in (None, entry.type)
+            return named and entry.task.startswith(asked.task or "")
+
+        self._forget_old(now)
+        runs, before = self._roster.runs.values(), self._next if asked.before is None else asked.before
+        working = {run.entry for run in runs}
+        ended = (one for one in reversed(self._entries.values()) if one.number < before and one.number not in working)
+        page = list(islice(filter(fits, ended), asked.limit + 1))
+        rows = [_shown(entry, running=False) for entry in reversed(page[: asked.limit])]
+        if asked.before is None:
+            rows += [self.shown(run, now) for run in runs if fits(self._entry_of(run, now))]
+        result = {"runs": rows, "next": page[-2].number if len(page) > asked.limit else None}
+        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+
+
+def _summary(order: TaskOrder) -> str:
+    """The beginning of the input; of a JSON string, its text."""
+    text = order.input[: 4 * SUMMARY].decode(errors="replace")
+    if not order.raw and order.input.startswith(b'"'):
+        with suppress(msgspec.MsgspecError, UnicodeDecodeError):
+            text = msgspec.json.decode(order.input, type=str)
+    return "" if text == "null" else text[:SUMMARY]
+
+
+def _joined(known: tuple[str, ...], more: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys((*known, *more)))[:MAX_NAMES]
+
+
+def _shown(entry: Entry, *, running: bool) -> dict[str, object]:
+    interrupted = not (running or entry.outcome)
+    return {
+        "task": entry.task,
+        "borrower": entry.borrower,
+        "type": entry.type,
+        "agent": entry.agent,
+        "summary": entry.summary,
+        "started_ms": entry.started_ms,
+        "ended_ms": None if running else entry.changed_ms,
+        "state": "running" if running else entry.outcome or "lost",
+        "error": "the node stopped" if interrupted else entry.error or None,
+        "models": list(entry.models),
+        "hosts": list(entry.hosts),
+        "usage": entry.usage.tokens_shown() if entry.usage.total else None,
+        "cost": entry.usage.cost_shown() if entry.usage.total else None,
+    }
