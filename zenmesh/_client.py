@@ -94,7 +94,7 @@ class Client:
         """
         if len(given(input=input, text=text, data=data)) > 1:
             raise UsageError("a task takes only one of input, text and data")
-        last_turn = None if continues is None else self.task(continues).info
+        last_turn = None if continues is None else self.task(continues).wait_for_checkpoint()
         if last_turn is not None and last_turn["state"] not in ENDED:
             raise UsageError(f"task {last_turn['id'][:8]} has not ended: wait for it before you continue it")
         fields = given(type=type, key=new_key() if key is None else key, continues=last_turn and last_turn["id"])

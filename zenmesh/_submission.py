@@ -42,6 +42,9 @@ class TaskOptions(TypedDict, total=False):
     deadline_s: float | None
     memory_prefix: str | None
     subtask_depth: int | None
+    setup: str | None
+    check: str | None
+    check_rounds: int | None
 
 
 def new_key() -> str:
@@ -63,14 +66,21 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         "retries",
         "memory_prefix",
         "subtask_depth",
+        "setup",
+        "check",
+        "check_rounds",
     )
-    return given(
-        **{name: options.get(name) for name in as_they_are},
-        swarm=swarms[0] if len(swarms) == 1 else None,
-        swarms=swarms if len(swarms) > 1 else None,
-        deadline_s=None if deadline_s is None else math.ceil(deadline_s),
-        want_files=options.get("want_files") or None,
-    ) | _file_fields(session, options, last_turn)
+    return (
+        _project_fields(session, options.get("repo"))
+        | given(
+            **{name: options.get(name) for name in as_they_are},
+            swarm=swarms[0] if len(swarms) == 1 else None,
+            swarms=swarms if len(swarms) > 1 else None,
+            deadline_s=None if deadline_s is None else math.ceil(deadline_s),
+            want_files=options.get("want_files") or None,
+        )
+        | _file_fields(session, options, last_turn)
+    )
 
 
 def json_fields(session: Session, value: object) -> dict[str, object]:
@@ -100,6 +110,15 @@ def text_bytes(text: str) -> bytes:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError as error:
         raise UsageError(f"the text holds half a character at position {error.start}") from None
+
+
+def _project_fields(session: Session, repo: StrPath | None) -> dict[str, object]:
+    """A later turn that names no repository keeps the commands that it had, whatever an agent made of the file."""
+    if not repo:
+        return {}
+    from zenmesh._project import project_fields
+
+    return project_fields(Path(repo).expanduser(), session.warn)
 
 
 def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
+CHECKPOINT_POLL_S = 0.1
 
 
 class Event(NamedTuple):
@@ -64,6 +66,13 @@ class Task:
             self._update(next(answers))
             if on_change:
                 on_change(self.info)
+        return self.info
+
+    def wait_for_checkpoint(self) -> TaskInfo:
+        """Wait while the coding agent of a cancelled task still saves its work. That takes a few seconds."""
+        while self.info.get("checkpoint_due"):
+            time.sleep(CHECKPOINT_POLL_S)
+            self.refresh()
         return self.info
 
     def events(
@@ -224,14 +233,15 @@ class Task:
         return Deadline(timeout, f"task {self.id[:8]} did not end")
 
     def _result_root(self) -> bytes:
-        info, short = self.refresh(), self.id[:8]
+        self.refresh()
+        info, short = self.wait_for_checkpoint(), self.id[:8]
         if info["files"] is not None:
             for line in self.logs().splitlines():
                 if line.endswith(": left out"):  # the lender could not send this file back
                     self._session.warn(f"at {info['swarm']}: {printable(line)}")
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
-            raise UsageError(f"task {short} is still {info['state'].lower()}: wait for it first")
+            raise UsageError(f"task {short} is still {info['state'].lower()}, and has saved no work yet: wait for it")
         if not info.get("want_files", True):
             raise UsageError(f"task {short} did not ask for files: submit it with --repo, or with --files")
         raise UsageError(f"task {short} ended, but it has no files: none came back, or they are older than 7 days")

@@ -52,6 +52,16 @@ class Attempt(TypedDict):
     cause: Annotated[str | None, _doc("why it ended")]
 
 
+class ProjectCheck(TypedDict):
+    """The project's check of a task, as its lender reports it."""
+
+    command: str
+    status: Literal["passed", "failed", "not_run"]
+    exit_status: int | None
+    output: Annotated[str, _doc("the end of what it printed")]
+    rounds: Annotated[int, _doc("how often it failed before, and went back to the agent")]
+
+
 class TaskInfo(TypedDict):
     """A task that this node submitted."""
 
@@ -89,6 +99,8 @@ class TaskInfo(TypedDict):
     output: NotRequired[Annotated[str | None, _doc("the end of what a failed task printed")]]
     not_before_ms: NotRequired[Annotated[int | None, _doc("the earliest time of the next attempt")]]
     warnings: NotRequired[list[str]]
+    check: NotRequired[Annotated[ProjectCheck | None, _doc("null: it has none")]]
+    checkpoint_due: NotRequired[Annotated[bool, _doc("it has ended, and its coding agent still saves its work")]]
 
 
 class TaskList(TypedDict):

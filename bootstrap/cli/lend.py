@@ -66,6 +66,9 @@ def lend(
     max_duration: Annotated[Text, _option("--max-duration DURATION", "The limit for a task. Default: 2h.")] = None,
     memory_mib: Annotated[Number, _option("--memory-mib N", "Of each agent. Default if closed: 4096.")] = None,
     disk_mib: Annotated[Number, _option("--disk-mib N", "Of each agent. Default if closed: 10240.")] = None,
+    keep_mib: Annotated[
+        Number, _option("--keep-mib N", "Disk for each borrower's workspaces. Default: 20480.")
+    ] = None,
     max_processes: Annotated[Number, _option("--max-processes N", "Of each agent. Default if closed: 512.")] = None,
     standby: Annotated[Number, _option("--standby N", "Spare processes that wait loaded (mode lines).")] = None,
     cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
@@ -124,6 +127,7 @@ def lend(
         "max_duration_s": max_duration and round(between("--max-duration", max_duration, "1s", "366d")),
         "memory_mib": memory_mib,
         "disk_mib": disk_mib,
+        "keep_mib": keep_mib,
         "max_processes": max_processes,
         "standby": standby,
         "cost": cost,

@@ -20,6 +20,7 @@ from zenmesh import OperationFailed, Task
 if TYPE_CHECKING:
     from zenmesh.files import Change
 
+_UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
 _COLOURS = {"diff ": "1", "+++ ": "1", "--- ": "1", "+": "32", "-": "31", "@@": "36"}
 
 
@@ -66,7 +67,8 @@ def apply(
         raise UsageError("--from needs --branch NAME")
     changes = apply_changes(found, repo)
     if changes and found.info["state"] != "DONE":
-        warn(f"task {found.id[:8]} failed, so its changes may be unfinished")
+        how = _UNFINISHED.get(found.info["state"], "has not ended")
+        warn(f"task {found.id[:8]} {how}, so its changes may be unfinished")
     hand_over({"id": found.id, "changes": changes}, as_json, show_changes)
 
 

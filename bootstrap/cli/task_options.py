@@ -38,6 +38,16 @@ IncludeOption = Annotated[
 HistoryOption = Annotated[
     bool, typer.Option("--history", help="Send the branch's commits too, with tags and the default branch.")
 ]
+SetupOption = Annotated[
+    str | None, typer.Option("--setup", metavar="COMMAND", help="Run this before the agent, such as 'npm ci'.")
+]
+CheckOption = Annotated[
+    str | None, typer.Option("--check", metavar="COMMAND", help="This must pass afterwards, such as 'npm test'.")
+]
+CheckRoundsOption = Annotated[
+    int | None,
+    typer.Option("--check-rounds", metavar="N", min=0, max=20, help="Give a failed check back N times. Default: 2."),
+]
 FilesOption = Annotated[bool, typer.Option("--files", help="Keep the agent's files for `task wait ID --out DIR`.")]
 ToOption = Annotated[
     list[str] | None, typer.Option("--to", metavar="SWARM", help="Run it only at this swarm. Repeatable.")
@@ -101,6 +111,9 @@ def _task_options(
     deadline: DeadlineOption = None,
     memory_prefix: MemoryOption = None,
     subtask_depth: DepthOption = None,
+    setup: SetupOption = None,
+    check: CheckOption = None,
+    check_rounds: CheckRoundsOption = None,
 ) -> TaskOptions:
     return {
         "repo": repo,
@@ -118,6 +131,9 @@ def _task_options(
         "deadline_s": deadline_of(deadline),
         "memory_prefix": memory_prefix,
         "subtask_depth": subtask_depth,
+        "setup": setup,
+        "check": check,
+        "check_rounds": check_rounds,
     }
 
 

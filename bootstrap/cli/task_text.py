@@ -14,6 +14,7 @@ from bootstrap.cli.console import facts, say, show_text, table
 from bootstrap.cli.usage import cost_text
 from zenmesh import Task
 
+CHECK_LINES = 20
 BRIEF = 60  # characters in a list
 
 
@@ -51,6 +52,9 @@ def show_failure(task: Result, with_output: bool) -> None:
     what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
     hint = f"; `zenmesh task logs {short}` shows what the agent wrote" if task["agent"] else ""
     warn(f"task {short} {what}{hint}")
+    if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
+        warn(f"its changes are kept, and not applied: see `zenmesh task diff {short}`")
+        warn(f"to go on from them: zenmesh task submit --continue {short} --text …")
 
 
 def show_submitted(task: Result) -> None:
@@ -79,6 +83,7 @@ def show_task(task: Result) -> None:
             "error": task["error"],
             "exit": task.get("exit_status") or None,
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
+            "check": _check(task.get("check")),
             "tokens": tokens(task),
             "cost": cost_text(task.get("cost")),
             "follows": task.get("continues"),
@@ -87,6 +92,15 @@ def show_task(task: Result) -> None:
             "attempts": [task["attempt"], *map(_attempt, task.get("attempts", ()))],
         }
     )
+
+
+def _check(check: Result | None) -> list[str] | None:
+    if check is None:
+        return None
+    status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
+    after = f", after {check['rounds']} failed" if check["rounds"] else ""
+    first = f"`{check['command']}` {status.get(check['status'], 'has not run')}{after}"
+    return [first, *check["output"].expandtabs().splitlines()[-CHECK_LINES:]]
 
 
 def tokens(task: Result) -> str | None:

@@ -217,6 +217,8 @@ def cancel(
     """Stop a task and its subtasks, wherever they run."""
     row = node_of(home, credentials).call("task/cancel", {"task": task})
     hand_over(row, as_json, lambda row: say(f"task {row['id'][:8]} is cancelled"))
+    if row.get("checkpoint_due") and not as_json:
+        warn(f"its work is kept. To go on from it: zenmesh task submit --continue {row['id'][:8]} --text …")
 
 
 def rm(
@@ -317,6 +319,8 @@ def _show_next_steps(task: Result, applied: object, branch: object) -> None:
             show_branch({"branch": branch})
     elif task.get("repo"):
         steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
+    if (task.get("check") or {}).get("status") == "passed":
+        steps.insert(0, "its check passed")
     if spent := task_text.tokens(task):
         cost = cost_text(task.get("cost"))
         steps.insert(0, f"tokens: {spent}, {cost}" if cost else f"tokens: {spent}")

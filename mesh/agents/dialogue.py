@@ -156,9 +156,10 @@ class Dialogue:
         order, view = run.order, self._place.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
-        more: dict[str, object] = {**paths, "notes": run.notes} if run.notes else {**paths}
+        for_adapter = {"notes": run.notes, "feedback": run.feedback} if self._place.pool.coding_agent else {}
+        more = {**paths, **for_adapter}
         self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, resume=run.resumed, **more)
-        run.notes = []
+        run.notes, run.feedback = [], ""
 
     async def cancel(self) -> None:
         """Ask it to end its task."""

@@ -98,6 +98,8 @@ class LinesAgent:
     async def live(self) -> None:
         """Keep a process alive until the place is retired."""
         backoff, place = Backoff(), self.place
+        if place.pool.coding_agent:
+            await Run.recover(place)
         await in_thread(place.workspace.reset)
         while self.run is not None or not place.retired:
             began, self._dialogue = trio.current_time(), None
@@ -299,6 +301,8 @@ class LinesAgent:
     async def _settle(self, run: Run, failure: str) -> None:
         """End the run, hand it to another node, or leave it for the next process."""
         await run.close()
+        if not failure:
+            await run.check()
         if failure:
             run.fail(failure, lost=True)
         elif run.order.checkpoint is not None and not run.has_files:

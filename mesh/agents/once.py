@@ -55,6 +55,7 @@ class OnceAgent:
                 place.log.begin()
                 if await self.run.open():
                     await self._work(self.run)
+                await self.run.check()
                 await self.run.finish()
                 self.run = None
                 await in_thread(place.workspace.reset)

@@ -1,11 +1,12 @@
 """Where package managers in a closed sandbox install, and which indexes they ask.
 
-All that a task installs or caches goes below two directories of its home, `KEPT`. They stay in the workspace of a
-conversation, and never travel with its history.
+All that a task installs or caches goes below two directories of its home, `KEPT`. It stays in the workspace of a
+conversation, and never travels with its history.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from string import Template
@@ -46,12 +47,30 @@ _PLACES = {
     "MAMBA_ROOT_PREFIX": "$share/conda",
 }
 _PROGRAMS = ("$local/bin", "$share/go/bin", "$share/gem/bin")
+_SHARED = {"uv", "pipx", "pnpm", "mise", "virtualenv", "man", "doc"} | {
+    place.split("/")[1] for place in _PLACES.values() if place.startswith("$share/")
+}
 
 INDEXES: Mapping[str, tuple[str, ...]] = {  # the variables that name an index of each kind
     "pypi": ("PIP_INDEX_URL", "UV_DEFAULT_INDEX"),
     "npm": ("npm_config_registry", "YARN_REGISTRY", "YARN_NPM_REGISTRY_SERVER", "COREPACK_NPM_REGISTRY"),
     "go": ("GOPROXY",),
 }
+
+
+def is_installed(path: bytes) -> bool:
+    """Return True for the outermost paths of a home that hold packages and caches.
+
+    Agents keep their sessions in `.local/share` and `.local/state` too, so only known names there count.
+    """
+    match os.fsdecode(path).split("/"):
+        case [".cache"]:
+            return True
+        case [".local", name]:
+            return name not in ("share", "state")
+        case [".local", "share", name]:
+            return name in _SHARED
+    return False
 
 
 def install_variables(home: Path) -> dict[str, str]:

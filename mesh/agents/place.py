@@ -5,6 +5,7 @@ agents/NAME.log
 agents/.private/agents/NAME/   the side of its workspace
 agents/.private/pools/         copies for `knows`, kept trees, the sides of standbys; each start empties it
 agents/.private/interrupted/   what tasks saved for their next attempt
+agents/.private/workspaces/    what stays between the turns of conversations, and the results of set-ups
 agents/.private/trash/
 """
 
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,15 +24,17 @@ from mesh.agents.calls import CallServer
 from mesh.agents.gateway.control import Gateway, uses_gateway
 from mesh.agents.interrupted import Interrupted
 from mesh.agents.kept_trees import KeptTrees
+from mesh.agents.kept_workspaces import KeptWorkspaces
 from mesh.agents.knows import update_copy
 from mesh.agents.log import AgentLog
 from mesh.agents.processes import READ_BYTES, Launcher, Process
 from mesh.agents.program import Setup, write_shared_files
+from mesh.agents.recovery import has_note
 from mesh.agents.sandbox import Sandbox
 from mesh.agents.threads import in_thread
 from mesh.agents.trash import Trash
 from mesh.agents.workspace import Keeps, Workspace
-from mesh.protocol.agent_io import Pool
+from mesh.protocol.agent_io import Pool, RunEnded
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
@@ -81,18 +84,26 @@ class Host:
         self.launcher = Launcher()
         self.trash = Trash(self.private / "trash")
         self.interrupted = Interrupted(self.private / "interrupted", self.trash)
+        self.workspaces = KeptWorkspaces(self.private / "workspaces", self.trash)
+        self.recovered: list[RunEnded] = []  # runs from before the start: the node may not have listened yet
 
     def workspace(self, name: str, keeps: Keeps) -> Workspace:
         """The directories of the agent `name`."""
         side = self.private / "agents" / name
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
-    def clean_up(self) -> None:
-        """Remove what tasks left when the node last ended, also in pools that it has no more. This blocks."""
+    def clean_up(self, recovering: Container[str] = ()) -> None:
+        """Remove what tasks left when the node last ended, also in pools that it has no more. This blocks.
+
+        The agents in `recovering` save the work of an interrupted run themselves.
+        """
+        self.workspaces.load()
         with suppress(OSError, ZenmeshError):
             self.trash.take(self.private / "pools")
             self.interrupted.expire()
         for side in self.private.glob("agents/*"):
+            if side.name in recovering and has_note(side):
+                continue
             with suppress(OSError, ZenmeshError):  # an agent that needs this place says what is wrong with it
                 workspace = self.workspace(side.name, Keeps.WORK)
                 workspace.keep_attempt(self.interrupted)

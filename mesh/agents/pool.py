@@ -140,10 +140,12 @@ class Agents:
         """Keep the agents until cancelled; then none of their processes is left."""
         try:
             if self._host.private.exists():
-                await in_thread(self._host.clean_up)
+                coding = [name for pool in self.pools if pool.coding_agent for name in pool.agents()]
+                await in_thread(self._host.clean_up, coding)
             async with trio.open_nursery() as self._nursery:
                 self._apply()
                 self._nursery.start_soon(self._empty_trash)
+                self._nursery.start_soon(self._host.workspaces.serve)
                 await self._watch_machine()
         finally:
             self._nursery = None
@@ -181,6 +183,7 @@ class Agents:
         if self._nursery is None:
             return
         self._covered = self._hidden_inodes()
+        self._host.workspaces.configure(self.pools)
         self._current = {pool.type: self._generation(pool, self._nursery) for pool in self.pools}
         self._wanted = {name: self._current[pool.type] for pool in self.pools for name in pool.agents()}
         for name, agent in self._agents.items():
@@ -310,6 +313,7 @@ class Agents:
         if full != self._full:
             self._full = full
             if full:
+                self._host.workspaces.clear()
                 mib = SPARE_DISK >> 20
                 LOGGER.error("agents take no work: less than %d MiB are free on the disk of %s", mib, directory)
             self._report_agents(ReportAgents())
@@ -329,6 +333,8 @@ class Agents:
     def _report_agents(self, order: ReportAgents) -> None:
         self._utc_offset_s = time.localtime().tm_gmtoff
         self._report(LocalTime(utc_offset_s=self._utc_offset_s))
+        while self._host.recovered:
+            self._report(self._host.recovered.pop())
         for agent in self._agents.values():
             if agent.ready:
                 self._report(agent.ready)
@@ -402,5 +408,5 @@ def _free_disk(directory: Path) -> int:
 def _without_terms(pool: Pool) -> Pool:
     """The pool without what only the node reads: a change of that restarts no process."""
     count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
-    pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0)
+    pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0, keep_mib=0)
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -1,14 +1,14 @@
 """One run, as all modes have it: its files, its gateway and socket, its limits, and the report of its end.
 
-if await run.open():                      # files, gateway, socket
+if await run.open():                      # files, gateway, socket, the project's set-up
     async with run.attended(process, …):  # time, disk, live output, calls
         …                                 # the mode sets run.outcome
+await run.check()                         # it may clear the outcome: then open it again
 await run.finish()                        # what goes back, then RunEnded
 """
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -16,24 +16,28 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
+from mesh.agents import recovery, steps
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
 from mesh.agents.gateway.refused import refusal
 from mesh.agents.git_steps import ONE_COMMIT, GitSteps
-from mesh.agents.kept_trees import Key
 from mesh.agents.live import LiveOutput
-from mesh.agents.place import MAX_ERROR, MAX_VALUE, SPARE_DISK, STOP_S, Place
-from mesh.agents.processes import Process
-from mesh.agents.program import TASK_SOCKET, keeps_process
+from mesh.agents.place import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, Place
+from mesh.agents.processes import Ended, Process
+from mesh.agents.program import TASK_SOCKET
+from mesh.agents.project import ProjectSteps, failure
+from mesh.agents.run_files import NEW_WORKSPACE, RunFiles
 from mesh.agents.threads import in_thread
-from mesh.protocol.agent_io import Mode, RunEnded, RunTask, RunUsage
+from mesh.protocol.agent_io import Check, Mode, RunEnded, RunSaved, RunTask, RunUsage
 from mesh.protocol.spending import NO_USAGE, Quota
 from wire.errors import ZenmeshError
-from wire.manifest import read_root
 from zenmesh import files
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # and so many times as long as the last one took
+SAVE_TRIES = 4
+MEND_IT = "Mend the cause, and do not weaken the check. Then answer the whole request again."
+SAVE_S = 15.0  # between two checkpoints in the middle of a turn, at least
 
 
 class Run:
@@ -50,6 +54,7 @@ class Run:
         self.working = False  # a process works on it
         self.deadline = trio.current_time() + order.duration_s
         self.notes: list[str] = []  # for a coding agent, before its prompt
+        self.feedback = ""  # for a coding agent, in place of its prompt
         self.live = LiveOutput(order.run, place.report)
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
@@ -59,7 +64,9 @@ class Run:
         self._git = GitSteps(place, self.note)
         self._limits = order.max_tokens, order.quota
         self._spent = NO_USAGE
-        self._tree: tuple[Key, int] | None = None  # the key and size of a repository that is kept afterwards
+        self._files = RunFiles(order, place)
+        self._project = ProjectSteps(order, place, self._files, self.live, self._step)
+        self._rounds = 0  # how often a failed check went back to the agent
         self._trouble: Trouble | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
 
@@ -70,9 +77,8 @@ class Run:
 
     @property
     def caps(self) -> files.Caps:
-        """How much is packed at most. A sparse file takes no room, but would take hours to read."""
-        most = self._place.pool.disk_mib << 20
-        return files.Caps(size=most) if most else files.Caps()
+        """How much is packed at most."""
+        return self._files.caps
 
     # what ends it
 
@@ -113,10 +119,23 @@ class Run:
 
     # its course
 
+    @staticmethod
+    async def recover(place: Place) -> None:
+        """Report the run that was here when the node ended, with its work. No process lives."""
+        noted = await in_thread(recovery.noted, place.workspace.side)
+        if isinstance(noted, recovery.Running):
+            run = Run(noted.order, place)
+            place.workspace.baseline, run._files.about, run.has_files = noted.baseline, noted.about, True
+            await in_thread(place.workspace.mend)
+            noted = await run._with_files(RunEnded(run=noted.order.run, error="its node ended", lost=True))
+        if noted is not None:
+            place.host.recovered.append(noted)
+            place.report(noted)
+
     async def restore(self, checkpoint: bytes, *, with_work: bool) -> None:
         """Fill the directories with what the agent left elsewhere. No process lives."""
         try:
-            await in_thread(self._check_room, checkpoint)
+            await in_thread(self._files.check_room, checkpoint)
             await in_thread(partial(self._place.workspace.restore, checkpoint, with_work=with_work))
             self.has_files = True
         except (ZenmeshError, OSError) as error:
@@ -128,9 +147,10 @@ class Run:
         try:
             if self.has_files:
                 await in_thread(place.workspace.load_baseline)
-            elif order.files is not None or order.state is not None:
-                await in_thread(self._check_room, order.files, order.state)
-                await self._receive()
+            else:
+                await self._files.receive()
+                if order.repo and order.files and not await self._git.restore(order.files, order.changes):
+                    self.notes += [] if self._files.goes_on else [ONE_COMMIT]
             self.resumed = self.has_files
             if self.attempt:
                 await self._begin_attempt()
@@ -140,6 +160,13 @@ class Run:
             if self.socket is not None:
                 self.socket.open(place.workspace.sockets / TASK_SOCKET)
             await self._open_gateway()
+            if not (self.resumed or self.outcome or self.reason):
+                await self._set_up()
+            elif order.checkpoint is not None and not self._files.about.setup:  # its result has moved here too
+                self._files.about.setup = await self._project.name_of_setup()
+            if order.saves:
+                running = recovery.Running(order, place.workspace.baseline, self._files.about)
+                await in_thread(recovery.note, place.workspace.side, running)
         except (ZenmeshError, OSError) as error:
             self.cannot_begin(error)
         if self.reason:
@@ -148,16 +175,25 @@ class Run:
 
     @asynccontextmanager
     async def attended(self, process: Process, ask_to_stop: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-        """Serve the run and enforce its limits while `process` works on it."""
+        """Serve the run and enforce its limits while its agent's `process` works on it."""
+        async with self._limited(process, ask_to_stop) as nursery:
+            if self.socket is not None:
+                nursery.start_soon(self.socket.serve)
+            if self.order.saves_meanwhile:
+                nursery.start_soon(self._save_meanwhile)
+            yield
+
+    @asynccontextmanager
+    async def _limited(
+        self, process: Process, ask_to_stop: Callable[[], Awaitable[None]]
+    ) -> AsyncIterator[trio.Nursery]:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._enforce, process, ask_to_stop)
             nursery.start_soon(self.live.send)
             if self._place.pool.disk_mib:
                 nursery.start_soon(self._watch_disk)
-            if self.socket is not None:
-                nursery.start_soon(self.socket.serve)
             self.working = True
-            yield
+            yield nursery
             self.working = False
             nursery.cancel_scope.cancel()
 
@@ -188,15 +224,12 @@ class Run:
             ended = replace(ended, value=None, error=self._unanswered)
         elif ended.value == b'""' and self._place.pool.mode is Mode.ACP:
             ended = replace(ended, value=None, error="the agent ended its turn without an answer")
-        if self.has_files and not ended.lost:
+        if self.has_files and (self.order.saves or not ended.lost):
             ended = await self._with_files(ended)
         if self.attempt and ended.value is None and (ended.lost or self.reason) and not self.aborted:
             await in_thread(self._place.workspace.keep_attempt, self._place.host.interrupted)
         elif self.attempt:
             self._place.workspace.end_attempt()
-        tree, self._tree = self._tree, None
-        if tree is not None and not ended.lost:
-            await self._place.shared.trees.keep(self._place.workspace, *tree)
         self._place.report(replace(ended, log=self._place.log.tail(), warning=refusal(self.refused)))
 
     def tell_agent(self, sentence: str) -> None:
@@ -209,18 +242,6 @@ class Run:
             self._place.log.note(sentence)
             self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
 
-    async def _receive(self) -> None:
-        order, place, sent = self.order, self._place, self.order.files
-        # A process that stays could hold a file open, and write to it after the check.
-        if sent is not None and order.repo and order.borrower and not keeps_process(place.pool):
-            key = order.borrower, read_root(await in_thread(place.host.chunks.get, sent)).origin
-            async with place.shared.trees.take(key) as used:
-                size = await in_thread(place.workspace.receive_to_keep, sent, used)
-            self._tree, sent = (key, size) if size else None, None
-        await in_thread(partial(place.workspace.receive, sent, order.state, repo=order.repo))
-        if order.repo and order.files and not await self._git.restore(order.files, None) and order.state is None:
-            self.tell_agent(ONE_COMMIT)
-
     async def _begin_attempt(self) -> None:
         place = self._place
         if not self.resumed and (kept := place.host.interrupted.find(self.attempt)):
@@ -228,26 +249,112 @@ class Run:
             self.resumed = True
         place.workspace.begin_attempt(self.attempt)
 
+    # what goes back
+
     async def _with_files(self, ended: RunEnded) -> RunEnded:
-        space = self._place.workspace
+        """Pack the agent's work, and keep its workspace."""
+        order, space, store = self.order, self._place.workspace, self._place.host.chunks
         left_out: list[str] = []
+        packed = False
         try:
             if ended.value is not None and len(ended.value) > MAX_VALUE:
-                root = await in_thread(files.pack_file, "output", ended.value, self._place.host.chunks)
+                root = await in_thread(files.pack_file, "output", ended.value, store)
                 ended = replace(ended, value=b"null", output_files=root)
-            if self.order.repo:
-                await self._git.collect()
-            if self.order.want_files:
-                made = space.task if self.returns_changes else space.out
-                ended = replace(ended, files=await in_thread(space.pack, made, left_out.append, self.caps))
-            if self.order.conversation and space.has_state:
-                ended = replace(ended, state=await in_thread(space.pack, space.state, left_out.append, self.caps))
+            if (order.want_files or order.saves) and self.returns_changes:
+                ended = replace(ended, files=await self._pack_changes(left_out.append))
+            elif order.want_files:
+                ended = replace(ended, files=await in_thread(space.pack, space.out, left_out.append, self.caps))
+            if (order.conversation or order.saves) and space.has_state:
+                state = await in_thread(self._files.pack_state, left_out.append)
+                size = 0 if state is None else await in_thread(files.size_of, state, store)
+                ended = replace(ended, state=state, state_size=size)
+            packed = True
         except (ZenmeshError, OSError) as error:
             left_out.append(why := f"its files cannot be sent: {space.without_paths(str(error))}"[:MAX_ERROR])
             ended = replace(ended, value=None, error=ended.error or why)
         self.note(left_out)
         self.live.flush()
+        if order.saves:
+            await in_thread(recovery.note, space.side, ended)
+        if packed and not self.aborted:
+            await self._files.keep(workspace=bool(order.conversation) or (order.saves and ended.value is None))
         return ended
+
+    async def _pack_changes(self, tell: Callable[[str], None]) -> bytes:
+        if self.order.repo:
+            await self._git.collect()
+        return await in_thread(self._files.pack_changes, tell)
+
+    async def _save_meanwhile(self) -> None:
+        """Report checkpoints while the agent works, for the case that this machine never comes back.
+
+        A history counts only if two copies in a row are equal. Then it is what a kill at one moment would leave.
+        """
+        took, last = 0.0, None
+        while True:
+            await trio.sleep(max(SAVE_S, MEASURE_SHARE * took))
+            began = trio.current_time()
+            with suppress(ZenmeshError, OSError):
+                states = [await in_thread(self._files.pack_state, LOGGER.debug) for _ in range(2)]
+                while states[-1] != states[-2] and len(states) < SAVE_TRIES:
+                    states.append(await in_thread(self._files.pack_state, LOGGER.debug))
+                if (state := states[-1]) is not None and state == states[-2]:
+                    saved = RunSaved(run=self.order.run, files=await self._pack_changes(LOGGER.debug), state=state)
+                    if saved != last:
+                        self._place.report(last := saved)
+            took = trio.current_time() - began
+
+    # the project's commands
+
+    async def _set_up(self) -> None:
+        """A set-up that fails ends a new task. Later the agent may have broken it, and may mend it."""
+        commands, was_warm = self._project.commands, self._files.is_warm
+        if self._files.goes_on and self.order.repo and not was_warm:
+            self.tell_agent(NEW_WORKSPACE)
+        failed = await self._project.set_up()
+        self.note(self._project.told)
+        if failed is not None and not (self._files.goes_on and self._place.pool.mode is Mode.ACP):
+            self.fail(f"its set-up `{commands.setup}` failed with exit status {failed.exit_status}{_last(failed)}")
+        elif failed is not None:
+            self.note([f"the set-up failed with exit status {failed.exit_status}, and the agent is told so"])
+            self.tell_agent(failure("set-up", commands.setup, failed))
+        elif commands.setup and not was_warm:
+            self.tell_agent(f"The project's set-up has run: `{commands.setup}`.")
+        if commands.check and not self._files.goes_on:
+            self.tell_agent(f"After your answer, the project's check runs, and must pass: `{commands.check}`.")
+
+    async def check(self) -> None:
+        """Run the project's check on an answer. If it fails and goes back to the agent, the outcome is cleared."""
+        commands, ended = self._project.commands, self.outcome
+        if not commands.check or ended is None or ended.value is None:
+            return
+        await self.close()
+        if self._trouble or self._unanswered or (ended.value == b'""' and self._place.pool.mode is Mode.ACP):
+            return
+        self.outcome, check = None, None
+        try:
+            await self._open_gateway()  # for the allowed hosts
+            if not (self.outcome or self.reason):
+                check = replace(await self._project.check(), rounds=self._rounds)
+        except OSError as error:
+            self.fail(f"its check cannot begin: {self._place.workspace.without_paths(str(error))}", lost=True)
+        await self.close()
+        self._unanswered = ""  # no model has to answer a check
+        if check is None or self.reason:
+            self.fail(self.reason)
+        elif not check.exit_status:
+            self.outcome = replace(ended, check=check)
+        elif self._place.pool.mode is Mode.ACP and self._rounds < commands.check_rounds:
+            self._rounds += 1
+            self.note([f"the check failed, and goes back to the agent ({self._rounds} of {commands.check_rounds})"])
+            self.feedback = f"{failure('check', commands.check, check)}\n\n{MEND_IT}"
+        else:
+            why = f"its check `{commands.check}` failed with exit status {check.exit_status}"
+            self.outcome = replace(ended, check=check, error=why)
+
+    async def _step(self, command: tuple[str, ...], show: steps.Show) -> Ended:
+        async with steps.started(self._place, command) as process, self._limited(process, process.terminate):
+            return await steps.follow(process, show)
 
     # the gateway
 
@@ -294,15 +401,6 @@ class Run:
             await changes.within(STOP_S, lambda: self.aborted)
         process.kill()
 
-    def _check_room(self, *roots: bytes | None) -> None:
-        """Refuse files that do not fit, before the first is written."""
-        place = self._place
-        size = sum(files.size_of(root, place.host.chunks) for root in roots if root is not None)
-        if 0 < place.pool.disk_mib << 20 < size:
-            raise files.DirectoryError(f"its files need more than {place.pool.disk_mib} MiB of disk")
-        if size > shutil.disk_usage(place.workspace.side).free - SPARE_DISK:
-            raise files.DirectoryError(f"the disk of its machine has no room for {size >> 20} MiB")
-
     async def _watch_disk(self) -> None:
         took = 0.0
         while not self.aborted:
@@ -318,3 +416,8 @@ class Run:
             if most and await in_thread(self._place.workspace.disk_usage) > most << 20:
                 return f"it used more than {most} MiB of disk"
         return ""
+
+
+def _last(outcome: Check) -> str:
+    """The last line that a command printed, for the end of a sentence."""
+    return "".join(f": {line.strip()[:300]}" for line in outcome.output.strip().splitlines()[-1:])

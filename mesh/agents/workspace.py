@@ -7,6 +7,8 @@
     side/scratch-…/  for one process: its /tmp and /dev/shm in a closed sandbox, and the sockets that it may use
     side/attempt     names the running task, if its next attempt should get `state` and `out` (`interrupted.py`)
     side/inventory   what was written to `task`, if that is kept afterwards (`kept_trees.py`)
+    side/kept/       the workspace of a conversation, on its way in or out (`kept_workspaces.py`)
+    side/running     what is needed to save the run after a crash (`recovery.py`)
     side/host/       the agent's own `work`, while an agent that moved here uses that place
 
 All below `top`, `tmp` and `shm` is hostile input, and so is a checkpoint. While a process lives, only `zenmesh.files`
@@ -18,16 +20,22 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from mesh.agents import trees
 from mesh.agents.interrupted import Interrupted, move_contents
+from mesh.agents.recovery import RUNNING
 from mesh.agents.trash import Trash
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
+from zenmesh.files.disk import opened, parent_of, stamp, write_pieces
+from zenmesh.files.ignoring import rule_for
+from zenmesh.files.moving import move_into
 
 Tell = Callable[[str], None]  # gets a sentence about each file that was left out
 
@@ -51,6 +59,7 @@ class Workspace:
         self.work, self.task, self.out, self.state = (top / name for name in ("work", "task", "out", "state"))
         self._use(side / "scratch")
         self.inventory = side / "inventory"
+        self.kept = side / "kept"
         self.has_guest = False  # `work` came with a run that moved here
         self._of_task = (self.task, self.out, self.state)
         self._host = side / "host"
@@ -58,7 +67,7 @@ class Workspace:
         self._arriving = side / "arriving"
         self._attempt = side / "attempt"  # a link, because one system call writes it
         self._baseline_file = side / "baseline"
-        self._baseline = files.Baseline()  # what the borrower sent
+        self.baseline = files.Baseline()  # what the borrower sent
         discarded = {Keeps.WORK: self._of_task, Keeps.TOP: (self.work, *self._of_task), Keeps.NOTHING: (top,)}
         self._discarded = discarded[keeps]
         self._store = store
@@ -80,9 +89,10 @@ class Workspace:
         if self._host.exists():
             self._trash.take(self.work)
             self._host.rename(self.work)
-        for path in (self._attempt, *self._discarded, self._arriving, self._baseline_file, self.inventory):
+        notes = self.side / RUNNING, self._attempt, self._baseline_file, self.inventory
+        for path in (*notes, *self._discarded, self._arriving, self.kept):
             self._trash.take(path)
-        self._baseline, self.has_guest = files.Baseline(), False
+        self.baseline, self.has_guest = files.Baseline(), False
         self.mend()
 
     def mend(self) -> None:
@@ -134,14 +144,14 @@ class Workspace:
     def save_baseline(self) -> None:
         """Write down which files are still as the borrower sent them, for the process that resumes."""
         if not self._baseline_file.exists():  # else no process has had them since
-            self._baseline_file.write_bytes(self._baseline.dump(self.task))
+            self._baseline_file.write_bytes(self.baseline.dump(self.task))
 
     # at any time
 
     def load_baseline(self) -> None:
         """Read what `save_baseline` wrote, here or on another node."""
         if self._baseline_file.exists():
-            self._baseline = files.Baseline.load(self._baseline_file.read_bytes(), self.task)
+            self.baseline = files.Baseline.load(self._baseline_file.read_bytes(), self.task)
             self._baseline_file.unlink()
 
     def begin_attempt(self, attempt: str) -> None:
@@ -187,7 +197,7 @@ class Workspace:
 
     def clear(self) -> None:
         """Remove what is left of a task under a process that stays. If it is not clean then, it needs `reset`."""
-        self._baseline = files.Baseline()
+        self.baseline = files.Baseline()
         with suppress(OSError, files.DirectoryError):
             for directory in self._of_task:
                 with suppress(FileExistsError):
@@ -197,17 +207,45 @@ class Workspace:
     def receive(self, sent: bytes | None, state: bytes | None, *, repo: bool) -> None:
         """Fill `task` with what the borrower sent, and `state` with what the last turn left."""
         if sent is not None and repo:
-            self._baseline, _ = trees.write(sent, self._store, self.task)
+            self.baseline, _ = trees.write(sent, self._store, self.task)
         elif sent is not None:
-            self._baseline = files.receive(sent, self._store, self.task)
+            self.baseline = files.receive(sent, self._store, self.task)
         if state is not None:
             self._trash.take_contents(self.state)  # it is the HOME of a process that has loaded
             files.restore(state, self._store, self.state)
 
     def receive_to_keep(self, sent: bytes, used: Path | None) -> int | None:
         """Fill `task` with a repository, and write `inventory`. Return its size, or None if it cannot be kept."""
-        self._baseline, size = trees.write(sent, self._store, self.task, used, self.inventory)
+        self.baseline, size = trees.write(sent, self._store, self.task, used, self.inventory)
         return size
+
+    def touch(self, paths: Iterable[bytes]) -> None:
+        """Give files that were just sent the present time, without making them changes."""
+        for path in paths:
+            os.utime(file := self.task / os.fsdecode(path), follow_symlinks=False)
+            self.baseline.stamps[path] = stamp(file.lstat())
+
+    def apply(self, changes: bytes) -> None:
+        """Make the changes of an earlier attempt in `task`. They count as changes of this one too."""
+        self._trash.take(self._arriving)
+        files.restore(changes, self._store, self._arriving)
+        for path in files.deleted(changes, self._store):
+            if os.fsencode(path) in self.baseline.stamps:  # so it was sent, and no link leads to it
+                self._trash.take(self.task / path)
+        move_into(self._arriving, self.task, replace=True)
+        self._trash.take(self._arriving)
+
+    def ignore(self, paths: list[bytes]) -> None:
+        """Have these paths of a repository count as ignored, for the node and for the agent's git."""
+        checkout = self.baseline.checkout
+        if checkout is None or not paths:
+            return
+        top, *lower = checkout.ignores or (b"",)
+        top += b"".join(rule_for(checkout.prefix + path) for path in paths)
+        self.baseline.checkout = replace(checkout, ignores=(top, *lower))
+        with suppress(OSError), opened(self.task) as task, parent_of(task, b".git/info/exclude") as (info, name):
+            with opened(name, info, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK) as handle:
+                write_pieces(handle, map(rule_for, paths))
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
         """Return the root and size of all that the run needs to go on elsewhere."""
@@ -218,7 +256,7 @@ class Workspace:
     def pack(self, directory: Path, tell: Tell, caps: files.Caps) -> bytes:
         """Return the root of `out` or `state`, or of the changes in `task`."""
         if directory == self.task:
-            return files.pack_changes(directory, self._store, self._baseline, tell, caps)
+            return files.pack_changes(directory, self._store, self.baseline, tell, caps)
         return files.snapshot(directory, self._store, tell, caps)
 
     def disk_usage(self) -> int:

@@ -12,14 +12,25 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Annotated
 
 import msgspec
+from msgspec import Meta
 
 from mesh.protocol.spending import Quota, Usage
 
 WAITS = "it waits for"  # begins the reason of an `AgentGone` that is no failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
 USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
+KEEP_MIB = 20 * 1024  # that each borrower may leave in a pool between its tasks
+HISTORY_SHARE = 4  # histories take one part in so many of that, and workspaces the rest
+_SHELLS = ("sh", "bash", "dash", "zsh")
+MAX_CHECK_OUTPUT = 8000  # characters: the end of what a check has printed
+MAX_CHECK_ROUNDS = 20
+
+Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]
+Patterns = Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(max_length=64)]
+Rounds = Annotated[int, Meta(ge=0, le=MAX_CHECK_ROUNDS)]
 
 
 class Mode(StrEnum):
@@ -81,15 +92,44 @@ class Pool:
     unpriced_quota: int = 0  # beside `usd_per_day`, for models without a price; 0: these are refused
     prices: tuple[str, ...] = ()  # "MODEL=INPUT,OUTPUT", in dollars for a million tokens
     premium_tiers: bool = False  # a request may choose a faster and dearer tier
+    keep_mib: int = KEEP_MIB  # for the workspaces and histories of each borrower
 
     @property
     def confined(self) -> bool:
         """Whether it belongs into the closed sandbox."""
         return self.closed or self.runs_code or self.mode is Mode.ACP
 
+    @property
+    def coding_agent(self) -> str:
+        """Names the program that can read the histories of this pool. Empty if it has no coding agent."""
+        return (self.preset or "acp") if self.mode is Mode.ACP else ""
+
+    @property
+    def runs_commands(self) -> bool:
+        """True if borrowers can run any command here anyway, so that a project's commands give them nothing new."""
+        shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
+        return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
+
     def agents(self) -> tuple[str, ...]:
         """The names of its agents."""
         return tuple(f"{self.type}-{number}" for number in range(1, self.count + 1))
+
+
+class Project(msgspec.Struct, frozen=True, array_like=True):
+    """Commands for the shell in the lender's sandbox. An empty one does not run."""
+
+    setup: Command = ""  # before the agent
+    setup_files: Patterns = ()  # its result is reused while these files stay the same. Empty: the usual lock files
+    check: Command = ""  # after the agent's answer
+    check_rounds: Rounds = 2  # how often a failed check goes back to a coding agent
+
+
+class Check(msgspec.Struct, frozen=True, array_like=True):
+    """The last run of a project's check."""
+
+    exit_status: Annotated[int, Meta(ge=-255, le=255)]
+    output: Annotated[str, Meta(max_length=MAX_CHECK_OUTPUT)]
+    rounds: Rounds = 0  # how often it failed before, and went back to the agent
 
 
 # orders: from the node to the runtime
@@ -124,6 +164,10 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     calls: bool = False  # it gets a task socket
     max_micro_usd: int | None = None  # that it may spend here
     quota: Quota | None = None  # of its borrower, if its pool has a model
+    saves: bool = False  # `RunEnded` has its changes and its state, whatever ends it; also after a restart
+    saves_meanwhile: bool = False  # it reports `RunSaved` now and then
+    changes: bytes | None = None  # root of what an earlier attempt changed in `files`
+    project: Project | None = None
 
 
 class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -244,6 +288,14 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
     lines: tuple[tuple[str, str], ...]
 
 
+class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
+    """The work of a run so far, while it goes on: the roots of its changes and of its state."""
+
+    run: str
+    files: bytes
+    state: bytes
+
+
 class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
     """All that it has used since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
 
@@ -312,3 +364,5 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     out_of_tokens: bool = False  # a limit of its spending ended it; the node knows whose limit that was
     state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there
     warning: str = ""  # for the borrower
+    state_size: int = 0  # bytes
+    check: Check | None = None

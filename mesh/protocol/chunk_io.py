@@ -24,6 +24,7 @@ class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
     root: bytes
     names: tuple[bytes, ...] = ()
     error: str = ""
+    size: int = 0  # bytes of its files, once it is whole
 
 
 class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):

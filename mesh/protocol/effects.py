@@ -43,6 +43,7 @@ class RecordKind(IntEnum):
     DRAIN = 20
     KEYS = 21
     LENT_RUN = 22
+    TURN = 23
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

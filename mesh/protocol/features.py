@@ -27,6 +27,8 @@ class Feature(StrEnum):
     EVENTS = "events"  # takes typed events in TASK_OUTPUT, not only lines
     DOLLARS = "dollars"  # prices requests, and limits what a task costs
     HISTORY = "history"  # gives an agent the git history that travels with a repository
+    CHECKPOINTS = "checkpoints"  # a coding agent goes on from a checkpoint that its borrower holds
+    PROJECT_COMMANDS = "project-commands"  # runs a project's set-up and check
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

@@ -26,6 +26,7 @@ from mesh.protocol.chunk_io import (
 from mesh.runtime.loop import Worker
 from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, chunks_of_all, missing
 from wire.errors import DecodeError, StoreError
+from wire.manifest import read_root
 
 THREADS = 3
 IDLE_S = 3600.0  # what nobody keeps is dropped once it was not used for so long
@@ -84,9 +85,12 @@ class ChunkWorker:
     def _find_missing(self, root: bytes, limit: int) -> MissingFound:
         try:
             names = tuple(missing(root, self._store, limit=limit))
-            if not names:
-                self._store.settle()
-            return MissingFound(root=root, names=names)
+            if names:
+                return MissingFound(root=root, names=names)
+            self._store.settle()
+            return MissingFound(root=root, size=read_root(self._store.get(root)).size)
+        except MissingChunk as error:
+            return MissingFound(root=root, names=(error.name,))
         except DecodeError as error:
             return MissingFound(root=root, error=f"it is no directory that can be taken: {error}")
         except StoreError as error:

@@ -40,7 +40,7 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from mesh.protocol import messages, spending
+from mesh.protocol import agent_io, messages, spending
 from mesh.protocol.work import messages as work_messages
 from mesh.protocol.work import permits
 from mesh.protocol.work.migration import messages as migration_messages
@@ -79,7 +79,7 @@ STRUCTS: dict[str, type[msgspec.Struct]] = {
     for module in _SPOKEN
     for struct in vars(module).values()
     if isinstance(struct, type) and issubclass(struct, msgspec.Struct) and struct.__module__ == module.__name__
-} | {"Usage": spending.Usage}
+} | {"Usage": spending.Usage, "Project": agent_io.Project, "Check": agent_io.Check}
 
 _BLOCK = re.compile(r"^<!-- (table) (\S+) -->\n(.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)
 _FENCE = re.compile(r"^```layout\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -86,6 +86,11 @@ class Ignores:
             raise DirectoryError("there are too many new files and .gitignore rules to compare them")
 
 
+def rule_for(path: bytes) -> bytes:
+    """Return the line of a `.gitignore` that matches this path, and hardly any other."""
+    return b"/" + re.sub(rb"[\r\n]", b"?", re.sub(rb"[][*?\\ ]", rb"\\\g<0>", path)) + b"\n"
+
+
 def _parse(text: bytes) -> Iterator[_Rule]:
     for raw in text.removeprefix(BOM_UTF8).splitlines():
         line = raw.decode("latin-1").rstrip(" ")

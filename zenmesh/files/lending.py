@@ -135,6 +135,14 @@ def pack_changes(
         return packer.finish(git=commits)
 
 
+def paths_in(
+    directory: Path, baseline: Baseline, ignored: Callable[[bytes], object] = lambda path: None
+) -> dict[bytes, bool]:
+    """Return all paths that may come back, each with False if it is a directory. Raises DirectoryError."""
+    with explained("the task's directory"), opened(directory) as top:
+        return {found.path: not found.is_directory for found in _candidates(top, baseline, set(), ignored)}
+
+
 def _candidates(
     top: int, baseline: Baseline, forced: set[bytes], ignored: Callable[[bytes], object]
 ) -> Iterator[Found]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -99,15 +99,22 @@ def entry_of(path: bytes, kind: Kind, status: os.stat_result, size: int = 0) -> 
     return Entry(path, kind, size, 0, b"", status.st_mode & 0o777, min(max(status.st_mtime_ns, 0), _LATEST))
 
 
-def snapshot(source: Path | Mapping[str, Path], store: Chunks, tell: Tell, caps: Caps | None = None) -> bytes:
+def snapshot(
+    source: Path | Mapping[str, Path],
+    store: Chunks,
+    tell: Tell,
+    caps: Caps | None = None,
+    without: Callable[[bytes], bool] = lambda path: False,
+) -> bytes:
     """Store a directory with its modes, times and links as they are, and return the root. Raises DirectoryError.
 
     A mapping gives a directory with these names in it: files or directories. Those that do not exist are left out.
+    `without` chooses paths of a single directory to leave out.
     """
     packer = Packer(store, caps)
     with Report(tell) as report, explained(source if isinstance(source, Path) else "the agent's files"):
         if isinstance(source, Path):
-            _read_all(source, Reader(source, packer, report))
+            _read_all(source, Reader(source, packer, report), without=without)
         else:
             for name, path in sorted(source.items()):
                 if os.path.lexists(path):
@@ -136,7 +143,11 @@ def _read_as(name: bytes, path: Path, reader: Reader) -> None:
         _read_all(path, reader, name + b"/")
 
 
-def _read_all(directory: Path, reader: Reader, prefix: bytes = b"") -> None:
+def _read_all(
+    directory: Path, reader: Reader, prefix: bytes = b"", without: Callable[[bytes], bool] = lambda path: False
+) -> None:
     with opened(directory) as top:
         for found in walk(top, prefix):
-            reader.read(found)
+            found.enter = not without(found.path)
+            if found.enter:
+                reader.read(found)

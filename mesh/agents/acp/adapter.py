@@ -75,8 +75,9 @@ async def _work(agent: Agent, order: dict[str, Any]) -> None:
     task = order["id"]
     transcript = Transcript(partial(_show, task), order["dir"])
     try:
-        prompt = "\n\n".join([*order.get("notes", ()), _prompt_of(order.get("input"))])
-        answer = await take_turn(agent, transcript, task=task, prompt=prompt, work=order["dir"], home=order["state"])
+        prompt = order.get("feedback") or _prompt_of(order.get("input"))
+        turn = partial(take_turn, notes=order.get("notes", ()), repeats=not order.get("feedback"))
+        answer = await turn(agent, transcript, task=task, prompt=prompt, work=order["dir"], home=order["state"])
     except Exception as error:  # a task without an answer would wait for its time limit
         _say("error", task=task, message=str(error) if isinstance(error, TurnFailed) else repr(error))
     else:

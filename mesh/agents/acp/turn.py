@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -68,6 +68,7 @@ class _Record(msgspec.Struct):
     session: str = ""
     turns: int = 0  # that have ended
     unfinished: str = ""  # the task of a turn that has not
+    last: str = ""  # the task of the last turn: an agent may end a turn that its node takes for lost
 
 
 @asynccontextmanager
@@ -128,8 +129,21 @@ async def _end_group(group: int) -> None:
             os.killpg(group, insisting)
 
 
-async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: str, work: str, home: str) -> str:
-    """Return the agent's answer. Raises TurnFailed. A turn that is cancelled can be taken again, anywhere."""
+async def take_turn(
+    agent: Agent,
+    transcript: Transcript,
+    *,
+    task: str,
+    prompt: str,
+    work: str,
+    home: str,
+    notes: Sequence[str] = (),
+    repeats: bool = True,
+) -> str:
+    """Return the agent's answer. Raises TurnFailed. A turn that is cancelled can be taken again, anywhere.
+
+    `notes` are the node's words to the agent. With `repeats`, the prompt is the same in all attempts at `task`.
+    """
     record = _load(home)
     async with started(agent, transcript, work, home) as connection:
         async with asyncio.timeout(START_S):
@@ -139,8 +153,8 @@ async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: 
             record.session = await _open_session(connection, can, record, work)
             if agent.mode:
                 await connection.set_session_mode(session_id=record.session, mode_id=agent.mode)
-        text = "\n\n".join([*_notes(agent, record, task), prompt])
-        record.unfinished = task
+        text = "\n\n".join([*notes, *_notes(agent, record, task if repeats else None), prompt])
+        record.unfinished = record.last = task
         _save(record, home)
         try:
             with naming_leftovers():
@@ -149,7 +163,7 @@ async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: 
             if can.close is not None:
                 with suppress(TimeoutError, ConnectionError, acp.RequestError):
                     await asyncio.wait_for(connection.close_session(session_id=record.session), EXIT_S)
-    _save(_Record(record.session, record.turns + 1), home)
+    _save(_Record(record.session, record.turns + 1, last=task), home)
     if reason != "end_turn":
         raise TurnFailed(_UNFINISHED.get(reason, reason))
     if transcript.failed:
@@ -157,13 +171,13 @@ async def take_turn(agent: Agent, transcript: Transcript, *, task: str, prompt: 
     return transcript.answer
 
 
-def _notes(agent: Agent, record: _Record, task: str) -> list[str]:
+def _notes(agent: Agent, record: _Record, task: str | None) -> list[str]:
     notes = []
     if agent.knows and not record.turns:
         notes.append(f"The project that you are asked about is in {agent.knows}. You can read it, but not change it.")
     if record.unfinished:
         notes.append(UNKNOWN_OUTCOME)
-    if record.unfinished == task:
+    if task in (record.unfinished, record.last):
         notes.append("Go on with this request, and keep the work that is already done:")
     return notes
 

@@ -51,6 +51,7 @@ from mesh.protocol.agent_io import (
     RunEnded,
     RunOutput,
     RunProgress,
+    RunSaved,
     RunTask,
     ThawRun,
 )
@@ -247,7 +248,7 @@ class RayAgent:
                 return report.agent == self.place.name
             case DependenciesChecked():
                 return report.check in self._checks
-            case RunProgress() | RunOutput() | EffectAsked() | EffectDone() | RunCopied() | RunEnded():
+            case RunProgress() | RunOutput() | EffectAsked() | EffectDone() | RunCopied() | RunEnded() | RunSaved():
                 return report.run in self._runs
         return False
 
@@ -277,6 +278,8 @@ class RayAgent:
                         report = RunCopied(run=report.run, error=NOT_COPIED, final=report.final)
                     if report.final and self._move is Move.FREEZING:
                         self._move = Move.NONE if report.error else Move.FROZEN
+                case RunSaved() if not await self._fetch(report.files, report.state):
+                    continue
                 case RunEnded():
                     if not await self._fetch(report.files, report.output_files, report.state):
                         report = RunEnded(run=report.run, error=NOT_COPIED, lost=True, log=report.log)

@@ -126,7 +126,7 @@ class Worker:
             agents.workers[type(order)](order)
 
     async def _fetch(self, order: RunTask) -> RunEnded | None:
-        sent = (order.checkpoint,) if order.checkpoint else (order.files, order.state)
+        sent = (order.checkpoint,) if order.checkpoint else (order.files, order.state, order.changes)
         self._roots = [root for root in (order.input_files, *sent) if root]
         try:
             with self._fetching[order.run] as scope:

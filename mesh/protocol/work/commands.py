@@ -9,6 +9,7 @@ from typing import Annotated
 from msgspec import Meta, Raw, Struct, field
 
 from consensus.governance.actions import Priority
+from mesh.protocol.agent_io import Command, Patterns, Rounds
 from mesh.protocol.commands import ServiceOperation, operation
 from mesh.protocol.work.messages import MAX_VALUE
 
@@ -62,6 +63,10 @@ class TaskOptions(ServiceOperation):
     subtask_depth: Annotated[int, Meta(ge=0, le=MAX_DEPTH)] = 0  # levels of subtasks that it may submit
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # what its model may cost
     history: bool = False  # `files` has the history of the repository
+    setup: Command | None = None  # None in a later turn: as before
+    setup_files: Patterns | None = None
+    check: Command | None = None
+    check_rounds: Rounds | None = None
 
 
 @operation("task/submit")

@@ -30,6 +30,10 @@ class Files(Protocol):
         """No longer."""
         ...
 
+    def size(self, root: bytes) -> int:
+        """The bytes of a directory's files, while `done` of its `fetch` runs. Else 0."""
+        ...
+
     def served(self, root: bytes, peer: PeerId) -> int:
         """Bytes of the directory that went to `peer` since it was offered."""
         ...

@@ -20,6 +20,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from mesh.protocol.agent_io import Check, Project
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from mesh.protocol.spending import NO_USAGE, MicroUsd, Tokens, Usage
@@ -63,6 +64,7 @@ class Offer(Struct, frozen=True, array_like=True):
     resumes_ms: Natural = 0  # when that ends, by the lender's wall clock
     hosts: Listing | None = None  # that its agents may reach; "*": all. None: an earlier version does not say
     tools: Listing = ()  # the names of the programs that its lender has added
+    coding_agent: Annotated[str, Meta(max_length=64)] = ""  # its preset, or "acp". Empty: another kind of agent
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
@@ -151,6 +153,19 @@ class LeaseRelease(Struct, frozen=True, array_like=True):
     lease: Bytes16
 
 
+class Checkpoint(Struct, frozen=True, array_like=True):
+    """The work of a coding agent so far. An attempt ends with one, and the next attempt or turn starts from it."""
+
+    coding_agent: Annotated[str, Meta(max_length=64)]  # as in `Offer`: no other can read the history
+    changes: Bytes32 | None = None  # root of all that differs from the task's `files`, with the commits
+    state: Bytes32 | None = None  # root of the history. None: there is none, or it stays at its lender
+    number: Natural = 0  # rises while a run stays at one lender
+
+    @property
+    def roots(self) -> list[bytes]:
+        return [root for root in (self.changes, self.state) if root is not None]
+
+
 class TaskOrder(Struct, frozen=True, array_like=True):
     """TASK: work on this. `run` names this attempt, `key` is the same for all attempts."""
 
@@ -174,12 +189,15 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     ahead: bool = False  # it waits for the runs that were sent on this lease before it
     max_micro_usd: MicroUsd | None = None  # for this run
     history: bool = False  # `files` has the history of the repository
+    takes_checkpoints: bool = False  # the borrower keeps the checkpoints of a coding agent
+    checkpoint: Checkpoint | None = None  # start from this. Its state replaces the one that the lender has
+    project: Project | None = None
 
     def may_wait(self) -> bool:
         """Return True if it is small and plain enough to be sent ahead."""
         extras = self.files or self.input_files or self.want_files or self.conversation or self.calls
         return (
-            not extras
+            not (extras or self.checkpoint or self.project)
             and self.max_tokens is None
             and self.max_micro_usd is None
             and len(self.input) <= MAX_AHEAD_INPUT
@@ -187,12 +205,15 @@ class TaskOrder(Struct, frozen=True, array_like=True):
 
     def needs(self) -> list[Feature]:
         """The features without which a lender would do something else than this order says."""
+        start = self.checkpoint or Checkpoint("")
         used = {
             Feature.BYTES: self.raw or self.input_files is not None,
             Feature.REPOSITORIES: self.repo,
             Feature.CONVERSATIONS: self.resumes,
             Feature.TOKENS: self.max_tokens is not None,
             Feature.CALLS: self.calls,
+            Feature.CHECKPOINTS: start.changes is not None or (start.state is not None and not self.resumes),
+            Feature.PROJECT_COMMANDS: self.project is not None,
             Feature.DOLLARS: self.max_micro_usd is not None,
             Feature.HISTORY: self.history,
         }
@@ -206,6 +227,7 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     permille: Annotated[int, Meta(ge=0, le=1000)]
     note: Sentence = ""
     usage: Usage = NO_USAGE  # of the whole run so far, at earlier lenders too
+    checkpoint: Checkpoint | None = None  # the latest
 
 
 class TaskResult(Struct, frozen=True, array_like=True):
@@ -228,6 +250,8 @@ class TaskResult(Struct, frozen=True, array_like=True):
     room: Annotated[int, Meta(ge=0, le=255)] = 0  # so many tasks may wait on this lease, beside the one that runs
     unstarted: bool = False  # with `lost`: it was sent ahead, and no agent has seen it
     warning: Sentence = ""  # of the lender's node, such as the hosts that it refused
+    checkpoint: Checkpoint | None = None  # also with `lost`
+    check: Check | None = None
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

@@ -127,6 +127,7 @@ class Transfers(Service):
         self._clients: dict[PeerId, _Client] = {}
         self._kept: dict[str, tuple[bytes, ...]] = {}
         self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
+        self._arrived = MissingFound(root=b"")  # the last directory that became whole
         self._storing = 0  # chunks that came and are not on disk yet
 
     # what other services ask of it
@@ -162,6 +163,10 @@ class Transfers(Service):
         if not client.offered[root]:
             del client.offered[root]
             client.served.pop(root, None)
+
+    def size(self, root: bytes) -> int:
+        """The bytes of a directory's files, while `done` of its `fetch` runs. Else 0."""
+        return self._arrived.size if self._arrived.root == root else 0
 
     def served(self, root: bytes, peer: PeerId) -> int:
         """Bytes of the directory that went to `peer` since it was offered."""
@@ -210,6 +215,7 @@ class Transfers(Service):
             return
         fetch.listing = False
         if found.error or not found.names:
+            self._arrived = found
             self._finish(fetch, found.error, now, out)
             return
         fetch.wanted.extend(found.names)

@@ -132,6 +132,8 @@ class Answers:
             "conversation": task.conversation or None,
             "continues": task.continues or None,
             "parent": task.parent or None,
+            "check": _check_row(task),
+            "checkpoint_due": self._tasks.awaits_checkpoint(task, now),
             "warnings": list(filter(None, (task.warning, warning))),
         }
 
@@ -152,6 +154,19 @@ def output_of(task: Task) -> bytes:
         return msgspec.json.decode(task.value, type=str).encode() + b"\n"
     except (msgspec.MsgspecError, UnicodeError):
         return task.value + b"\n"
+
+
+def _check_row(task: Task) -> Row | None:
+    if task.project is None or not task.project.check:
+        return None
+    check = task.check
+    return {
+        "command": task.project.check,
+        "status": "not_run" if check is None else "failed" if check.exit_status else "passed",
+        "exit_status": None if check is None else check.exit_status,
+        "output": "" if check is None else check.output,
+        "rounds": 0 if check is None else check.rounds,
+    }
 
 
 def _attempt_row(attempt: Attempt) -> Row:

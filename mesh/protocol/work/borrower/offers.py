@@ -46,6 +46,7 @@ class Want(NamedTuple):
     priority: int = 1
     conversation: str = ""
     keeper: str = ""  # the only lender that has this conversation
+    coding_agent: str = ""  # only this one can go on from the task's checkpoint
 
 
 @dataclass(slots=True)
@@ -137,7 +138,13 @@ class ReceivedOffers:
             self._is_named(want, peer)
             and (want.budget_milli is None or cost_milli <= want.budget_milli)
             and all(self._direct.knows(peer, feature) for feature in want.needs)
+            and (not want.coding_agent or want.coding_agent == self.coding_agent(peer, want.type))
         )
+
+    def coding_agent(self, peer: PeerId, type_: str) -> str:
+        """The coding agent that a lender offers under this type; empty if it is none, or the lender is too old."""
+        offer = self.of(peer, type_)
+        return "" if offer is None else offer.coding_agent
 
     def _is_named(self, want: Want, peer: PeerId) -> bool:
         context = self._context
@@ -214,6 +221,8 @@ class ReceivedOffers:
             return f"its conversation is at {self._names([PeerId(want.keeper)])}, which is not reachable"
         if away := self._away_with(want):
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
+        if want.coding_agent and self.matching(want._replace(coding_agent="")):
+            return f"its work so far is that of {want.coding_agent}, and no agent of type {want.type} in reach is one"
         if dear := self.matching(want._replace(budget_milli=None)):
             cheapest = min(offer.cost_milli for _, offer in dear) / 1000
             return f"the agents of type {want.type} cost more than its budget: from {cheapest:g} an hour"
@@ -233,7 +242,7 @@ class ReceivedOffers:
         return all(link and link.established and now - link.since >= OFFERS_WITHIN for link in links)
 
     def _too_old(self, want: Want) -> str:
-        old = [peer for peer, _ in self.matching(want._replace(needs=(), budget_milli=None))]
+        old = [peer for peer, _ in self.matching(want._replace(needs=(), budget_milli=None, coding_agent=""))]
         needs = ", ".join(want.needs)
         return f"this task needs a newer zenmesh at {self._names(old)} (features: {needs})" if old else ""
 

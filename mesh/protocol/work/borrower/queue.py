@@ -80,4 +80,5 @@ def want_of(task: Task, *, picky: bool = False) -> Want:
         priority=task.priority,
         conversation=task.conversation if task.keeper else "",
         keeper=task.keeper,
+        coding_agent="" if task.keeper or task.checkpoint is None else task.checkpoint.coding_agent,
     )

@@ -25,6 +25,7 @@ from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import MAX_TOKENS, Usage
 from mesh.protocol.task_events import Cost
+from mesh.protocol.work.borrower.checkpoints import Checkpoints
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
@@ -68,6 +69,7 @@ class Reports(Service):
         self._ledger = ledger
         self._store = store
         self._tasks = tasks
+        self._checkpoints = Checkpoints(files, store, tasks)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = guarded(
@@ -114,6 +116,8 @@ class Reports(Service):
             live = self._store.live(task)
             live.permille, live.note = progress.permille, progress.note
             self._tasks.changed(task, now, out)
+            if progress.checkpoint is not None:
+                self._checkpoints.of_running(peer, progress.run, progress.checkpoint, now, out)
         elif not stay.answered and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
         self._limit_tokens(task, now, out)
@@ -164,12 +168,16 @@ class Reports(Service):
             return
         task, stay = held
         self._book(task, stay, result.usage, now, out)
-        if task.ended or stay.answered:
+        if stay.answered:
             self._acknowledge(peer, result, now, out)
+        elif task.ended:
+            self._checkpoints.of_ended(peer, result, partial(self._acknowledge, peer, result), now, out)
         elif not (live := self._store.live(task)).fetching:  # else the lender repeats it
             wanted = task.want_files or task.repo
             result = _readable(result if wanted else replace(result, files=None))
-            live.fetching = [] if result.lost else list(filter(None, (result.files, result.output_files)))
+            made = () if result.lost else (result.files, result.output_files)
+            saved = () if result.checkpoint is None else result.checkpoint.roots
+            live.fetching = list(dict.fromkeys(filter(None, (*made, *saved))))
             self._fetch(task, stay, result, live.fetching, FETCHES, now, out)
 
     def _fetch(
@@ -185,12 +193,16 @@ class Reports(Service):
                 self._postpone(task, error, then, late)
             elif tries > 1:
                 self._fetch(task, stay, result, roots, tries - 1, then, late)
+            elif result.lost or roots[0] not in (result.files, result.output_files):  # the lender keeps the history
+                self._take(task, stay, replace(result, checkpoint=None), then, late)
             else:
                 why = "; ".join(filter(None, (result.error, f"its files did not come: {error}")))
-                self._take(task, stay, replace(result, error=why, files=None, output_files=None), then, late)
+                failed = replace(result, error=why, files=None, output_files=None, checkpoint=None)
+                self._take(task, stay, failed, then, late)
 
         if task.ended:
-            self._acknowledge(peer, result, now, out)
+            with suppress(StoreError):
+                self._checkpoints.of_ended(peer, result, partial(self._acknowledge, peer, result), now, out)
         elif roots:
             self._files.fetch(roots[0], peer, arrived, now, out)
         else:

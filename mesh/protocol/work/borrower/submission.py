@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Raw
 from msgspec.structs import replace
 
+from mesh.protocol.agent_io import Project
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
@@ -133,6 +134,7 @@ class Submission(Service):
         )
         if isinstance(options, TaskSubmit) and options.continues is not None:
             _continue(draft, self._answers.find(options.continues))
+        draft.project = _project(draft, options)
         if not draft.type:
             raise Refused(FailureKind.USAGE, "task/submit needs the field 'type'")
         if draft.repo and draft.files is None:
@@ -168,7 +170,7 @@ class Submission(Service):
         if options.lease is not None and first.lease is None:
             raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
         if first.continues:
-            self._find_conversation(first)
+            self._find_conversation(first, now)
         want = want_of(first)
         if not first.keeper:  # else only the keeper knows where the conversation can go on
             _refuse(self._offers.refusal(want, now))
@@ -177,7 +179,7 @@ class Submission(Service):
         for task in tasks:
             task.warning = task.warning or warning
 
-    def _find_conversation(self, task: Task) -> None:
+    def _find_conversation(self, task: Task, now: Instant) -> None:
         """A conversation has one history, so only its last turn can be continued. Failed turns may be skipped."""
         last = self._answers.find(task.continues)
         turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
@@ -190,7 +192,18 @@ class Submission(Service):
         if newest is not last:
             raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
         task.keeper = (later[0] if later else last).keeper
-        if not task.keeper:
+        if last.checkpoint is not None and self._store.has_files(last, now):
+            # The changes of the last turn are in `files`, unless the agent began with an empty directory.
+            changes = last.checkpoint.changes if task.files is None and last.files is None else None
+            start = replace(last.checkpoint, changes=changes, number=0)
+            task.checkpoint = start if start.roots else None
+        worked = [
+            turn for turn in later if turn.has_history and turn.checkpoint not in (turn.began_with, task.checkpoint)
+        ]
+        if task.has_history and worked:
+            other = worked[0].id[:8]
+            task.warning = f"this turn starts without the work of the later task {other}: --continue {other} has it"
+        elif not task.keeper and not task.has_history:
             task.warning = f"the agent of task {short} left no history: this turn starts without one"
 
     def _check_room(self, tasks: Sequence[Task]) -> None:
@@ -217,8 +230,19 @@ def _continue(draft: Task, last: Task) -> None:
     if draft.type not in ("", last.type):
         raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {draft.type}")
     draft.type, draft.continues, draft.conversation = last.type, last.id, last.conversation or last.id
-    draft.swarms = draft.swarms or last.swarms
+    draft.swarms, draft.project = draft.swarms or last.swarms, last.project if draft.repo else None
     draft.budget_milli = last.budget_milli if draft.budget_milli is None else draft.budget_milli
+
+
+def _project(draft: Task, options: TaskOptions) -> Project | None:
+    """The commands of the request, or else those of the last turn."""
+    given = {name: value for name in Project.__struct_fields__ if (value := getattr(options, name)) is not None}
+    project = replace(draft.project or Project(), **given)
+    if not (project.setup or project.check):
+        return None
+    if not draft.repo:
+        raise Refused(FailureKind.USAGE, "a set-up or a check needs a repository: add --repo DIR")
+    return project
 
 
 def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:

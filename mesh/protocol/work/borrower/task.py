@@ -6,17 +6,19 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from mesh.protocol.agent_io import Check, Project
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.messages import TaskOrder
+from mesh.protocol.work.messages import Checkpoint, TaskOrder, TaskResult
 from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import sha256
 
 MAX_ATTEMPTS = 20  # that a task lists
 SUMMARY = 200  # characters
+LAST = 1 << 32  # the number of the checkpoint in a result
 YEAR_S = 366 * 24 * 3600
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
@@ -43,6 +45,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     usage: Usage = NO_USAGE  # of the run, at earlier lenders too
     answered: bool = False  # its result has counted
     failed: bool = False  # the agent reported an error, or died
+    checkpoint: Natural = 0  # the number of the last one that came from there; LAST with its result
 
 
 class Line(Struct, frozen=True, array_like=True):
@@ -130,6 +133,12 @@ class Task(Struct, array_like=True, kw_only=True):
     subtask_micro_usd: Natural = 0
     history: bool = False
 
+    # the work of a coding agent, and its project's commands
+    checkpoint: Checkpoint | None = None  # the newest
+    began_with: Checkpoint | None = None  # the one that the current run was given
+    project: Project | None = None
+    check: Check | None = None
+
     @property
     def ended(self) -> bool:
         return self.state in ENDED
@@ -163,14 +172,47 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def sent_roots(self) -> list[bytes]:
         """The directories that a lender fetches."""
-        return [root for root in (self.files, self.input_files) if root is not None]
+        start = [] if self.began_with is None else self.began_with.roots
+        return [root for root in (self.files, self.input_files, *start) if root is not None]
 
     @property
     def roots(self) -> list[bytes]:
         """The directories that this node must keep. A diff and a next turn need what was sent."""
         sent = self.files if self.want_files or self.conversation else None
-        made = [root for root in (sent, self.result_files, self.output_files) if root is not None]
+        saved = [] if self.checkpoint is None else self.checkpoint.roots
+        made = [root for root in (sent, self.result_files, self.output_files, *saved) if root is not None]
         return made if self.ended else self.sent_roots + made
+
+    @property
+    def has_history(self) -> bool:
+        """True if this node holds its agent's history, so that any lender of that agent can go on."""
+        return self.checkpoint is not None and self.checkpoint.state is not None
+
+    def takes(self, lender: str, run: str, number: int) -> bool:
+        """Return True if a checkpoint with this number is newer than the one that the task has."""
+        last = self.attempts[-1] if self.attempts else None
+        is_last = last is not None and (last.run, last.lender) == (run, lender) and number > last.checkpoint
+        return is_last and self.state is not TaskState.DONE
+
+    def keep_checkpoint(self, checkpoint: Checkpoint, number: int) -> None:
+        """Take a checkpoint whose directories are here. From then on the task has changes to show."""
+        self.checkpoint, self.attempts[-1].checkpoint = checkpoint, number
+        if self.want_files:
+            self.result_files = checkpoint.changes
+        if checkpoint.state is not None and not self.batch:
+            self.conversation = self.conversation or self.id
+
+    def keep_work(self, result: TaskResult) -> None:
+        """Take what the next attempt or turn needs of a result."""
+        stay = self.stay_of(result.run)
+        assert stay is not None, "its lender was given the run"
+        self.attempts[-1].checkpoint = LAST
+        if result.checkpoint is not None:
+            self.keep_checkpoint(result.checkpoint, LAST)
+        elif result.value is not None:  # an earlier version has the only history with this turn
+            self.checkpoint = None
+        if result.conversation_s and (result.checkpoint is not None or self.ended):
+            self.conversation, self.keeper = self.conversation or self.id, stay.lender
 
     def left_ms(self, wall_ms: int) -> int:
         """The time until its deadline. A clock that was set back does not extend it."""
@@ -229,6 +271,9 @@ class Task(Struct, array_like=True, kw_only=True):
             calls=self.calls,
             ahead=ahead,
             history=self.history,
+            takes_checkpoints=True,
+            checkpoint=self.checkpoint,
+            project=self.project,
         )
 
 

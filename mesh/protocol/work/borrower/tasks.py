@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
@@ -36,7 +37,7 @@ from mesh.protocol.work.borrower.notices import (
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
 from mesh.protocol.work.borrower.queue import Group, Queue, want_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import ENDED, TASKS, Attempt, Effect, Task, task_of
+from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Task, task_of
 from mesh.protocol.work.borrower.waiters import Waiters
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
@@ -53,6 +54,8 @@ FIRST_BACKOFF = seconds(0.5)
 LONGEST_BACKOFF = seconds(60)
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
+CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients wait no longer for it
+KEEPER_AWAY = seconds(6)  # before a conversation leaves a lender that is not reachable
 KEEPER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
 # A task may be what ends its agents. It is given up when its attempts in a row without an answer add up to MAX_LOST.
 MAX_LOST = 20
@@ -128,6 +131,14 @@ class Tasks(Service):
         task.revision += 1
         self.waiters.changed(task, now, out)
 
+    def awaits_checkpoint(self, task: Task, now: Instant) -> bool:
+        """Return True while the coding agent of a task that was ended here still saves its work."""
+        if not (task.ended and task.attempts) or task.attempts[-1].answered:
+            return False
+        recent = 0 <= self._context.wall_ms(now) - task.ended_ms < CHECKPOINT_WITHIN // MILLISECOND
+        saves = self._offers.coding_agent(PeerId(task.lender), task.type)
+        return recent and bool(saves) and task.takes(task.lender, task.run, LAST)
+
     # waiting
 
     def add(self, task: Task, now: Instant, out: Outbox) -> None:
@@ -187,6 +198,9 @@ class Tasks(Service):
         """Fail the tasks that can never start. Ask again for the others, since a message may have been lost."""
         for group in self.queue.groups():
             group.absent = 0 if self._direct.reaches(PeerId(group.want.keeper)) else group.absent + LOOK_AGAIN
+            if group.tasks and (why := self._why_elsewhere(group)):
+                for task in list(group.tasks):
+                    self._leave_keeper(task, why, now, out)
             if group.tasks and (why := self._hopeless(group)):
                 for task in list(group.tasks):
                     self.terminate(task, TaskState.FAILED, why, now, out)
@@ -202,6 +216,30 @@ class Tasks(Service):
                 if not task.attempts and (refusal := self._offers.refusal(want_of(task), now)):
                     self.terminate(task, TaskState.FAILED, refusal.message, now, out)
 
+    def _why_elsewhere(self, group: Group) -> str:
+        """Why a conversation leaves the lender that has its workspace. It stays while no other can take it."""
+        want, task, keeper = group.want, group.tasks[0], PeerId(group.want.keeper)
+        if not (keeper and task.has_history) or task.lease is not None:
+            return ""
+        swarm = self._context.swarm_of(keeper)
+        if swarm is None or not task.admits(swarm):
+            return "has left the federation" if swarm is None else "is not named by --to"
+        others = self._offers.candidates(want_of(replace(task, keeper="")))
+        if not others.keys() - {keeper, *want.failed}:
+            return ""
+        if not self._direct.reaches(keeper):
+            return "is not reachable" if group.absent >= KEEPER_AWAY else ""
+        if keeper in want.failed:
+            return "has failed it"
+        return "" if self._offers.candidates(want) else "cannot take it now"
+
+    def _leave_keeper(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
+        name = self._context.name_of_peer(PeerId(task.keeper))
+        task.keeper, task.warning = "", f"{name} {why}, so the conversation goes on from its checkpoint elsewhere"
+        self._enqueue(task, now)
+        self._store.save(task, now)
+        self.changed(task, now, out)
+
     def _hopeless(self, group: Group) -> str:
         context, task = self._context, group.tasks[0]
         if task.lease is not None and self.borrowing.loan(task.lease) is None:
@@ -215,7 +253,7 @@ class Tasks(Service):
             return "its conversation is lost, because the node that had it has left: start a new one"
         if not task.admits(swarm):
             return f"its conversation is at {name}, which --to does not name"
-        if group.absent >= KEEPER_GONE and task.deadline_ms is None:
+        if group.absent >= KEEPER_GONE and task.deadline_ms is None and not (task.has_history and task.attempts):
             return f"its conversation is at {name}, which is not reachable: continue it later, or start a new one"
         return ""
 
@@ -277,6 +315,8 @@ class Tasks(Service):
         if task is not None and waits and want.keeper and refusal is not None:
             if refusal.moved_to:
                 self.relocate(task, PeerId(refusal.moved_to), now)
+            elif refusal.gone and task.has_history:
+                self._leave_keeper(task, "no longer has it", now, out)
             elif refusal.gone:
                 name = self._context.name_of_peer(PeerId(want.keeper))
                 why = f"its conversation has ended at {name}: start a new one, without --continue"
@@ -325,10 +365,13 @@ class Tasks(Service):
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
         task.warning = self._offers.warning(task, [loan.lender]) or task.warning
+        task.began_with = task.checkpoint
         self.borrowing.start(loan, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
-        if task.keeper or task.max_tokens or task.max_micro_usd:  # a forgotten attempt would repeat a turn or a cost
+        if (
+            task.keeper or task.checkpoint or task.max_tokens or task.max_micro_usd
+        ):  # a forgotten attempt would repeat a turn or a cost
             self._store.commit(now, out)
         order = task.order(wall_ms, ahead=task.run != loan.run)
         order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
@@ -394,7 +437,12 @@ class Tasks(Service):
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Take the result of a run whose files are here."""
         current, good = result.run == task.run, not (result.error or result.lost)
+        if good or task.takes(stay.lender, result.run, LAST):
+            task.keep_work(result)
+            self._store.save(task, now)
         if result.lost and not (current and task.state is TaskState.RUNNING):
+            if self.queue.group_of(task) is not None:  # it may need another lender now
+                self._enqueue(task, now)
             return  # this loss has counted already
         stay.answered, stay.failed = True, not good and not result.trouble
         if good:
@@ -535,7 +583,8 @@ class Tasks(Service):
 
 
 def _keep_result(task: Task, stay: Attempt, result: TaskResult) -> None:
-    task.value, task.result_files, task.exit_status = result.value, result.files, result.exit_status
+    task.value, task.exit_status, task.check = result.value, result.exit_status, result.check
+    task.result_files = result.files or (None if task.checkpoint is None else task.result_files)
     task.output, task.output_files = result.output, result.output_files
     task.exact = result.output is None and result.output_files is None
     if result.warning:

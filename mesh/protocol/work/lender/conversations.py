@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import accumulate
 from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from mesh.protocol.agent_io import HISTORY_SHARE, KEEP_MIB
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import Service
@@ -26,7 +28,7 @@ from mesh.protocol.work.messages import CONVERSATION_S, TaskMoved
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
-from wire.types import MessageType
+from wire.types import MIB, MessageType
 
 MAX_CONVERSATIONS = 200  # of one borrower with one pool; the one with the oldest last turn ends first
 ANNOUNCE_AGAIN = seconds(5)  # and twice as long each time
@@ -51,6 +53,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
     dependencies: tuple[str, ...] = ()
     confined: bool = False  # it may quote a lender's project
     moved_to: str = ""
+    size: Natural = 0  # bytes of its state
 
     @property
     def claim(self) -> TaskMoved:
@@ -100,12 +103,12 @@ class Conversations(Service):
     def between_turns(self) -> list[Conversation]:
         """Conversations that are here, and that no agent works on."""
         here = [one for one in self._kept.values() if one.state is not None]
-        return [one for one in here if self._roster.turn_of(one.borrower, one.id) is None]
+        return [one for one in here if not self._roster.has_turn(one.borrower, one.id)]
 
     def absent(self, borrower: PeerId, id_: str, type_: str) -> Absent | None:
         """Return None if the next turn can start from the kept state."""
         one, pool, me = self._kept.get((borrower, id_)), self._roster.pools.get(type_), self._context.me.name
-        if self._roster.turn_of(borrower, id_) is not None:
+        if self._roster.has_turn(borrower, id_):
             return Absent("another turn of the conversation is running")
         if one is not None and one.state is not None:
             if one.type == type_ and pool is not None and pool.preset == one.preset:
@@ -117,33 +120,42 @@ class Conversations(Service):
             name = self._context.name_of_peer(PeerId(one.moved_to))
             return Absent(f"the conversation has moved to {name}", moved_to=one.moved_to)
         days = CONVERSATION_S // (24 * 3600)
-        rule = f"it keeps your last {MAX_CONVERSATIONS}, each for {days} days after its last turn"
+        rule = f"it keeps your last {MAX_CONVERSATIONS} within a disk quota, for {days} days after their last turns"
         return Absent(f"{me} no longer has the conversation: {rule}", gone=True)
 
-    def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox) -> bool:
+    def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox, size: int = 0) -> bool:
         """Keep the new state, or else that of the turn before. Return False if there is neither."""
         before = self.held(run.borrower, run.order.conversation) if run.order.resumes else None
-        state = state or (None if before is None else before.state)
-        if state is None or not run.order.conversation:
+        if state is None and before is not None:
+            state, size = before.state, before.size
+        return self.keep_state(self.after(run, None, now), state, size, now, out)
+
+    def keep_state(self, one: Conversation, state: bytes | None, size: int, now: Instant, out: Outbox) -> bool:
+        """Keep the state that a turn has left. Return False if there is none, or the task has no conversation."""
+        if state is None or not one.id:
             return False
-        self.keep(self._after(run, state, now), now, out)
+        ends_ms = self._context.wall_ms(now) + CONVERSATION_S * 1000
+        self.keep(replace(one, state=state, size=size, ends_ms=ends_ms), now, out)
         return True
 
     def turn_moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
         """Leave a forwarding address for a conversation that moved in the middle of a turn."""
         if run.order.conversation:
-            self.moved(self._after(run, None, now), to, now, out)
+            self.moved(self.after(run, None, now), to, now, out)
 
     def moved(self, one: Conversation, to: PeerId, now: Instant, out: Outbox) -> None:
         """Replace a conversation by a forwarding address."""
-        self.keep(replace(one, state=None, permit=b"", moved_to=to), now, out)
+        self.keep(replace(one, state=None, size=0, permit=b"", moved_to=to), now, out)
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
-        """Write a conversation down."""
+        """Write a conversation down. The oldest of its borrower end if they are too many or too large."""
         self._save(one, out)
         alike = [other for other in self._kept.values() if (other.borrower, other.type) == (one.borrower, one.type)]
         alike.sort(key=lambda other: other.ends_ms)
-        self._end(alike[:-MAX_CONVERSATIONS], out)
+        pool = self._roster.pools.get(one.type)
+        room = (KEEP_MIB if pool is None else pool.keep_mib) * MIB // HISTORY_SHARE
+        fitting = sum(size <= room for size in accumulate(other.size for other in reversed(alike)))
+        self._end(alike[: -min(max(1, fitting), MAX_CONVERSATIONS)], out)
         self._expire(now, out)
 
     def announce(self, one: Conversation, now: Instant, out: Outbox) -> None:
@@ -163,7 +175,8 @@ class Conversations(Service):
         again = partial(self._announce_all, borrower, 2 * pause)
         self._context.timers.set(("announce to", borrower), now + pause, again)
 
-    def _after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
+    def after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
+        """The conversation of a run, as it is after this turn."""
         agent = run.loan.agent
         return Conversation(
             borrower=run.borrower,
@@ -190,7 +203,7 @@ class Conversations(Service):
 
     def _end(self, old: list[Conversation], out: Outbox) -> None:
         for one in old:
-            if self._roster.turn_of(one.borrower, one.id) is None:
+            if not self._roster.has_turn(one.borrower, one.id):
                 self._save(replace(one, state=None, permit=b"", moved_to=""), out)
 
     def _save(self, one: Conversation, out: Outbox) -> None:

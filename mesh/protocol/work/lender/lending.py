@@ -35,6 +35,7 @@ from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Agent, LentLease, LentState, Run
 from mesh.protocol.work.lender.runs import Runs
+from mesh.protocol.work.lender.unfinished import RESTARTED
 from mesh.protocol.work.messages import (
     LEASE_TTL,
     AgentOffers,
@@ -54,7 +55,6 @@ from wire.types import MessageType
 OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clocks differ by a hundredth at most
 MAX_ANSWERS = 512  # grants kept for repeated requests; each takes about 700 bytes
 MAX_GRANTED = 500  # leases that fit into one LEASE_GRANT
-RESTARTED = "its node was started anew"
 
 
 class Lending(Service):
@@ -294,8 +294,8 @@ class Lending(Service):
         self._context.timers.cancel(("loan", loan.lease.id))
         self._roster.close(loan, LentState.ENDED, why, out)
         if run is not None:
-            self._runs.abandon(run, now, out)
-        if why:
+            self._runs.abandon(run, now, out, why)
+        if why and (run is None or run.name not in self._roster.stopping):  # else its result says so, with its work
             state = LeaseState(lease=loan.lease.id, alive=False, reason=why)
             self._direct.send(loan.borrower, MessageType.LEASE_STATE, state, now, out)
         self._offers.publish(now, out)

@@ -96,6 +96,7 @@ class OwnOffers:
             tags=pool.tags,
             paused=paused,
             resumes_ms=resumes_ms,
+            coding_agent=pool.coding_agent,
             hosts=_listing(pool.allow_hosts, room) if pool.confined else ("*",),
             tools=_listing([tool.rpartition("/")[2] for tool in pool.tools], room),
         )

@@ -40,7 +40,9 @@ class KeptResult(Struct, frozen=True, array_like=True):
 
     @property
     def roots(self) -> list[bytes]:
-        return [root for root in (self.result.files, self.result.output_files) if root is not None]
+        result = self.result
+        saved = [] if result.checkpoint is None else result.checkpoint.roots
+        return [root for root in (result.files, result.output_files, *saved) if root is not None]
 
 
 class Results:
@@ -95,7 +97,9 @@ class Results:
         def write(then: Instant, late: Outbox) -> None:
             late.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
 
-        if result.conversation_s:  # the history has this turn now: it must not run again after a crash
+        if (
+            result.conversation_s or result.checkpoint
+        ):  # the history has this turn now: it must not run again after a crash
             write(now, out)
         else:
             self._context.timers.set(("write", name), now + WRITE_AFTER, write)

@@ -16,7 +16,7 @@ from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Limits, Usage
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.messages import Lease, TaskMoved, TaskOrder
+from mesh.protocol.work.messages import Checkpoint, Lease, TaskMoved, TaskOrder
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import PeerId
 from wire.manifest import MAX_SIZE
@@ -119,6 +119,7 @@ class Run:
     row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none
+    saved: list[Checkpoint] = field(default_factory=list)  # its latest ones, which the borrower may fetch
 
     @property
     def borrower(self) -> PeerId:
@@ -161,6 +162,7 @@ class Roster:
         self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
         self.loans: dict[bytes, LentLease] = {}
         self.runs: dict[str, Run] = {}
+        self.stopping: dict[str, tuple[PeerId, str]] = {}  # runs without a lease: their borrower and conversation
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self.configure(context.config.agents)
@@ -197,6 +199,10 @@ class Roster:
         """The run that works on a conversation now."""
         runs = (run for run in self.runs.values() if run.order.conversation == conversation)
         return next((run for run in runs if run.borrower == borrower), None)
+
+    def has_turn(self, borrower: PeerId, conversation: str) -> bool:
+        """Return True while a run works on a conversation, or still saves its work."""
+        return (borrower, conversation) in self.stopping.values() or self.turn_of(borrower, conversation) is not None
 
     def open(self, loan: LentLease, state: LentState, out: Outbox) -> None:
         """Begin a lease."""

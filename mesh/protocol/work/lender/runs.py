@@ -17,12 +17,15 @@ import msgspec
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import (
+    AgentGone,
+    AgentReady,
     EffectAsked,
     EffectDone,
     RunCall,
     RunEnded,
     RunOutput,
     RunProgress,
+    RunSaved,
     RunTask,
     RunUsage,
     StopRun,
@@ -43,10 +46,12 @@ from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.questions import Questions
 from mesh.protocol.work.lender.results import Results
 from mesh.protocol.work.lender.roster import LentLease, Run, run_name
+from mesh.protocol.work.lender.unfinished import Turn, Unfinished
 from mesh.protocol.work.messages import (
     CONVERSATION_S,
     MAX_VALUE,
     CallAnswer,
+    Checkpoint,
     EffectAnswer,
     OutputAck,
     TaskAck,
@@ -64,6 +69,7 @@ TROUBLE_PAUSE_S = 15  # unless the model's server names a time
 MAX_RETRY_AFTER_S = 24 * 3600
 RECENT = 200  # runs that `agents` lists
 MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
+OFFERED_CHECKPOINTS = 3  # of one run: the borrower may still fetch an older one
 LEASE_ENDED = "the lease for this task has ended"
 
 
@@ -79,6 +85,7 @@ class Runs(Service):
         self._roster = parts.roster
         self._results = Results(context, direct, parts.files)
         self._backlogs = Backlogs(context, parts.roster, self._results)
+        self._unfinished = Unfinished(parts.roster)
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
@@ -109,21 +116,30 @@ class Runs(Service):
             RunCall: self._of_run(self._questions.call),
             EffectAsked: self._of_run(self._effect_asked),
             EffectDone: self._of_run(self._effect_done),
+            RunSaved: self._of_run(self._run_saved),
             RunUsage: self._run_usage,
             RunEnded: self._run_ended,
+            AgentReady: self._agent_is_idle,
+            AgentGone: self._agent_is_idle,
         }
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        if kind is not RecordKind.RUN_RESULT:
-            return False
-        self._results.restore(body)
-        return True
+        if kind is RecordKind.RUN_RESULT:
+            self._results.restore(body)
+        elif kind is RecordKind.TURN:
+            self._unfinished.restore(body)
+        return kind in (RecordKind.RUN_RESULT, RecordKind.TURN)
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        return self._results.records()
+        return [*self._results.records(), *self._unfinished.records()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
         self._results.begin(now, out)
+        for turn in self._unfinished.stopping():
+            if self._results.has(turn.name):  # the node was killed between two records
+                self._unfinished.close(turn.name, out)
+            elif turn.conversation.agent not in self._roster.agents:
+                self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Repeat what a borrower may have missed. It believes nothing about a moved run before TASK_MOVED."""
@@ -150,15 +166,15 @@ class Runs(Service):
         return self._under_way(name) or self._results.has(name) or self._parts.metering.has(name)
 
     def _under_way(self, name: str) -> bool:
-        return name in self._roster.runs or self._backlogs.has(name)
+        return name in self._roster.runs or name in self._roster.stopping or self._backlogs.has(name)
 
     def unfetched(self) -> int:
         """How many results wait for their borrowers."""
         return len(self._results)
 
     def has_result(self, peer: PeerId, run: str) -> bool:
-        """Return True while a result waits for its borrower."""
-        return self._results.has(run_name(peer, run))
+        """Return True while a result waits for its borrower, or a run without a lease is about to have one."""
+        return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping
 
     def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
         """Repeat the result of a run, or say that the run is lost. Nothing is said while it works."""
@@ -193,6 +209,9 @@ class Runs(Service):
         run.started, agent.ready, agent.worked = True, False, True
         before = self._parts.conversations.held(run.borrower, order.conversation) if order.resumes else None
         run.confined |= bool(run.pool.knows or agent.pool.knows) or (before is not None and before.confined)
+        start = order.checkpoint or Checkpoint(run.pool.coding_agent)
+        state = start.state or (None if before is None else before.state)
+        turn = self._open_turn(run, start, now, out)
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -209,23 +228,44 @@ class Runs(Service):
             input_files=order.input_files,
             repo=order.repo,
             conversation=order.conversation,
-            state=None if before is None or run.checkpoint is not None else before.state,
+            state=state if run.checkpoint is None else None,
             max_tokens=run.limits.tokens,
             max_micro_usd=run.limits.micro_usd,
             quota=self._parts.metering.open(run, now, out),
             exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
             calls=order.calls,
+            saves=turn is not None,
+            saves_meanwhile=turn is not None and not turn.private,
+            changes=start.changes,
+            project=order.project,
         )
         out.add(Instruct(order=task))
+
+    def _open_turn(self, run: Run, start: Checkpoint, now: Instant, out: Outbox) -> Turn | None:
+        """Write down the run of a coding agent, if its borrower takes checkpoints."""
+        pool = run.pool
+        if not (run.order.takes_checkpoints and pool.coding_agent):
+            return None
+        turn = Turn(
+            conversation=self._parts.conversations.after(run, None, now),
+            lease=run.order.lease,
+            start=replace(start, coding_agent=pool.coding_agent),
+            private=run.confined or (pool.move_to is not None and "*" not in pool.move_to),
+            moved=run.moved,
+        )
+        self._unfinished.open(turn, out)
+        return turn
 
     def lose(self, run: Run, why: str, now: Instant, out: Outbox) -> None:
         """End a run that could not start."""
         self._finish(run, RunEnded(run=run.name, error=why, lost=True), now, out)
 
-    def abandon(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Stop a run whose lease has ended. Its conversation stays as it was before this turn."""
+    def abandon(self, run: Run, now: Instant, out: Outbox, why: str = "") -> None:
+        """Stop a run whose lease has ended. Only a coding agent's work is kept: its result follows."""
         if run.started:
             out.add(Instruct(order=StopRun(run=run.name)))
+        if self._unfinished.get(run.name) is not None:
+            self._unfinished.stop(run.name, why or LEASE_ENDED, expired=now >= run.loan.ends)
         self._parts.conversations.turn_ended(run, None, now, out)
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "stopped", now, out)
@@ -235,6 +275,7 @@ class Runs(Service):
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.left()
         self._parts.metering.close(run.name, now, out)
+        self._unfinished.close(run.name, out)
         self._parts.conversations.turn_moved(run, to, now, out)
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "moved", now, out)
@@ -312,6 +353,11 @@ class Runs(Service):
         absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if order.resumes else None
         if absent is not None:
             return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
+        if order.checkpoint is not None and order.checkpoint.coding_agent != pool.coding_agent:
+            return later("its work so far is that of another coding agent")
+        if order.project is not None and not (pool.runs_commands and order.repo):
+            why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
+            return TaskResult(order.run, None, why)
         if (pause := self._parts.availability.pause(peer, pool, now)) is not None:
             return later(pause.reason, retry_after_s=TROUBLE_PAUSE_S)
         return None
@@ -353,10 +399,26 @@ class Runs(Service):
 
     def _tell_progress(self, run: Run, now: Instant, out: Outbox) -> None:
         progress = TaskProgress(run.order.run, run.permille, run.note, run.usage)
+        progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 
     def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
         self._output.write(run, notice.lines, now, out)
+
+    def _run_saved(self, run: Run, notice: RunSaved, now: Instant, out: Outbox) -> None:
+        if (turn := self._unfinished.get(run.name)) is None or turn.private:
+            return
+        number = run.saved[-1].number + 1 if run.saved else 1
+        run.saved.append(Checkpoint(turn.start.coding_agent, notice.files, notice.state, number))
+        for root in run.saved[-1].roots:
+            self._parts.files.offer(root, run.borrower)
+        self._withdraw_saved(run, OFFERED_CHECKPOINTS)
+        self._tell_progress(run, now, out)
+
+    def _withdraw_saved(self, run: Run, kept: int) -> None:
+        while len(run.saved) > kept:
+            for root in run.saved.pop(0).roots:
+                self._parts.files.withdraw(root, run.borrower)
 
     def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
         if (counted := self._parts.metering.book(notice, now, out)) is not None:
@@ -377,9 +439,34 @@ class Runs(Service):
     def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
         if (run := self._roster.runs.get(notice.run)) is not None:
             self._finish(run, notice, now, out)
+        elif (turn := self._unfinished.get(notice.run)) is not None:
+            self._conclude_turn(turn, notice, now, out)
         self._parts.metering.close(notice.run, now, out)
 
+    def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
+        """An agent reports the end of its run first. If it has not, the work of that run is gone."""
+        for turn in self._unfinished.stopping():
+            if turn.conversation.agent == notice.agent:
+                self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
+
     # the end of a run
+
+    def _conclude_turn(self, turn: Turn, ended: RunEnded, now: Instant, out: Outbox) -> None:
+        """Send the work of a run that has no lease any more. If it got as far as an answer, that counts."""
+        borrower, run = turn.conversation.borrower, turn.conversation.run
+        result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True)
+        if ended.value is not None or (turn.expired and ended.error and not ended.lost):
+            result = replace(result, value=ended.value, error=ended.error, lost=False, check=ended.check)
+            result = replace(result, files=ended.files, output_files=ended.output_files)
+        if self._parts.conversations.keep_state(turn.conversation, ended.state, ended.state_size, now, out):
+            result = replace(result, conversation_s=CONVERSATION_S)
+        if turn.moved is not None:
+            self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
+        self._results.keep(borrower, _fitting(_with_checkpoint(result, turn, ended)), now, out, turn.moved)
+        self._unfinished.close(turn.name, out)
+        if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # it must not start from its old copy
+            arrived.ended(now, out)
+        self._results.flush(now, out)
 
     def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
         """Keep the result until the borrower has it, and begin the next task that waits."""
@@ -388,7 +475,10 @@ class Runs(Service):
         loan, result = run.loan, _fitting(self._result(run, ended, now))
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
-        if self._parts.conversations.turn_ended(run, None if result.lost else ended.state, now, out):
+        if (turn := self._unfinished.get(run.name)) is not None:
+            result = _with_checkpoint(result, turn, ended)
+        state = None if result.lost and turn is None else ended.state
+        if self._parts.conversations.turn_ended(run, state, now, out, ended.state_size):
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
@@ -396,6 +486,7 @@ class Runs(Service):
         if result.lost or result.others_wait:
             self._backlogs.give_back(loan, now, out)
         self._results.keep(run.borrower, result, now, out, run.moved)
+        self._unfinished.close(run.name, out)
         while loan.backlog and loan.run is None:
             self._on_task(run.borrower, self._backlogs.take(loan), now, out)
         if loan.backlog:
@@ -425,6 +516,7 @@ class Runs(Service):
             warning=ended.warning[:512],
             output=ended.output,
             output_files=ended.output_files,
+            check=ended.check,
             room=self._backlogs.room_after(run, now),
         )
 
@@ -444,6 +536,7 @@ class Runs(Service):
         self._parts.history.ended(run, outcome, error, now, out)
         self._context.timers.cancel(("on its way", run.name))
         self._output.close(run, now, out)
+        self._withdraw_saved(run, 0)
         self._questions.close(run)
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.ended(now, out)
@@ -459,7 +552,16 @@ def _own_limit(run: Run) -> str:
 
 
 def _directories(order: TaskOrder) -> list[bytes]:
-    return [root for root in (order.files, order.input_files) if root is not None]
+    saved = [] if order.checkpoint is None else order.checkpoint.roots
+    return [root for root in (order.files, order.input_files, *saved) if root is not None]
+
+
+def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
+    """Add the work that a run has left. Where a part could not be saved, the one that it began with holds."""
+    if ended.files is None and ended.state is None:
+        return result
+    state = None if turn.private else ended.state or turn.start.state
+    return replace(result, checkpoint=Checkpoint(turn.start.coding_agent, ended.files or turn.start.changes, state))
 
 
 def _fitting(result: TaskResult) -> TaskResult:

@@ -71,7 +71,7 @@ class Departures:
         if isinstance(work, Run):
             return self._roster.runs.get(work.name) is work
         unchanged = self._conversations.held(work.borrower, work.id) is work
-        return unchanged and self._roster.turn_of(work.borrower, work.id) is None
+        return unchanged and not self._roster.has_turn(work.borrower, work.id)
 
     def request(self, move: bytes, work: Work, now: Instant, *, asleep: bool = False) -> MoveRequest:
         """Describe the work for a destination."""
@@ -123,7 +123,7 @@ class Departures:
             version=loan.agent.version,
             borrower=run.borrower,
             lease=replace(loan.lease, duration_s=loan.left_s(now)),
-            order=replace(order, files=None, token=b""),
+            order=replace(order, files=None, token=b"", checkpoint=None),  # the copy has all of that
             key=run.key,
             preset=run.pool.preset,
             dependencies=loan.agent.dependencies,

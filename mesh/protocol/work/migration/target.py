@@ -106,6 +106,7 @@ class Arrival:
     has_extras: bool = False  # the directories that the request names are here
     fresh_until: Instant = 0  # nobody has given it up before
     wanted: bool = False  # the borrower has asked for it on the link that stands
+    state_size: int = 0  # bytes of the history that it brings
 
     @property
     def ours(self) -> bool:
@@ -205,7 +206,12 @@ class Arrivals(Service):
 
     def _is_permitted(self, peer: PeerId, request: MoveRequest) -> bool:
         order = request.order
-        if order.lease != request.lease.id or order.files is not None or order.resumes != (request.state is not None):
+        if (
+            order.lease != request.lease.id
+            or order.files
+            or order.checkpoint
+            or order.resumes != (request.state is not None)
+        ):
             return False
         if not order.permit:  # only old nodes lose a permit, and with it all that they do not know
             old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, PeerId(request.borrower)))
@@ -287,6 +293,8 @@ class Arrivals(Service):
             cost_milli, at_ms = entitlement.cost_milli(borrower, pool), self._context.chain_ms(now)
             if why := permit.objection(self._context.me.swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
                 return why
+        if request.order.project is not None and not pool.runs_commands:
+            return f"its agents of type {pool.type} run no commands of a project"
         if pool.preset != request.preset:
             return f"its agents of type {pool.type} have another preset"
         if availability.draining:
@@ -338,6 +346,8 @@ class Arrivals(Service):
         """Fetch one directory after the other, then answer."""
         if arrival.stage is not Stage.RESERVED or arrival.root != copy.root:
             return
+        if (state := arrival.request.state) is not None:
+            arrival.state_size = max(arrival.state_size, self._parts.files.size(state))
         if roots and not error:
             then, limit = (
                 partial(self._fetch, arrival, copy, roots[1:]),
@@ -438,6 +448,7 @@ class Arrivals(Service):
             epoch=staged.epoch,
             dependencies=request.dependencies,
             confined=request.confined,
+            size=arrival.state_size,
         )
         conversations.keep(conversation, now, out)
         if request.idle_s:

@@ -1,0 +1,220 @@
+"""What stays at a lender between the turns of a conversation, and the results of set-ups. All of it is a cache.
+
+    OWNER/NAME/task/   the files of the repository that git ignores
+    OWNER/NAME/home/   what was installed into the agent's home
+    OWNER/NAME/about   see `About`
+
+OWNER stands for one borrower in one pool. Every key begins with it, so nothing reaches another borrower. Each owner
+has a quota, and its oldest entries go first.
+
+A turn takes its workspace away and gives it back, so its start costs a few renames. The result of a set-up is copied
+for each task. One spare copy is made in the background, and the next task takes that.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from mesh.agents.threads import in_thread
+from mesh.agents.trash import Trash
+from mesh.protocol.agent_io import HISTORY_SHARE, Pool
+from mesh.protocol.work.messages import CONVERSATION_S
+from wire.errors import ZenmeshError
+from zenmesh import files
+
+_LOGGER = logging.getLogger("zenmesh.agents")
+
+LOOK_S = 60.0  # between two looks at the clock and the disk
+MAX_ENTRIES = 200  # of one owner
+_SPARE = ".spare"
+
+
+class Key(NamedTuple):
+    """The place of an entry."""
+
+    owner: str
+    name: str
+
+    @staticmethod
+    def of(borrower: str, type_: str, *name: object) -> Key:
+        """The key for this borrower and pool. `name` tells its entries apart."""
+        return Key(f"{type_}.{borrower}", sha256(msgspec.msgpack.encode(name)).hexdigest()[:32])
+
+    @property
+    def spare(self) -> Key:
+        return Key(self.owner, self.name + _SPARE)
+
+
+class About(msgspec.Struct):
+    """What the next task must know of an entry."""
+
+    setup: str = ""  # names the set-up that has run here
+    made: list[bytes] = []  # the paths that it created, and that git does not ignore
+    pages: list[bytes] = []  # of the manifest of the last turn's files
+    newest_ns: int = 0  # the latest modification time of any of them, by the borrower's clock
+
+
+@dataclass(eq=False)
+class _Entry:
+    used: float  # by the wall clock
+    size: int | None = None
+    copying: trio.Lock = field(default_factory=trio.Lock)
+
+
+class KeptWorkspaces:
+    """A directory that no agent sees. Errors of the disk are not passed on."""
+
+    def __init__(self, directory: Path, trash: Trash) -> None:
+        self._directory = directory
+        self._trash = trash
+        self._entries: dict[Key, _Entry] = {}
+        self._quotas: dict[str, int] = {}  # bytes for each borrower, by type
+        self._spares_due: set[Key] = set()
+        self._changed = trio.Event()
+
+    def load(self) -> None:
+        """Find what the node kept before it started. This blocks."""
+        with suppress(OSError, ZenmeshError):
+            self._trash.take(self._directory / ".partial")
+            for path in self._directory.glob("*/*"):
+                self._entries[Key(path.parent.name, path.name)] = _Entry(path.stat().st_mtime)
+
+    def configure(self, pools: Iterable[Pool]) -> None:
+        """Take the quotas. The entries of a pool that is gone are removed."""
+        self._quotas = {pool.type: (pool.keep_mib - pool.keep_mib // HISTORY_SHARE) << 20 for pool in pools}
+        self._changed.set()
+
+    def has(self, key: Key) -> bool:
+        return key in self._entries
+
+    def keep(self, key: Key, directory: Path, about: About) -> None:
+        """Take away a directory with `task` and `home`. This is quick."""
+        with suppress(OSError, ZenmeshError):
+            (directory / "about").write_bytes(msgspec.msgpack.encode(about))
+            self._put(key, directory)
+
+    def take(self, key: Key, target: Path) -> About | None:
+        """Move an entry to `target`. Return None if there is none. This is quick."""
+        if self._entries.pop(key, None) is not None:
+            with suppress(OSError, msgspec.DecodeError):
+                self._path(key).rename(target)
+                return msgspec.msgpack.decode((target / "about").read_bytes(), type=About)
+        return None
+
+    async def keep_copy(self, key: Key, directory: Path, about: About) -> None:
+        """As `keep`, for a directory that its task still needs. No process may work on it."""
+        if (copy := await self._copy(directory)) is not None:
+            self.keep(key, copy, about)
+            self._spares_due.add(key)
+
+    async def take_copy(self, key: Key, target: Path) -> About | None:
+        """As `take`, but the entry stays for the next task."""
+        if key not in self._entries:
+            return None
+        await self._make_spare(key)
+        about = self.take(key.spare, target)
+        if (entry := self._entries.get(key)) is not None:
+            entry.used = time.time()
+            with suppress(OSError):
+                os.utime(self._path(key))
+            self._spares_due.add(key)
+            self._changed.set()
+        return about
+
+    def clear(self) -> None:
+        """Drop everything: the disk is nearly full."""
+        for key in list(self._entries):
+            self._drop(key)
+
+    async def serve(self) -> None:
+        """Measure new entries, keep the quotas and make spare copies, until cancelled."""
+        while True:
+            self._changed = trio.Event()
+            for key, entry in list(self._entries.items()):
+                if entry.size is None:
+                    entry.size = await in_thread(_size_of, self._path(key))
+            self._evict()
+            if self._spares_due:
+                await self._make_spare(self._spares_due.pop())
+                continue
+            with trio.move_on_after(LOOK_S if self._entries else float("inf")):
+                await self._changed.wait()
+
+    async def _make_spare(self, key: Key) -> None:
+        if (entry := self._entries.get(key)) is None:
+            return
+        async with entry.copying:
+            if key.spare in self._entries or self._entries.get(key) is not entry:
+                return
+            copy = await self._copy(self._path(key))
+            with suppress(OSError, ZenmeshError):
+                if copy is not None and self._entries.get(key) is entry:  # else a part may have been removed
+                    self._put(key.spare, copy)
+                elif copy is not None:
+                    self._trash.take(copy)
+
+    async def _copy(self, source: Path) -> Path | None:
+        """`cp` keeps modes, times, hard links and holes, follows no link, and shares blocks where the disk can."""
+        copy = self._directory / ".partial" / os.urandom(8).hex()
+        try:
+            copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            await trio.run_process(["cp", "-a", "--", source, copy], capture_stderr=True)
+        except (OSError, subprocess.CalledProcessError) as error:
+            _LOGGER.warning("the result of a set-up cannot be copied: %s", error)
+            with suppress(OSError, ZenmeshError):
+                await in_thread(self._trash.take, copy)
+            return None
+        return copy
+
+    def _put(self, key: Key, directory: Path) -> None:
+        self._drop(key)
+        self._path(key).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._trash.take(self._path(key))
+        directory.rename(self._path(key))
+        os.utime(self._path(key))
+        self._entries[key] = _Entry(time.time())
+        self._changed.set()
+
+    def _evict(self) -> None:
+        """Keep the newest entries that fit. Together they take no more than the disk has left. Spares come last."""
+        taken = sum(entry.size or 0 for entry in self._entries.values())
+        room = (taken + shutil.disk_usage(self._directory).free) // 2 if self._entries else 0
+        kept: dict[str, list[int]] = {}
+        for key, entry in sorted(self._entries.items(), key=lambda row: (row[0].name.endswith(_SPARE), -row[1].used)):
+            sizes, size = kept.setdefault(key.owner, []), entry.size or 0
+            quota = self._quotas.get(key.owner.rpartition(".")[0], 0)
+            fits = quota and sum(sizes) + size <= quota and size <= room and len(sizes) < MAX_ENTRIES
+            if fits and entry.used > time.time() - CONVERSATION_S:
+                sizes.append(size)
+                room -= size
+            else:
+                self._drop(key)
+
+    def _drop(self, key: Key) -> None:
+        if self._entries.pop(key, None) is not None:
+            with suppress(OSError, ZenmeshError):
+                self._trash.take(self._path(key))
+
+    def _path(self, key: Key) -> Path:
+        return self._directory / key.owner / key.name
+
+
+def _size_of(path: Path) -> int:
+    """An entry that cannot be measured counts as too large. If a turn took it meanwhile, that does not matter."""
+    try:
+        return files.disk_usage(path)
+    except (OSError, ZenmeshError):
+        return 1 << 62

@@ -1,0 +1,173 @@
+"""The files of one run: what its agent starts with, what goes back, and what stays for the next turn.
+
+    task/    the borrower's files, then the changes of an earlier attempt, then the ignored files of the workspace
+    state/   the history, then what was installed into it
+
+So a turn never repairs an old directory. Unchanged files come from `kept_trees.py`, the rest of the workspace from
+`kept_workspaces.py`, and both are only caches. Methods raise OSError and ZenmeshError.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from functools import partial
+
+from mesh.agents.kept_trees import Key as TreeKey
+from mesh.agents.kept_workspaces import About, Key
+from mesh.agents.packages import is_installed
+from mesh.agents.place import SPARE_DISK, Place
+from mesh.agents.program import keeps_process
+from mesh.agents.sandbox import wants_closed
+from mesh.agents.threads import in_thread
+from mesh.agents.workspace import Tell
+from mesh.protocol.agent_io import Mode, RunTask
+from wire.errors import ZenmeshError
+from zenmesh import files
+from zenmesh._manifest import FILES, hashes_of, read_page, read_root
+from zenmesh.files.moving import move_into, move_out
+
+NEW_WORKSPACE = (
+    "This workspace is new. Your edits are here, but files that git ignores, such as installed packages and build "
+    "output, are gone."
+)
+
+
+class RunFiles:
+    """The directories of `place`, for the time of one run."""
+
+    def __init__(self, order: RunTask, place: Place) -> None:
+        self.about = About()
+        self.is_warm = False  # it has the workspace of an earlier turn or attempt
+        self._order, self._place, self._space = order, place, place.workspace
+        self._store = place.host.chunks
+        self._tree: tuple[TreeKey, int] | None = None  # the key and size of a repository that is kept afterwards
+        self._ignored: list[bytes] = []  # in `task`, at the last packing
+        self._installed: list[bytes] = []  # in `state`
+        pool = place.pool
+        self._has_workspace = bool(order.borrower) and wants_closed(pool) and not keeps_process(pool)
+
+    @property
+    def caps(self) -> files.Caps:
+        """How much is packed at most. A sparse file takes no room, but would take hours to read."""
+        most = self._place.pool.disk_mib << 20
+        return files.Caps(size=most) if most else files.Caps()
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether an agent has worked on this conversation before."""
+        return self._order.state is not None or self._order.changes is not None
+
+    def key(self, *name: object) -> Key:
+        """The key of something that is kept for this borrower."""
+        return Key.of(self._order.borrower, self._place.pool.type, self._place.pool.preset, *name)
+
+    # before the agent
+
+    def check_room(self, *roots: bytes | None) -> None:
+        """Refuse files that do not fit, before the first is written. This blocks."""
+        most = self._place.pool.disk_mib
+        size = sum(files.size_of(root, self._store) for root in roots if root is not None)
+        if 0 < most << 20 < size:
+            raise files.DirectoryError(f"its files need more than {most} MiB of disk")
+        if size > shutil.disk_usage(self._space.side).free - SPARE_DISK:
+            raise files.DirectoryError(f"the disk of its machine has no room for {size >> 20} MiB")
+
+    async def receive(self) -> None:
+        """Fill the directories."""
+        order, space = self._order, self._space
+        if order.files is not None or self.goes_on:
+            await in_thread(self.check_room, order.files, order.state, order.changes)
+            await self._receive_sent()
+        about = self._place.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
+        if about is not None:
+            self.about, self.is_warm = about, True
+            await in_thread(lambda: space.touch(self._edited_since()))
+        if order.changes is not None:
+            await in_thread(space.apply, order.changes)
+        if about is not None:
+            await in_thread(self.add_kept)
+
+    async def _receive_sent(self) -> None:
+        order, place, sent = self._order, self._place, self._order.files
+        # A process that stays could hold a file open, and write to it after the check.
+        if sent is not None and order.repo and order.borrower and not keeps_process(place.pool):
+            key = order.borrower, read_root(await in_thread(self._store.get, sent)).origin
+            async with place.shared.trees.take(key) as used:
+                size = await in_thread(self._space.receive_to_keep, sent, used)
+            self._tree, sent = (key, size) if size else None, None
+        await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
+
+    def add_kept(self) -> None:
+        """Move the contents of `kept` to their places. What the borrower sent comes first. This blocks."""
+        space = self._space
+        for name, directory in (("task", space.task), ("home", space.state)):
+            if (space.kept / name).exists():
+                move_into(space.kept / name, directory, replace=False)
+        space.ignore(self.about.made)
+        self._place.host.trash.take(space.kept)
+
+    def _edited_since(self) -> list[bytes]:
+        """The files that the borrower has edited since the last turn was sent.
+
+        They get the present time. Their own may be older than the output that the last turn built from them.
+        """
+        if self._order.files is None:
+            return []
+        about, pages = self.about, hashes_of(read_root(self._store.get(self._order.files)).pages)
+        new = set(pages) - set(about.pages)
+        entries = (entry for page in new for entry in read_page(self._store.get(page)) if entry.kind in FILES)
+        edited = {entry.path: entry.mtime_ns for entry in entries if (entry.mtime_ns or 0) > about.newest_ns}
+        about.pages, about.newest_ns = pages, max(filter(None, edited.values()), default=about.newest_ns)
+        return list(edited)
+
+    # during and after it
+
+    def pack_changes(self, tell: Tell) -> bytes:
+        """Return the root of the changes in `task`. This blocks."""
+        ignored: list[bytes] = []
+        root = files.pack_changes(
+            self._space.task, self._store, self._space.baseline, tell, self.caps, ignored.append
+        )
+        self._ignored = ignored
+        return root
+
+    def pack_state(self, tell: Tell) -> bytes | None:
+        """Return the root of `state` without its packages, or None if that leaves nothing. This blocks."""
+        installed: list[bytes] = []
+
+        def stays(path: bytes) -> bool:
+            if found := self._has_workspace and is_installed(path):
+                installed.append(path)
+            return found
+
+        root = files.snapshot(self._space.state, self._store, tell, self.caps, stays)
+        self._installed = installed
+        only_installed = installed and self._place.pool.mode is not Mode.ACP and not files.size_of(root, self._store)
+        return None if only_installed else root
+
+    def set_aside(self, ignored: list[bytes], installed: list[bytes]) -> None:
+        """Move these paths of `task` and of `state` to `kept`. No process lives. This blocks."""
+        self._place.host.trash.take(self._space.kept)
+        move_out(self._space.task, ignored, self._space.kept / "task")
+        move_out(self._space.state, installed, self._space.kept / "home")
+
+    async def keep(self, *, workspace: bool) -> None:
+        """Keep the workspace for the next turn, and the unchanged files for any next task. All was packed."""
+        if (
+            workspace
+            and self._has_workspace
+            and (self._order.saves or self._ignored or self._installed or self.about.setup)
+        ):
+            with suppress(OSError, ZenmeshError):
+                if self._ignored and not self.about.pages:
+                    await in_thread(self._edited_since)
+                await in_thread(self.set_aside, self._ignored, self._installed)
+                self._place.host.workspaces.keep(self._workspace, self._space.kept, self.about)
+        tree, self._tree = self._tree, None
+        if tree is not None:
+            await self._place.shared.trees.keep(self._space, *tree)
+
+    @property
+    def _workspace(self) -> Key:
+        return self.key("conversation", self._order.conversation or self._order.task)

@@ -1,0 +1,83 @@
+"""Checkpoints that come without the result of a waiting task: in the middle of a turn, or after its task has ended.
+
+One rule keeps a late checkpoint from replacing a newer one. It counts only if it comes from the last lender of the
+task's last attempt, and has a higher number than those before it (`Task.takes`). A later turn is another task, and
+has its own copy of the checkpoint that it began with.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from mesh.protocol.core.timers import Call
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import LAST, Task, task_of
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.messages import Checkpoint, TaskResult
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import Instant
+
+
+class Checkpoints:
+    """Fetches their directories, and saves them with their tasks."""
+
+    def __init__(self, files: Files, store: TaskStore, tasks: Tasks) -> None:
+        self._files = files
+        self._store = store
+        self._tasks = tasks
+        self._fetching: set[tuple[str, bool]] = set()  # a run, and whether it is the last checkpoint of that
+
+    def of_running(self, peer: PeerId, run: str, checkpoint: Checkpoint, now: Instant, out: Outbox) -> None:
+        """Take a checkpoint of a turn that goes on. If it does not come, the lender names it again."""
+        number = min(checkpoint.number, LAST - 1)
+
+        def keep(task: Task) -> None:
+            task.keep_checkpoint(checkpoint, number)
+
+        self._take(peer, run, number, checkpoint.roots, keep, None, now, out)
+
+    def of_ended(self, peer: PeerId, result: TaskResult, acknowledge: Call, now: Instant, out: Outbox) -> None:
+        """Take the work of a task that was cancelled, or failed by its deadline, while it ran."""
+        roots = [] if result.checkpoint is None else result.checkpoint.roots
+        self._take(peer, result.run, LAST, roots, lambda task: task.keep_work(result), acknowledge, now, out)
+
+    def _take(
+        self,
+        peer: PeerId,
+        run: str,
+        number: int,
+        roots: list[bytes],
+        keep: Callable[[Task], None],
+        done: Call | None,
+        now: Instant,
+        out: Outbox,
+    ) -> None:
+        def fetch(left: list[bytes], error: str, then: Instant, late: Outbox) -> None:
+            if left and not error:
+                self._files.fetch(left[0], peer, partial(fetch, left[1:]), then, late)
+                return
+            self._fetching.discard((run, number == LAST))
+            with suppress(StoreError):  # without an answer, the lender repeats it on the next link
+                if not error and (task := self._taker(peer, run, number)) is not None:
+                    keep(task)
+                    self._store.save(task, then)
+                    self._tasks.changed(task, then, late)
+                if not error and done is not None:
+                    done(then, late)
+
+        if self._taker(peer, run, number) is None:
+            if done is not None:
+                done(now, out)
+        elif (run, number == LAST) not in self._fetching:
+            self._fetching.add((run, number == LAST))
+            fetch(roots, "", now, out)
+
+    def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:
+        """Look the task up anew: it may have gone to the archive during a transfer."""
+        found = self._store.get(task_of(run))
+        return self._store.whole(found) if found is not None and found.takes(peer, run, number) else None

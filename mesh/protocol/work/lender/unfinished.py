@@ -1,0 +1,86 @@
+"""Runs of coding agents that still owe their borrowers a checkpoint.
+
+Such a run is on disk from its start. When its lease ends, or the node is killed, the run is *stopping*: it has no
+lease, and the runtime still saves its work. The borrower hears nothing of its end until then, so the next attempt
+starts from that work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Bytes16
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.conversations import Conversation
+from mesh.protocol.work.lender.roster import Roster, run_name
+from mesh.protocol.work.messages import Checkpoint, TaskMoved
+from wire import cbor
+
+RESTARTED = "its node was started anew"
+
+
+class Turn(Struct, frozen=True, array_like=True, kw_only=True):
+    """What the result of a run needs after its lease has gone; the body of a TURN record."""
+
+    conversation: Conversation  # without its state. It names the borrower, the run and the agent
+    lease: Bytes16
+    start: Checkpoint  # that the run began with; an empty one for a first attempt
+    private: bool  # its history stays at this node
+    moved: TaskMoved | None = None
+    why: str = RESTARTED  # it stops
+    expired: bool = False  # its time is over, so another attempt would be useless
+    over: bool = False
+
+    @property
+    def name(self) -> str:
+        return run_name(self.conversation.borrower, self.conversation.run)
+
+
+class Unfinished:
+    """The turns, by the names of their runs."""
+
+    def __init__(self, roster: Roster) -> None:
+        self._roster = roster
+        self._turns: dict[str, Turn] = {}
+
+    def restore(self, body: bytes) -> None:
+        """Take one from disk. No run outlives its node, so it is stopping."""
+        turn = cbor.decode_as(body, Turn)
+        self._forget(turn.name)
+        if not turn.over:
+            self._turns[turn.name] = turn
+            self.stop(turn.name, RESTARTED, expired=False)
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        """All of them, for the disk."""
+        return [(RecordKind.TURN, cbor.encode_struct(turn)) for turn in self._turns.values()]
+
+    def get(self, name: str) -> Turn | None:
+        return self._turns.get(name)
+
+    def stopping(self) -> list[Turn]:
+        return [self._turns[name] for name in self._roster.stopping]
+
+    def open(self, turn: Turn, out: Outbox) -> None:
+        """Write a turn down, before its agent gets it."""
+        self._turns[turn.name] = turn
+        out.persist(RecordKind.TURN, cbor.encode_struct(turn))
+
+    def stop(self, name: str, why: str, *, expired: bool) -> None:
+        """The run has lost its lease."""
+        turn = self._turns[name] = replace(self._turns[name], why=why, expired=expired)
+        self._roster.stopping[name] = turn.conversation.borrower, turn.conversation.id
+
+    def close(self, name: str, out: Outbox) -> None:
+        """The run has a durable result, or has moved away."""
+        if (turn := self._turns.get(name)) is not None:
+            self._forget(name)
+            out.persist(RecordKind.TURN, cbor.encode_struct(replace(turn, over=True)))
+
+    def _forget(self, name: str) -> None:
+        self._turns.pop(name, None)
+        self._roster.stopping.pop(name, None)
