@@ -66,6 +66,7 @@ class _Line(msgspec.Struct):
     kind: Any = ""
     text: Any = ""
     message: Any = ""
+    warning: Any = ""
     retry_after_s: Any = 0
     granted: Any = None  # of the node's answer alone
 
@@ -344,7 +345,7 @@ class Dialogue:
         elif len(value) <= MAX_VALUE and not is_json(value):  # no node decodes a larger one
             run.fail("its result has a number that is out of range")
         else:
-            run.end(RunEnded(run=run.order.run, value=value))
+            run.end(RunEnded(run=run.order.run, value=value, warning=_text(said.warning or "")[:NOTE_CHARS]))
 
     def _on_error(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from mesh.agents.gateway.apis import APIS, PLACEHOLDER_KEY
@@ -32,6 +32,7 @@ class Preset:
     takes_window: bool = True
     aliases: Collection[str] = ()  # its short names for models, which the vendor's server does not know
     calls_home: Collection[str] = ()  # hosts that it asks by itself, and does not need
+    settings: Mapping[str, str] = field(default_factory=dict)  # files by path; their directories are read-only
 
     def variables(self, pool: Pool) -> Environment:
         """The environment of this agent in `pool`."""
@@ -111,6 +112,7 @@ PRESETS: Mapping[str, Preset] = {
             "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # likewise, for a line that nobody sees
             "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS": "1",  # it would end its turn, and wait for a notice
             "CLAUDE_CODE_DISABLE_CRON": "1",  # likewise
+            "CLAUDE_CODE_DISABLE_WORKFLOWS": "1",  # likewise
             "BASH_DEFAULT_TIMEOUT_MS": "600000",  # a slow build can no longer move to the background
         },
         apis=("anthropic",),
@@ -130,6 +132,7 @@ PRESETS: Mapping[str, Preset] = {
         },
         apis=("openai",),
         choose=_codex,
+        settings={"/etc/codex/config.toml": "[features]\nplugins = false\n"},  # it would fetch them at each start
     ),
     "gemini": Preset(
         command=("gemini", "--acp"),
@@ -145,6 +148,7 @@ PRESETS: Mapping[str, Preset] = {
         apis=("gemini",),
         choose=_gemini,
         takes_window=False,
+        calls_home=("play.googleapis.com",),  # its usage statistics
         aliases=("auto", "pro", "flash", "flash-lite", "auto-gemini-3", "auto-gemini-2.5"),
     ),
     "opencode": Preset(
@@ -152,7 +156,13 @@ PRESETS: Mapping[str, Preset] = {
         package="opencode-ai",
         version="1.19.5",
         node=20,
-        environment={"OPENCODE_DISABLE_MODELS_FETCH": "1", "OPENCODE_DISABLE_AUTOUPDATE": "1"},
+        environment={
+            "OPENCODE_DISABLE_MODELS_FETCH": "1",
+            "OPENCODE_DISABLE_AUTOUPDATE": "1",
+            "XDG_CONFIG_HOME": "/tmp/config",
+        },
+        # It would install packages into this directory at each start, if it could write there.
+        settings={"/tmp/config/opencode/opencode.jsonc": "{}", "/tmp/config/opencode/.gitignore": ""},
         apis=("openai", "anthropic", "gemini"),
         choose=_opencode,
         needs_model=True,

@@ -25,6 +25,7 @@ from pathlib import Path
 import zenmesh
 from mesh.agents.launch import GATEWAY_DIR, KNOWS_DIR, launch_of, proxy_options
 from mesh.agents.packages import index_variables, install_variables, installed_programs
+from mesh.agents.presets import PRESETS
 from mesh.agents.processes import Program, obstacle
 from mesh.agents.sandbox import Isolation, Mount, Sandbox, is_below, read_only
 from mesh.agents.seccomp import closed_filter
@@ -65,11 +66,15 @@ def keeps_process(pool: Pool) -> bool:
 
 
 def write_shared_files(shared: Path) -> None:
-    """Write what all sandboxes show: a hosts file, and a directory with nothing but the package `zenmesh`."""
+    """Write what sandboxes show: a hosts file, the settings of presets, and the package `zenmesh` alone."""
     (shared / "python").mkdir(mode=0o700, parents=True, exist_ok=True)
-    hosts = f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"
-    if not (shared / "hosts").exists() or (shared / "hosts").read_text() != hosts:
-        (shared / "hosts").write_text(hosts)
+    texts = {shared / "hosts": f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"}
+    for name, preset in PRESETS.items():
+        texts |= {shared / "presets" / name / path.lstrip("/"): text for path, text in preset.settings.items()}
+    for file, text in texts.items():
+        if not file.exists() or file.read_text() != text:
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text)
     link = shared / "python" / _PACKAGE.name
     if not link.is_symlink() or link.readlink() != _PACKAGE:
         link.unlink(missing_ok=True)
@@ -181,6 +186,9 @@ class Setup:
                 Mount(_PACKAGE, Path("/run/python", _PACKAGE.name)),
                 *([Mount(self.knows, Path(KNOWS_DIR))] if self.pool.knows else []),
             ]
+            if name := self.pool.preset:
+                directories = {Path(path).parent for path in PRESETS[name].settings}
+                shown += [Mount(self.shared / "presets" / name / one.relative_to("/"), one) for one in directories]
             links = {link: to for link, to in self._tools.links.items() if not is_below(link, self._readable)}
             shown += [Mount(to, link, link=True) for link, to in links.items()]
         else:

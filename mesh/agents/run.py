@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from mesh.agents import recovery, steps
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
-from mesh.agents.gateway.refused import refusal
+from mesh.agents.gateway.refused import with_refused
 from mesh.agents.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.live import LiveOutput
 from mesh.agents.place import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, Place
@@ -230,7 +230,8 @@ class Run:
             await in_thread(self._place.workspace.keep_attempt, self._place.host.interrupted)
         elif self.attempt:
             self._place.workspace.end_attempt()
-        self._place.report(replace(ended, log=self._place.log.tail(), warning=refusal(self.refused)))
+        warning = with_refused(ended.warning, self.refused)
+        self._place.report(replace(ended, log=self._place.log.tail(), warning=warning))
 
     def tell_agent(self, sentence: str) -> None:
         """Have a coding agent read this before its prompt. Other agents ignore it."""

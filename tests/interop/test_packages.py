@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import npm, pypi
-from tests.support.coding import KEY, lend, repository, submit, typed
+from tests.support.coding import KEY, last_task, lend, repository, submit, typed
 from tests.support.indexes import Index
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
@@ -18,7 +18,7 @@ from tests.support.scripted_model import Say, ScriptedModel, Shell
 pytestmark = pytest.mark.processes
 
 
-MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-2.5-pro"], "opencode": ["--model", "qwen3:8b"]}
+MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-3.8-flash"], "opencode": ["--model", "qwen3:8b"]}
 PYTHON = Path(sys.base_prefix, "bin", "python3")
 VENV = "python3 -m venv /tmp/v && /tmp/v/bin/pip install -q greet && /tmp/v/bin/greet"
 # Each command installs a package and runs it. It must leave files only where a workspace keeps them.
@@ -66,7 +66,7 @@ def test_a_package_is_installed_below_the_kept_directories(swarms, index, how):
 
 
 @pytest.mark.parametrize("preset", MODELS)
-def test_the_shell_of_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, options, tmp_path, preset):
+def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, index, options, tmp_path, preset):
     alice, bob = swarms
     shop = repository(tmp_path / "shop", {"README": "A shop.\n"})
     install = "npm install -g --silent wave && uv tool install -q greet"
@@ -81,8 +81,11 @@ def test_the_shell_of_an_agent_installs_and_the_borrower_hears_what_did_not_work
         prompt = model.prompt("Install them.", *steps)
         ran = typed(bob, "task", "submit", "--type", preset, "--repo", shop, "--text", prompt, "--wait")
     assert "wave 1.0.0 and greet 1.0" in ran.out, ran
-    assert "the task was refused packages.test;" in ran.err
-    assert "these background commands ended with the turn: `sleep 777`\n" in ran.err
+    assert last_task(bob)["warnings"] == [  # the agent itself has asked for no other host
+        "its lender says: the task was refused packages.test (`zenmesh agents` shows the allowed hosts); "
+        "background commands ended with the turn: `sleep 777`"
+    ]
+    assert not [path for path in index.requests if "opencode" in path]
     tools = str([request.body.get("tools") for request in model.requests])
     assert "run_in_background" not in tools
     typed(alice, "lend", preset, "--stop")

@@ -8,28 +8,23 @@ done. opencode has no background. What is left, such as a server, ends with the 
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
 MAX_NAMED = 3
 MAX_COMMAND = 80  # characters
 
 
-@contextmanager
-def naming_leftovers() -> Iterator[None]:
-    """Tell the borrower of the commands that began in this block and outlive it."""
-    before = _sessions()
-    yield
-    if left := [command for session, command in _sessions().items() if session not in before]:
-        more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
-        named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more
-        sys.stderr.write(f"[zenmesh] these background commands ended with the turn: {named}\n")
-        sys.stderr.flush()
+def leftovers(before: Collection[int]) -> str:
+    """A warning that names the commands which run now and did not run `before`, if there are any."""
+    left = [command for session, command in running_commands().items() if session not in before]
+    more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
+    named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more
+    return named and f"background commands ended with the turn: {named}"
 
 
-def _sessions() -> dict[int, str]:
+def running_commands() -> dict[int, str]:
     """The newest command of each session in the sandbox. Agents start a session for each command."""
     if os.getppid() != 1:  # there is no sandbox, and /proc shows the processes of others
         return {}

@@ -24,6 +24,7 @@ class Transcript:
     def __init__(self, show: Callable[[str, str], None], work: str = "") -> None:
         self.live = False  # an agent replays its history when it loads a session
         self.failed = False  # the answer is an error message
+        self.warning = ""  # for the borrower, beside the answer
         self.commands = Commands()
         self._show = show
         self._kind = self._begun = self._answer = ""

@@ -22,7 +22,7 @@ import msgspec
 from acp import schema
 from acp.client.connection import ClientSideConnection
 
-from mesh.agents.acp.background import naming_leftovers
+from mesh.agents.acp.background import leftovers, running_commands
 from mesh.agents.acp.prompts import new_session
 from mesh.agents.acp.transcript import Transcript
 
@@ -156,9 +156,10 @@ async def take_turn(
         text = "\n\n".join([*notes, *_notes(agent, record, task if repeats else None), prompt])
         record.unfinished = record.last = task
         _save(record, home)
+        before = running_commands()
         try:
-            with naming_leftovers():
-                reason = await _prompt(connection, transcript, record.session, text)
+            reason = await _prompt(connection, transcript, record.session, text)
+            transcript.warning = leftovers(before)
         finally:
             if can.close is not None:
                 with suppress(TimeoutError, ConnectionError, acp.RequestError):

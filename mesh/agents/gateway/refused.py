@@ -32,11 +32,10 @@ class RefusedHosts:
         return True
 
 
-def refusal(hosts: Sequence[str]) -> str:
-    """The warning for a borrower whose task was refused these hosts, if any."""
-    if not hosts:
-        return ""
-    return f"the task was refused {', '.join(hosts)}; `zenmesh agents` shows the hosts that each lender allows"
+def with_refused(warning: str, hosts: Sequence[str]) -> str:
+    """Add the hosts that a task was refused to a warning for its borrower."""
+    refusal = f"the task was refused {', '.join(hosts)} (`zenmesh agents` shows the allowed hosts)" if hosts else ""
+    return "; ".join(filter(None, (refusal, warning)))
 
 
 def allow_command(pool: Pool, host: str) -> str:

@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from mesh.agents.gateway.messages import Close
-from mesh.agents.gateway.refused import refusal
+from mesh.agents.gateway.refused import with_refused
 from mesh.agents.lines import PROVED_S, RUN_ENDED, Move
 from mesh.agents.log import escaped
 from mesh.agents.place import LOGGER, Backoff, Place, first_error
@@ -284,7 +284,8 @@ class RayAgent:
                     if not await self._fetch(report.files, report.output_files, report.state):
                         report = RunEnded(run=report.run, error=NOT_COPIED, lost=True, log=report.log)
                     if self.run is not None:  # the gateway is on this side
-                        report = msgspec.structs.replace(report, warning=refusal(self.run.refused))
+                        warning = with_refused(report.warning, self.run.refused)
+                        report = msgspec.structs.replace(report, warning=warning)
                     await self._forget(report.run)
                 case DropRun():
                     await self._forget(report.run)
