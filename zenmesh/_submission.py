@@ -165,6 +165,10 @@ def _repository_fields(
 ) -> dict[str, object]:
     from zenmesh.files import add_git, has_history
 
+    if "history" not in session.retry("status").get("features", ()):  # it would not hand git data to a lender
+        if options.get("history"):
+            raise UsageError("your node is too old for --history: restart it with this version of zenmesh")
+        return {"files": root.hex(), "repo": True, "want_files": True}
     store = session.chunks()
     history = options.get("history", False) or (last is not None and has_history(last[0], store))
     root = add_git(root, store, session.warn, path, history=history, last_turn=last)

@@ -898,6 +898,7 @@ class Status(Swarm):
     cpu_s: Annotated[float, _doc("CPU time since the node started")]
     pid: int
     mdns_problems: list[str]
+    features: NotRequired[Annotated[list[str], _doc("the optional parts of the protocol that it knows")]]
     work: NotRequired[Work]
 
 

@@ -108,7 +108,7 @@ def submit(
         node = node_of(home, credentials, bar.transfer)
         if apply and not (sent or (continues and node.task(continues).info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
-        if branch is not None:
+        if branch is not None and key is None:  # a known key returns a task that may have made the branch
             check_branch(branch, options["repo"], None if continues is None else node.task(continues))
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
         task = node.submit(type_, value, data=data, key=key, continues=continues, **options)

@@ -150,14 +150,15 @@ def _adjust_index(history: Record) -> None:
 
 def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
     """Make the commits, and return the id that each has now. It is the old one if nothing has changed."""
-    marks = {commit["id"]: f":{number}" for number, commit in enumerate(commits, 1)}
+    marks: dict[str, str] = {}
     base_tree = _git("rev-parse", f"{base}^{{tree}}")
 
-    def lines(commit: Record) -> Iterator[str]:
-        yield from (f"reset {_IMPORT}", f"commit {_IMPORT}", f"mark {marks[commit['id']]}")
+    def lines(mark: str, commit: Record) -> Iterator[str]:
+        yield from (f"reset {_IMPORT}", f"commit {_IMPORT}", f"mark {mark}")
         yield from (f"author {commit['author']}", f"committer {commit['committer']}", _data(commit["message"]))
         for at, parent in enumerate(commit["parents"]):
             yield f"{'merge' if at else 'from'} {marks.get(parent) or _known(parent, base)}"
+        marks[commit["id"]] = mark
         if not commit["parents"] and not commit.get("alone"):
             yield f'M 040000 {base_tree} ""'
         yield from (f"D {_quoted(path)}" for path, mode, _ in commit["changes"] if mode == _GONE)
@@ -166,7 +167,8 @@ def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
             if mode != _GONE:
                 yield from (f"M {mode} inline {_quoted(path)}", _data((DATA / file).read_bytes().decode("latin-1")))
 
-    stream = [line for commit in commits for line in lines(commit)] + [f"get-mark {mark}" for mark in marks.values()]
+    stream = [line for number, commit in enumerate(commits, 1) for line in lines(f":{number}", commit)]
+    stream += [f"get-mark {mark}" for mark in marks.values()]
     ids = _git("fast-import", "--quiet", "--force", stdin="".join(f"{line}\n" for line in stream)).split()
     _git("update-ref", "-d", _IMPORT)
     return dict(zip(marks, ids, strict=True))
@@ -185,9 +187,6 @@ def _quoted(path: str) -> str:
 
 def _collect() -> None:
     """Replace `work.json`, and keep just the contents that it names."""
-    if not os.path.isdir(".git/objects"):
-        return
-    DATA.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         os.environ["GIT_ALTERNATE_OBJECT_DIRECTORIES"] = os.path.abspath(".git/objects")
         os.environ["GIT_OBJECT_DIRECTORY"] = scratch
@@ -204,7 +203,7 @@ def _collect() -> None:
 
 def _read_work(index: Path) -> Record:
     if not (base := _git("rev-parse", "-q", "--verify", BASE_REF, check=False)):
-        raise GitFailed("it replaced the repository by another one")
+        raise GitFailed(f"it removed {BASE_REF}, which marks where it began")
     sent = (_read("sent.json").get("history") or {}).get("refs", {})
     head = _git("symbolic-ref", "-q", "HEAD", check=False) or _git("rev-parse", "HEAD")
     refs = {}
@@ -268,7 +267,7 @@ def _worktrees(index: Path) -> Iterator[Record]:
 
 
 def _read_commits(ids: list[str], base: str, alone: set[str]) -> list[Record]:
-    commits, blobs = [], set[str]()
+    commits, blobs = [], list[str]()
     for one, text in zip(ids, _contents(ids), strict=True):
         commit = _parse_commit(text.decode("latin-1")) | {"id": one, "changes": [], "submodules": []}
         commit["alone"] = one in alone and not commit["parents"]
@@ -280,12 +279,12 @@ def _read_commits(ids: list[str], base: str, alone: set[str]) -> list[Record]:
                 commit["submodules"].append((path, blob))
             else:
                 commit["changes"].append((path, mode, "" if mode == _GONE else f"blob-{blob}"))
-                blobs.update([blob] * (mode != _GONE))
+                blobs += [blob] * (mode != _GONE)
         commits.append(commit)
     sizes = _git("cat-file", "--batch-check=%(objectsize)", stdin="".join(f"{blob}\n" for blob in blobs)).split()
     if not all(map(str.isdigit, sizes)) or sum(map(int, sizes)) > MAX_SIZE:
         raise GitFailed(f"their files are damaged, or have over {MAX_SIZE >> 30} GiB")
-    new = [blob for blob in blobs if not (DATA / f"blob-{blob}").exists()]
+    new = [blob for blob in set(blobs) if not (DATA / f"blob-{blob}").exists()]
     for blob, text in zip(new, _contents(new), strict=True):
         _write(f"blob-{blob}", text)
     return commits

@@ -6,6 +6,7 @@ and only its files come back.
 
 from __future__ import annotations
 
+import shutil
 import sys
 from collections.abc import Callable
 from functools import cache
@@ -18,7 +19,7 @@ from mesh.agents.program import keeps_process
 from mesh.agents.steps import run_step
 from mesh.agents.threads import in_thread
 from zenmesh.files import has_history
-from zenmesh.files.git_lending import receive_git, stamp_of_refs
+from zenmesh.files.git_lending import has_in_git, receive_git, stamp_of_refs
 
 RESTORE_S, COLLECT_S = 300.0, 60.0
 MAX_OUTPUT = 400  # bytes of an error
@@ -33,8 +34,10 @@ class GitSteps:
 
     def __init__(self, place: Place, note: Callable[[list[str]], None]) -> None:
         self._place, self._note = place, note
-        self._may_run = place.pool.closed and not keeps_process(place.pool)  # it runs what borrowers send anyway
+        # Such a pool runs what borrowers send anyway.
+        self._may_run = place.pool.closed and not keeps_process(place.pool) and shutil.which("git") is not None
         self._collected: int | None = None  # the stamp of the refs when the git data was last up to date
+        self._last_note = ""
         self._lock = trio.Lock()
 
     async def restore(self, sent: bytes, changes: bytes | None) -> bool:
@@ -42,26 +45,31 @@ class GitSteps:
         task, store = self._place.workspace.task, self._place.host.chunks
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
-            self._note(["the history is only for coding agents and closed pools, so this agent sees none"] * history)
+            self._note(["this agent sees no history: that needs a closed pool, and git at its lender"] * history)
             return False
-        if await in_thread(receive_git, sent, changes, store, task) and (
-            why := await self._run("restore", RESTORE_S)
-        ):
+        needed = await in_thread(receive_git, sent, changes, store, task)
+        if why := needed and await self._run("restore", RESTORE_S):
             self._note([f"the agent lacks the history or its earlier commits, but has all files: {why}"])
-            return False
         self._collected = await in_thread(stamp_of_refs, task)
-        return history
+        return history and not why
 
     async def collect(self) -> None:
         """Bring the git data up to date, for `pack_changes`. The agent may still be working. This raises nothing."""
-        if not self._may_run:
-            return
+        task = self._place.workspace.task
         async with self._lock:
-            stamp = await in_thread(stamp_of_refs, self._place.workspace.task)
-            if stamp is None or stamp != self._collected:
+            # An old borrower sends no git data, and would fetch none.
+            if not (self._may_run and await in_thread(has_in_git, task, b"zenmesh")):
+                if await in_thread(has_in_git, task, b"worktrees"):
+                    self._note_once("the agent's git worktrees cannot be sent: left out")
+            elif (stamp := await in_thread(stamp_of_refs, task)) is None or stamp != self._collected:
                 if why := await self._run("collect", COLLECT_S):
-                    self._note([f"the agent's newest commits cannot be read ({why}): left out"])
-                self._collected = stamp
+                    self._note_once(f"the agent's newest commits cannot be read ({why}): left out")
+                self._collected = None if why else stamp
+
+    def _note_once(self, sentence: str) -> None:
+        if sentence != self._last_note:
+            self._last_note = sentence
+            self._note([sentence])
 
     async def _run(self, step: str, limit_s: float) -> str:
         """Return why the step failed, or an empty text."""

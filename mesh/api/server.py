@@ -27,6 +27,7 @@ import trio
 from mesh.api import files, metrics, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
+from mesh.protocol.features import FEATURES
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError, no_listening
 
@@ -227,9 +228,8 @@ class Api:
         with trio.move_on_after(patience_s):
             outcome = await self._control.execute(operation)
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
-            return Success(
-                result={**outcome.result, "rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds()}
-            )
+            own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(FEATURES)}
+            return Success(result={**outcome.result, **own})
         return outcome
 
     def _metrics(self) -> Answer:

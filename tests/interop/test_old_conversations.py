@@ -73,3 +73,18 @@ def test_conversations_go_on_while_the_nodes_are_upgraded(
         for home in swarms.values():
             assert not {name: count for name, count in home.metrics().items() if "offence" in name and count}
             assert home.metrics()["node_unknown_messages_total"] == 0
+
+
+@pytest.mark.parametrize("new", ["lender", "borrower"])
+def test_with_an_old_node_a_branch_has_one_commit_and_history_is_refused(
+    swarms: dict[str, Home], tmp_path: Path, new: str
+) -> None:
+    """The commands are new, also where the borrower's node has not been restarted."""
+    upgrade(swarms[new])
+    borrower, repo = swarms["borrower"], repository(tmp_path / "repo", {"log": ""})
+    borrower.launch = QUICK
+    options = "--type", "shell", "--repo", repo
+    task = turn(borrower, "for n in 1 2; do echo $n >> log; git commit -qam $n; done", *options, "--branch", "fix")
+    assert len(task["branch"]["commits"]) == 1
+    with pytest.raises(AssertionError, match=r"too old|newer zenmesh"):
+        turn(borrower, "true", *options, "--history")

@@ -62,11 +62,33 @@ class Changes(TypedDict):
     diff: NotRequired[str]
 
 
+class Commit(TypedDict):
+    """One commit of a branch."""
+
+    id: str
+    subject: str
+
+
+class Branch(TypedDict):
+    """A branch with the agent's work, the oldest commit first. Without commits it was not made."""
+
+    name: str
+    commits: list[Commit]
+
+
+class Branched(TypedDict):
+    """What `--branch` made of a task."""
+
+    id: str
+    branch: Branch
+
+
 class Delivered(results.TaskInfo):
     """A task. With --out it names the files that the agent deleted, with --apply the changes that were made."""
 
     deleted: NotRequired[list[str]]
     applied: NotRequired[list[Change]]
+    branch: NotRequired[Branch]
 
 
 class Batch(TypedDict):
@@ -79,7 +101,8 @@ class Batch(TypedDict):
 COMMANDS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("task submit", "task wait"), (Delivered,)),
     **dict.fromkeys(("task show", "task cancel"), (results.TaskInfo,)),
-    **dict.fromkeys(("task diff", "task apply"), (Changes,)),
+    "task diff": (Changes,),
+    "task apply": (Changes, Branched),
     "task map": (Batch,),
     "task rm": (results.Removed,),
     "task list": (results.TaskList,),

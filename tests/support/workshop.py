@@ -18,14 +18,14 @@ POOLS = {
 
 
 @contextmanager
-def borrower(directory: Path) -> Iterator[Home]:
-    """Yield alpha, once it knows all of beta's agents."""
+def borrower(directory: Path, **shell: object) -> Iterator[Home]:
+    """Yield alpha, once it knows all of beta's agents. `shell` are further fields of that pool."""
     with Federation(directory) as federation:
         alpha, beta = (
             federation.home(name).init().configure(voting={"default": "approve"}) for name in ("alpha", "beta")
         )
         for type_, command in POOLS.items():
-            beta.lend(type=type_, command=command, count=2)
+            beta.lend(type=type_, command=command, count=2, **(shell if type_ == "shell" else {}))
         alpha.create_federation()
         alpha.run().wait_ready(60)
         beta.join(alpha.invite())

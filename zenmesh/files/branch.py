@@ -14,9 +14,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from zenmesh._manifest import ManifestError, check_path, shown
+from zenmesh._manifest import ManifestError, shown
 from zenmesh.files import git
-from zenmesh.files.admission import TAKEN_BY_INCLUDE, Admission
+from zenmesh.files.admission import TAKEN_BY_INCLUDE, Admission, unsafe
 from zenmesh.files.base_tree import BaseTree
 from zenmesh.files.blobs import Blob
 from zenmesh.files.commit_writer import CommitWriter, plain_message, why_git_refuses
@@ -26,6 +26,7 @@ from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.other_work import other_work, tell_other_work
 from zenmesh.files.patch import edits_of
 from zenmesh.files.paths import parents
+from zenmesh.files.rules import under
 from zenmesh.files.store import Chunks
 
 _HERS = "Add the uncommitted changes that were sent"
@@ -144,6 +145,7 @@ class _Builder:
             raise DirectoryError(f"this repository lacks the commit {self._start[:12]}, which the task started from")
         self._old = self.log(old) if old else []
         self._tracked = writer.modes_in(self._start)
+        self._directories = {parent for path in self._tracked for parent in parents(path)}
         self._submodules = {path for path, mode in self._tracked.items() if mode == _SUBMODULE}
         untracked = [path for path in tree.base_paths() if path not in self._tracked and not self._in_submodule(path)]
         self._private = set(git.ignored_among(place, untracked))  # sent on purpose, and never to be committed
@@ -174,7 +176,7 @@ class _Builder:
         try:
             data = self._tree.latest(self._result)
             work = data.work() or Work()
-            self._check(data, work)
+            self._check(work)
         except ManifestError as error:
             tell(f"the agent's commits are left out, and their changes become one: {error}")
             return self._tree.git, Work()
@@ -206,7 +208,7 @@ class _Builder:
             tip = self._commit_rest(tip, self._rest(tip, committed, include), subject)
         return None if tip == first and not self._old else tip or None
 
-    def _check(self, data: GitData, work: Work) -> None:
+    def _check(self, work: Work) -> None:
         """Raise ManifestError unless each commit follows the base, a commit before it, or one of the sent history."""
         record, known = self._tree.record, {BASE}
         sent = [record.head, *record.history.refs.values()] if record and record.history else []
@@ -227,9 +229,6 @@ class _Builder:
         for commit in work.commits:
             for parent in commit.parents:
                 check(parent)
-            for version in commit.changes:
-                check_path(version.path)
-                data.blob(version)
             known.add(commit.id)
         for tip in (work.commit_of(work.head), *other_work(work).values()):
             check(tip)
@@ -303,7 +302,17 @@ class _Builder:
             return "is ignored by git, so only `task apply` without --branch takes it"
         if path in self._tracked and not self._was_sent(path):
             return "was not sent"
+        if blob is not None and not all(map(self._may_be_deleted, self._in_the_way(path))):
+            return "is in the place of a file that the agent must not change"
         return why_git_refuses(path, blob)
+
+    def _in_the_way(self, path: bytes) -> list[bytes]:
+        """Return her files that git would drop to make room for `path`."""
+        below = under([path], self._tracked) if path in self._directories else []
+        return [*self._tracked.keys() & parents(path), *below]
+
+    def _may_be_deleted(self, path: bytes) -> bool:
+        return not (unsafe(path, None) or self._why_not(path, None))
 
     def _leave_out(self, path: bytes, sentence: str) -> None:
         if path not in self._left_out:

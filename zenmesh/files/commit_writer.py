@@ -39,7 +39,7 @@ class CommitWriter:
             if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128)).returncode:
                 self._variables |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
         self._has_modes = self.ask("config", "--type=bool", "--default=true", "core.fileMode") == "true"
-        self.empty_tree = self.ask("mktree")
+        self._trees = {"": self.ask("hash-object", "-t", "tree", "--stdin")}  # by commit
 
     def ask(self, *arguments: str, stdin: bytes = b"") -> str:
         """Run git, and return what it printed."""
@@ -47,13 +47,15 @@ class CommitWriter:
 
     def modes_in(self, commit: str) -> dict[bytes, bytes]:
         """Return the mode of each file, link and submodule of `commit`."""
-        rows = git.names(self._run("ls-tree", "-r", "-z", f"{self.tree_of(commit)}"))
+        rows = git.names(self._run("ls-tree", "-r", "-z", self.tree_of(commit)))
         paths = ((row.partition(b"\t")[2], row[:6]) for row in rows)
         return {path.removeprefix(self._prefix): mode for path, mode in paths if path.startswith(self._prefix)}
 
     def tree_of(self, commit: str) -> str:
         """Return the tree of a commit. No commit has the empty one."""
-        return self.ask("rev-parse", f"{commit}^{{tree}}") if commit else self.empty_tree
+        if commit not in self._trees:
+            self._trees[commit] = self.ask("rev-parse", f"{commit}^{{tree}}")
+        return self._trees[commit]
 
     def tree(self, parent: str, changes: Mapping[bytes, Blob | None]) -> str:
         """Return the tree of the commit `parent` with these files written as `git add` would, or deleted."""
@@ -62,7 +64,7 @@ class CommitWriter:
         self._run("read-tree", self.tree_of(parent))
         kept = {} if self._has_modes else self.modes_in(parent)
         blobs = {path: blob for path, blob in changes.items() if blob}
-        rows = [(b"0", "0" * len(self.empty_tree), path) for path in changes if path not in blobs]
+        rows = [(b"0", "0" * len(self.tree_of("")), path) for path in changes if path not in blobs]
         for path, name in self._write(blobs).items():
             mode = MODES[blobs[path].kind].encode()
             if mode.startswith(b"100") and not self._has_modes:
@@ -75,7 +77,9 @@ class CommitWriter:
     def commit(self, tree: str, parents: Iterable[str], message: str) -> str:
         """Make a commit in the user's name."""
         options = [word for parent in parents for word in ("-p", parent)]
-        return self.ask("commit-tree", *options, tree, stdin=message.encode() + b"\n")
+        commit = self.ask("commit-tree", *options, tree, stdin=message.encode() + b"\n")
+        self._trees[commit] = tree
+        return commit
 
     def _write(self, blobs: Mapping[bytes, Blob]) -> dict[bytes, str]:
         """Store contents. Her filters run in her working tree, and never among files that the agent named."""

@@ -22,14 +22,27 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 from msgspec import Meta
 
-from zenmesh._manifest import FILES, MAX_PATH, MIB, Entry, Kind, Listing, ManifestError, read_root, shown
+from zenmesh._manifest import (
+    FILES,
+    GIB,
+    MAX_PATH,
+    MIB,
+    Entry,
+    Kind,
+    Listing,
+    ManifestError,
+    check_path,
+    read_root,
+    shown,
+)
 from zenmesh.files.blobs import Blob
 from zenmesh.files.packer import ListingWriter
-from zenmesh.files.store import Chunks, Contents, listed
+from zenmesh.files.store import Caps, Chunks, Contents, listed
 
 SENT, WORK = "sent.json", "work.json"
 BASE = "base"  # stands for the id of the commit that the agent began with
 MAX_COMMITS = 1000
+MAX_CHANGES = Caps(size=1 * GIB)  # of all commits together
 MAX_RECORD = 64 * MIB  # bytes of `sent.json` or `work.json`
 FILE_NAME = re.compile(r"(sent|work)\.json|(blob|base)-[0-9a-f]{1,64}|pack-[0-9a-f]{40}\.(pack|idx)")
 
@@ -144,8 +157,16 @@ class GitData:
         return self._record(SENT, Sent)
 
     def work(self) -> Work | None:
-        """Return `work.json`, which old lenders do not write."""
-        return self._record(WORK, Work)
+        """Return `work.json`, which old lenders do not write. Its paths and sizes are checked."""
+        work = self._record(WORK, Work)
+        versions = [version for commit in (work.commits if work else ()) for version in commit.changes]
+        blobs = list(filter(None, map(self.blob, versions)))
+        MAX_CHANGES.check(len(versions), sum(blob.size for blob in blobs))
+        for version in versions:
+            check_path(version.path)
+        if any(blob.kind is Kind.LINK and blob.size >= MAX_PATH for blob in blobs):
+            raise ManifestError("the target of a link is too long")
+        return work
 
     def blob(self, version: Version) -> Blob | None:
         """Return the file or link of `version`, or None for a deletion."""

@@ -26,21 +26,28 @@ _OF_REFS = (b"HEAD", b"packed-refs", b"refs", b"logs")
 def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Path) -> bool:
     """Write the git data of a task, with the commits of its last checkpoint. Raises DirectoryError.
 
-    Return False if there is nothing to restore from it. Then nothing was written.
+    Return whether there is something to restore from it.
     """
     with explained("the repository's history"):
         data = GitData(sent, store)
         entries, record = data.entries, data.sent()
         if changes is not None and WORK in (later := GitData(changes, store).entries):
             entries = entries | {name: entry for name, entry in later.items() if _is_work(name)}
-        if record is None or not (record.history or record.base or WORK in entries):
+        if record is None:
             return False
         contents = contents_in_order(store)
         with opened(directory) as top, parent_of(top, _DATA + SENT.encode(), made=[]) as (parent, _):
             for entry in entries.values():
                 with opened(entry.path, parent, CREATE) as handle:
                     write_pieces(handle, contents(entry))
-    return True
+    return bool(record.history or record.base or WORK in entries)
+
+
+def has_in_git(directory: Path, name: bytes) -> bool:
+    """Return True if the `.git` of a task has this directory. No link is followed."""
+    with suppress(OSError), opened(directory) as top, parent_of(top, b".git/" + name + b"/"):
+        return True
+    return False
 
 
 def stamp_of_refs(directory: Path) -> int | None:

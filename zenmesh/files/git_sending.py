@@ -153,10 +153,10 @@ class _NextTurn:
             work = replace(
                 work, head=record.branch or tip, refs=refs | ({record.branch: tip} if record.branch else {})
             )
-        blobs = {one.file: data.blob(one) for commit in work.commits for one in commit.changes}
-        return {name: blob.pieces() for name, blob in blobs.items() if blob and name.startswith("blob-")} | {
-            WORK: [msgspec.json.encode(work)]
-        }
+        blobs = {one.file: blob for commit in work.commits for one in commit.changes if (blob := data.blob(one))}
+        # Reading them now shows a damaged one, which must not stop the conversation.
+        files = {name: blob.pieces() for name, blob in blobs.items() if name.startswith("blob-") and blob.digest}
+        return files | {WORK: [msgspec.json.encode(work)]}
 
     def _rebased(self, work: Work, committed: Container[bytes], *, moved: bool) -> Work:
         """Take the files that she has committed out of the agent's current branch, and drop commits that get empty.

@@ -57,6 +57,8 @@ def test_a_conversation_about_a_repository(call: Call, repo: Path) -> None:
     assert "is DONE" in call("wait_task", task=second)
     assert "+# one\n+# two" in data_in(call("task_diff", task=second))
     assert second in call("status")
+    assert '"two"' in data_in(call("task_branch", task=second, name="fix"))
+    assert "zenmesh.allowHistory" in call("submit_task", fails=True, type="coder", repo=".", history=True)
     assert (repo / "app.py").read_text() == "x = 1\n"
 
 

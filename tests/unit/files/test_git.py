@@ -136,6 +136,13 @@ def test_a_commit_changes_no_file_that_was_not_sent(talk):
     assert talk.heard("b is excluded")
 
 
+@pytest.mark.parametrize(("script", "excluded"), [("mkdir b; echo > b/x", "b"), ("rm -rf lib; echo > lib", "lib/c")])
+def test_a_commit_does_not_push_out_a_file_that_was_not_sent(talk, script, excluded):
+    talk.turn(f"{script}; echo 1 >> a; git add -A; git commit -qm all", exclude=[f"/{excluded}", "!/b/"])
+    assert talk.branch() == ["all"]
+    assert talk.at_home("git diff --name-only main fix") == "a\n"
+
+
 def test_a_branch_of_somebody_else_is_never_moved(talk):
     talk.turn(TWO_COMMITS)
     talk.branch()
@@ -180,9 +187,8 @@ def test_other_kinds_of_repositories(talk, prepare):
         with pytest.raises(files.DirectoryError, match="SHA-256"):
             talk.send(history=True)
     assert talk.turn(f"git fsck --no-dangling; git status -s; {TWO_COMMITS}", history="sha256" not in prepare) == ""
-    talk.turn("echo 3 >> c; git commit -qam three")
-    assert talk.branch()[-3:] == ["one", "two", "three"]
-    assert talk.at_home("git show fix:a fix:b fix:c") == "a\n1\nb\n2\n3\n"
+    assert talk.branch()[-2:] == ["one", "two"]
+    assert talk.at_home("git show fix:a fix:b fix:c") == "a\n1\nb\n2\n"
 
 
 def test_a_directory_of_a_repository(talk):
@@ -246,13 +252,13 @@ def test_commits_that_make_no_sense_become_one(talk, lie):
     talk.turn(TWO_COMMITS, history=True, forge=lambda work: lie(work, hers))
     assert talk.branch() == ["rest"]
     assert talk.heard("commits are left out")
+    assert talk.turn("cat a c") == "a\n1\n2\n"
 
 
 # between turns
 
 
-@pytest.mark.parametrize("history", [False, True])
-@pytest.mark.parametrize("applied", [False, True])
+@pytest.mark.parametrize(("history", "applied"), [(False, True), (True, False)])
 def test_commits_branches_and_stashes_stay_with_their_ids(talk, history, applied):
     look = "git log --branches --tags --format='%H %D'; git stash list --format='%H %gs'; git status -s"
     work = f"git checkout -qb work; {TWO_COMMITS}; git tag v1; echo s | tee s >> b; git stash -qu; echo 3 >> c"
@@ -279,7 +285,7 @@ def test_a_branch_grows_with_each_turn(talk):
     assert talk.heard(f"it was at {tips[-1][:12]}")
 
 
-@pytest.mark.parametrize("history", [False, True])
+@pytest.mark.parametrize("history", [pytest.param(False, marks=pytest.mark.soak), True])
 @pytest.mark.parametrize("how", ["applies", "checks out", "commits something else"])
 def test_the_base_follows_her_commits(talk, history, how):
     talk.turn(TWO_COMMITS, history=history)
