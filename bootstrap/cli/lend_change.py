@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, TypedDict
 
 from bootstrap.cli.asking import ask
+from bootstrap.cli.lend_indexes import index_hints
 from bootstrap.cli.lend_program import find_command, find_preset
 from bootstrap.cli.lend_quota import price_warnings, with_quota
 from bootstrap.cli.lend_tools import find_tools, read_warnings, try_tools
@@ -177,6 +178,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         if not is_bridged(host):
             yield f"agents cannot reach {host}: it needs a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
     yield from price_warnings(pool)
+    yield from index_hints(pool)
     if pool.vendor_tools:
         yield "the vendor's tools can reach the internet, and their fees are not counted"
 

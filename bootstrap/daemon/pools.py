@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -68,7 +69,7 @@ class Pools:
     def warnings(self) -> list[str]:
         """What `status` must say."""
         troubles = [f"agents of type {type_}: {trouble}" for type_, trouble in self.agents.model_troubles().items()]
-        return [*_warnings(self.agents.pools, self.agents.sandbox), *troubles]
+        return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *troubles]
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
@@ -87,6 +88,15 @@ def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
     if not sandbox.problem or all(pool.engine is Engine.RAY for pool in pools):
         return []
     return [f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To mend it: {sandbox.remedy}"]
+
+
+def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:
+    """A version manager removes old versions."""
+    for pool in pools:
+        if pool.engine is Engine.LOCAL and (lost := [tool for tool in pool.tools if not os.path.exists(tool)]):
+            options = (word for tool in pool.tools for word in ("--tool", os.path.basename(tool)))
+            command = shlex.join(["zenmesh", "lend", pool.type, *options])
+            yield f"agents of type {pool.type}: {lost[0]} is gone. To find it again: {command}"
 
 
 def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> PoolStatus:

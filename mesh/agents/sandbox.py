@@ -17,7 +17,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from mesh.agents.system import SYSTEM, secrets, settings
+from mesh.agents.system import SYSTEM, shown_and_hidden
 from mesh.protocol.agent_io import Pool
 
 _APPARMOR = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
@@ -94,9 +94,10 @@ class Sandbox:
         closed = wants_closed(pool)
         hidden = [Path(os.path.realpath(path)) for path in self.hidden if os.path.exists(path)]
         if closed:
+            settings, secrets = shown_and_hidden()
             named = [mount.target for mount in mounts]
-            system = [*SYSTEM, *(path for path in settings() if not is_below(Path(path), named))]
-            hidden += secrets(system)
+            system = [*SYSTEM, *(path for path in settings if not is_below(Path(path), named))]
+            hidden += filter(os.path.exists, secrets)
             mounts = [*read_only(system), *mounts]
             covers = dict(_covers(mounts, hidden))
         else:  # it shows the others already

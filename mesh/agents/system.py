@@ -10,9 +10,13 @@ from __future__ import annotations
 import glob
 import os
 import stat
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
+
+FRESH_S = 5  # so long, new sandboxes share one look at /etc
 
 _PROGRAMS = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt", "/nix/store")
 _BASICS = (
@@ -35,8 +39,19 @@ _DATA = ("ca-certificates", "ghc", "ghostscript", "texmf")  # below /var/lib; li
 _KEYS = ("/etc/ssl/private", "/etc/pki/tls/private")
 
 
+def shown_and_hidden() -> tuple[tuple[str, ...], tuple[Path, ...]]:
+    """The `settings` of this machine and the `secrets` among all that is shown."""
+    return _look(int(time.monotonic() // FRESH_S))
+
+
+@lru_cache(maxsize=1)
+def _look(period: int) -> tuple[tuple[str, ...], tuple[Path, ...]]:
+    shown = settings()
+    return tuple(shown), tuple(dict.fromkeys(secrets([*SYSTEM, *shown])))
+
+
 def settings(root: str = "") -> list[str]:
-    """The settings that this machine has beyond `SYSTEM`. A program that was just installed is found."""
+    """The settings that this machine has beyond `SYSTEM`."""
     patterns = [f"/etc/{pattern}" for patterns in _SETTINGS.values() for pattern in patterns.split()]
     patterns += [f"/var/lib/{name}" for name in _DATA]
     return [path for pattern in patterns for path in sorted(glob.glob(root + pattern))]

@@ -144,6 +144,15 @@ def test_a_refused_host_is_named_to_both_and_the_lenders_command_allows_it(swarm
     bob.wait_until(lambda _: allowed in [offer["hosts"] for offer in bob.call("agents")["offers"]], "the new offer")
 
 
+def test_status_says_how_to_find_a_tool_that_is_gone(swarms, tmp_path):
+    alice, _ = swarms
+    (tool := tmp_path / "build").symlink_to("/bin/true")
+    typed(alice, "lend", "builder", "--tool", tool, "--", "cat")
+    tool.unlink()
+    assert "is gone. To find it again: zenmesh lend builder --tool build" in str(alice.call("status")["warnings"])
+    typed(alice, "lend", "builder", "--stop")
+
+
 def test_any_acp_agent_is_lent_by_its_command(swarms):
     alice, bob = swarms
     typed(alice, "lend", "small", "--mode", "acp", "--to", "bob", "--", sys.executable, small_acp_agent.__file__)

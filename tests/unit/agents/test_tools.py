@@ -9,8 +9,9 @@ import pytest
 
 from bootstrap.cli.lend_tools import find_tools, read_warnings
 from mesh.agents import system
+from mesh.agents.acp import background
 from mesh.agents.tools import needs_of
-from tests.support.agents import bubblewrap, shell, working
+from tests.support.agents import bubblewrap, python, shell, working
 from wire.errors import UsageError
 
 SECRET = "a made-up token"
@@ -124,3 +125,19 @@ async def test_a_task_finds_what_it_installed_also_in_a_login_shell(tmp_path, mo
     async with working(tmp_path, shell(closed=True, environment=("GOPATH",)), sandbox=bubblewrap()) as desk:
         script = "mkdir -p $XDG_BIN_HOME; ln -s /bin/echo $XDG_BIN_HOME/say; sh -lc 'say $CARGO_HOME $GOPATH'"
         assert await desk.printed(script) == "/home/agent/.local/share/cargo /of/the/lender"
+
+
+@pytest.mark.parametrize("script", ["true", "sleep 777"])
+async def test_a_command_that_outlives_its_turn_is_named(tmp_path, script):
+    code = f"""
+import runpy, subprocess
+background = runpy.run_path({background.__file__!r})
+before = background["running_commands"]()
+command = subprocess.Popen({script.split()}, start_new_session=True)
+if {script == "true"}: command.wait()
+print(background["leftovers"](before) or "nothing")
+"""
+    pool = python(code, closed=True, readable=(background.__file__,))
+    async with working(tmp_path, pool, sandbox=bubblewrap()) as desk:
+        told = await desk.result("test-1")
+    assert told == ("nothing" if script == "true" else "background commands ended with the turn: `sleep 777`")

@@ -245,3 +245,12 @@ def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
 def test_pools_that_exist_and_limits_in_tokens_keep_their_meaning(before, given, after):
     table = with_quota(before | given, before, given)
     assert {name: value for name, value in table.items() if name.endswith(("per_day", "quota"))} == after
+
+
+@sandboxed
+def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypatch):
+    monkeypatch.setenv("PIP_INDEX_URL", "https://ada:made-up@packages.test/simple")
+    [hint] = lend("x", "--allow-host", "packages.test", "--", "cat")["warnings"]
+    assert "made-up" not in hint
+    assert lend("x", "--allow-host", "", *hint.partition(": add ")[2].split())["warnings"] == []
+    assert home.config().agents[0].allow_hosts == ("packages.test",)

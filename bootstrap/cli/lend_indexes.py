@@ -1,0 +1,39 @@
+"""Notice that a lender allows the host of her own package index, but has not told the sandbox to use it."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from mesh.agents.packages import INDEXES
+from mesh.protocol.agent_io import Pool
+
+_SETTINGS = {  # the name of the setting, and the files that may have it
+    "pypi": ("index[-_]url", "~/.config/pip/pip.conf", "~/.pip/pip.conf", "/etc/pip.conf"),
+    "npm": ("registry", "~/.npmrc"),
+    "go": ("GOPROXY", "~/.config/go/env"),
+}
+_URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")  # without its password
+
+
+def index_hints(pool: Pool) -> Iterator[str]:
+    """Yield the option for each index of the person's own settings whose host the pool allows."""
+    named = {index.partition("=")[0] for index in pool.indexes}
+    for kind in (kind for kind in INDEXES if kind not in named):
+        found = _URL.match(next(_settings(kind), ""))
+        if found and found[2].partition("/")[0] in pool.allow_hosts:
+            url = found[1] + found[2]
+            yield f"your own {kind} index is {url}, but the sandbox does not know that: add --index {kind}={url}"
+
+
+def _settings(kind: str) -> Iterator[str]:
+    """Yield the values of the setting, the one that counts first."""
+    variables = (name for variable in INDEXES[kind] for name in (variable, variable.upper()))
+    yield from filter(None, map(os.environ.get, variables))
+    name, *files = _SETTINGS[kind]
+    for file in files:
+        with suppress(OSError, UnicodeDecodeError):
+            yield from re.findall(rf"^{name} *= *(\S+)", Path(file).expanduser().read_text(), re.MULTILINE)
