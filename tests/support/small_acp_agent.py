@@ -1,11 +1,13 @@
 """The smallest agent of the Agent Client Protocol. Its answer is all the prompts that its session has had.
 
 The last word of a prompt can change that: `wait` works until it is cancelled, `crash` exits, `refuse` refuses.
+It runs each line of a prompt that begins with `$ ` in a shell.
 If it has a model, it asks that once in each turn, and ignores the answer.
 """
 
 import json
 import os
+import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -35,6 +37,9 @@ def prompt(text):
         ask_model(url)
     with HISTORY.open("a") as history:
         history.write(f"{text}\n")
+    for line in text.splitlines():
+        if line.startswith("$ "):
+            subprocess.run(line[2:], shell=True, stdin=subprocess.DEVNULL, stdout=sys.stderr, check=False)
     for part in ("Let me", " look.\nOne", " moment \ud83d"):
         say(part)
     options = [{"optionId": kind, "name": kind, "kind": kind} for kind in ("reject_once", "allow_once")]

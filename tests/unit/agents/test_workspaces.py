@@ -1,0 +1,153 @@
+"""A conversation keeps its ignored files, and a set-up runs once. Neither reaches another borrower."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from mesh.protocol.agent_io import Project
+from tests.support.agents import bubblewrap, eventually, shell, working
+from zenmesh import files
+
+POOL = shell(closed=True, runs_code=True)
+SHOP = {".gitignore": "deps/\n*.o\n", "src/a.c": "a\n", "deps.lock": "1\n"}
+INSTALL = Project(setup="mkdir -p deps $ZENMESH_STATE/.local/bin; cat /proc/sys/kernel/random/uuid > deps/id")
+
+
+def sent(desk, tmp_path, **more):
+    """The root of the shop. Files are as old as their text is short, so that an edit makes one newer."""
+    source = tmp_path / "source"
+    files.remove(source)
+    for name, text in (SHOP | more).items():
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        (source / name).write_text(text)
+        os.utime(source / name, (1e9 + len(text), 1e9 + len(text)))
+    return files.snapshot(source, desk.chunks, print)
+
+
+def turn(desk, tmp_path, conversation="one", borrower="bob", more=(), **fields):
+    root = sent(desk, tmp_path, **dict(more))
+    return dict(files=root, repo=True, want_files=True, borrower=borrower, conversation=conversation, **fields)
+
+
+def changed(desk, ended):
+    return [entry.path.decode() for entry in files.entries_of(ended.files, desk.chunks)]
+
+
+def kept(tmp_path):
+    return list(Path(tmp_path, "agents/.private/workspaces").glob("test.*/*"))
+
+
+async def test_the_next_turn_has_ignored_files_and_installs_and_nobody_else_has(tmp_path):
+    leave = "mkdir -p deps/x $XDG_CACHE_HOME; touch deps/x/lib src/a.o $XDG_CACHE_HOME/wheel; chmod 500 deps/x deps"
+    look = "echo $(find deps src $ZENMESH_STATE -type f | sort)"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        first = await desk.script(leave, **turn(desk, tmp_path))
+        assert (changed(desk, first), first.state) == ([], None)
+        assert await desk.printed(look, **turn(desk, tmp_path, borrower="carol")) == "src/a.c"
+        assert await desk.printed(look, **turn(desk, tmp_path, "another")) == "src/a.c"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        found = await desk.printed(look, **turn(desk, tmp_path))
+        assert found == "/home/agent/.cache/wheel deps/x/lib src/a.c src/a.o"
+
+
+async def test_what_is_sent_replaces_what_was_kept_and_no_link_is_followed(tmp_path):
+    (decoy := tmp_path / "decoy").mkdir()
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        await desk.printed(f"ln -s {decoy} b.o; mkdir deps; echo old | tee deps/a deps/b", **turn(desk, tmp_path))
+        second = turn(desk, tmp_path, more={"b.o/file": "sent\n", "deps/a": "sent\n"})
+        assert await desk.printed("echo $(cat b.o/file deps/a deps/b)", **second) == "sent sent old"
+    assert not list(decoy.iterdir())
+
+
+async def test_a_file_that_was_edited_during_a_build_is_newer_than_its_output(tmp_path):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        await desk.printed("touch -d '1 minute ago' src/a.o", **turn(desk, tmp_path))
+        second = turn(desk, tmp_path, more={"src/a.c": "an edit by the user, long ago\n"})
+        ended = await desk.script("find . -name .git -prune -o -type f -newer src/a.o -print", **second)
+        assert (ended.value, changed(desk, ended)) == (b'"./src/a.c"', [])
+
+
+async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
+    fill = "mkdir -p deps; ls deps; head -c 1200000 /dev/urandom > deps/big"
+    async with working(tmp_path, replace(POOL, keep_mib=4), sandbox=bubblewrap(tmp_path)) as desk:
+        for borrower, conversation in (("carol", "c"), ("bob", "1"), ("bob", "2"), ("bob", "3")):
+            await desk.printed(fill, **turn(desk, tmp_path, conversation, borrower))
+        await eventually(lambda: len(kept(tmp_path)) == 3)
+        turns = (("carol", "c"), ("bob", "2"), ("bob", "1"))
+        found = [await desk.printed("ls deps; true", **turn(desk, tmp_path, id_, who)) for who, id_ in turns]
+        assert found == ["big", "big", ""]
+        desk.agents.change([], desk.agents.sandbox)
+        await eventually(lambda: not kept(tmp_path))
+
+
+async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+
+        async def installed(*who, then="true", **more):
+            return await desk.printed(f"cat deps/id; {then}", **turn(desk, tmp_path, *who, project=INSTALL, **more))
+
+        first = await installed("1", then="echo spoilt > deps/id")
+        assert await installed("1") == "spoilt"
+        assert await installed("2", then="echo spoilt >> deps/id", more={"src/a.c": "edited"}) == first
+        assert await installed("3", then="test -d $ZENMESH_STATE/.local/bin") == first
+        others = [
+            await installed("4", "carol"),
+            await installed("5", more={"deps.lock": "2\n"}),
+            await installed("1", more={"deps.lock": "3\n"}, then="test ! -e x"),
+        ]
+        assert len({first, "spoilt", *others}) == 5
+        assert await installed("6", more={"deps.lock": "3\n"}) not in others  # an agent had been there
+
+
+async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
+    project = Project(setup=INSTALL.setup, setup_files=("src/*.c",))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        found = [
+            await desk.printed("cat deps/id", **turn(desk, tmp_path, str(more), project=project, more=more))
+            for more in ({}, {"deps.lock": "2"}, {"src/a.c": "b"})
+        ]
+    assert found[0] == found[1] != found[2]
+
+
+async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(tmp_path):
+    project = Project(setup="mkdir 'my env'; touch 'my env/python'")
+    script = "test -e 'my env/python' && touch new && git status -s"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        ends = [await desk.script(script, **turn(desk, tmp_path, id_, project=project)) for id_ in "112"]
+        assert [(one.value, changed(desk, one)) for one in ends] == [(b'"?? new"', ["new"])] * 3
+        assert "the set-up made my env, which git does not ignore" in ends[0].log
+
+
+async def test_a_set_up_that_fails_ends_the_task_and_is_not_kept(tmp_path):
+    project = Project(setup="mkdir deps; echo no such package >&2; exit 3")
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        for conversation in "12":
+            ended = await desk.script("touch ran", **turn(desk, tmp_path, conversation, project=project))
+            assert ended.error.endswith("failed with exit status 3: no such package")
+            assert (ended.lost, changed(desk, ended)) == (False, [])
+
+
+@pytest.mark.parametrize(("script", "status"), [("touch fixed", 0), ("touch other", 1)])
+async def test_the_check_of_a_plain_program_runs_once_and_its_changes_stay(tmp_path, script, status):
+    project = Project(check="printf 'looking\\033[2J'; test -e fixed")
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        ended = await desk.script(script, **turn(desk, tmp_path, project=project))
+        assert (ended.check.exit_status, ended.check.rounds, bool(ended.error)) == (status, 0, bool(status))
+        assert ended.check.output.startswith("looking")
+        assert "\033" not in ended.check.output
+        assert changed(desk, ended) == [script.split()[1]]
+
+
+@pytest.mark.parametrize("step", ["setup", "check"])
+async def test_a_stop_ends_a_command_of_the_project(tmp_path, step):
+    project = Project(**{step: "touch begun; exec tail -f /dev/null"})
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        run = await desk.start("test-1", input=b"true", raw=True, **turn(desk, tmp_path, project=project))
+        await eventually((tmp_path / "agents/test-1/task/begun").exists)
+        desk.stop(run)
+        ended = await desk.ended(run)
+        assert (ended.error, ended.value, ended.check) == ("it was stopped", None, None)
