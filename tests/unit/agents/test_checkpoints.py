@@ -12,6 +12,7 @@ from mesh.agents.run_files import NEW_WORKSPACE
 from mesh.protocol.agent_io import AgentReady, Mode, Pool, Project, RunEnded, RunSaved
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
+from tests.support.coding import repository
 from zenmesh import files
 
 AGENT = small_acp_agent.__file__
@@ -23,10 +24,8 @@ LOOK = "$ echo $(cat a; ls; git log -1 --format=%s) > seen"
 def order(desk, tmp_path, **fields):
     source = tmp_path / "source"
     if not source.exists():
-        source.mkdir()
-        for name, text in {"a": "a\n", "b": "b\n", ".gitignore": "deps/\n"}.items():
-            (source / name).write_text(text)
-    root = files.snapshot(source, desk.chunks, print)
+        repository(source, {"a": "a\n", "b": "b\n", ".gitignore": "deps/\n"})
+    root = files.send_repository(source, desk.chunks, print)
     return dict(files=root, repo=True, want_files=True, borrower="bob", conversation="one", saves=True, **fields)
 
 

@@ -353,7 +353,7 @@ class Runs(Service):
         absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if order.resumes else None
         if absent is not None:
             return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
-        if order.checkpoint is not None and order.checkpoint.coding_agent != pool.coding_agent:
+        if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
             return later("its work so far is that of another coding agent")
         if order.project is not None and not (pool.runs_commands and order.repo):
             why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
