@@ -13,7 +13,7 @@ import msgspec
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.pacing import Pacing
-from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.core.sendable import Unsendable, for_earlier_versions, sendable
 from mesh.protocol.core.service import Inbound
 from mesh.protocol.features import NEEDS, Feature
 from mesh.protocol.outbox import Outbox
@@ -65,6 +65,8 @@ class Direct:
                 ("direct", next(self._numbers)), now + 1, lambda then, outbox: handle(peer, body, then, outbox)
             )
             return True
+        if not self.knows(peer, Feature.CHECKPOINTS):
+            payload = for_earlier_versions(body)
         if (link := self._context.links.get(peer)) is not None and not link.features:
             self._pacing.send(link, kind, payload, now, out)
         else:

@@ -33,6 +33,21 @@ def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
         return shorter, _checked(kind, shorter)
 
 
+def for_earlier_versions(body: msgspec.Struct) -> bytes:
+    """Encode a sendable body without the fields that nodes before `Feature.CHECKPOINTS` do not know.
+
+    They would ignore these fields, but they count them, and ban the sender of a message with too many items.
+    A struct that has grown since then says in `EARLIER_FIELDS` how many fields it had.
+    """
+
+    def fields_of(value: object) -> object:
+        if isinstance(value, msgspec.Struct):
+            value = msgspec.structs.astuple(value)[: getattr(value, "EARLIER_FIELDS", None)]
+        return list(map(fields_of, value)) if isinstance(value, tuple) else value
+
+    return cbor.encode(fields_of(body))
+
+
 def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
     """Return valid text of at most `size` bytes."""
     data = text.encode(errors="replace")

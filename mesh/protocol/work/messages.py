@@ -12,6 +12,7 @@
       │ ◄────────────────────────  LEASE_STATE │
 
 A party is a node, not a swarm: a backup queen does not inherit tasks and leases. JSON values travel as their text.
+`EARLIER_FIELDS` says how many fields of a struct go to earlier versions (`mesh.protocol.core.sendable`).
 """
 
 from __future__ import annotations
@@ -65,6 +66,8 @@ class Offer(Struct, frozen=True, array_like=True):
     hosts: Listing | None = None  # that its agents may reach; "*": all. None: an earlier version does not say
     tools: Listing = ()  # the names of the programs that its lender has added
     coding_agent: Annotated[str, Meta(max_length=64)] = ""  # its preset, or "acp". Empty: another kind of agent
+
+    EARLIER_FIELDS = 8
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
@@ -193,6 +196,8 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     checkpoint: Checkpoint | None = None  # start from this. Its state replaces the one that the lender has
     project: Project | None = None
 
+    EARLIER_FIELDS = 18
+
     def may_wait(self) -> bool:
         """Return True if it is small and plain enough to be sent ahead."""
         extras = self.files or self.input_files or self.want_files or self.conversation or self.calls
@@ -229,6 +234,8 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     usage: Usage = NO_USAGE  # of the whole run so far, at earlier lenders too
     checkpoint: Checkpoint | None = None  # the latest
 
+    EARLIER_FIELDS = 4
+
 
 class TaskResult(Struct, frozen=True, array_like=True):
     """A run has ended. `lost`: the agent did not answer to the end; another attempt may."""
@@ -252,6 +259,8 @@ class TaskResult(Struct, frozen=True, array_like=True):
     warning: Sentence = ""  # of the lender's node, such as the hosts that it refused
     checkpoint: Checkpoint | None = None  # also with `lost`
     check: Check | None = None
+
+    EARLIER_FIELDS = 16
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

@@ -25,7 +25,7 @@ def order(desk, tmp_path, **fields):
     source = tmp_path / "source"
     if not source.exists():
         repository(source, {"a": "a\n", "b": "b\n", ".gitignore": "deps/\n"})
-    root = files.send_repository(source, desk.chunks, print)
+    root = files.add_git(files.send_repository(source, desk.chunks, print), desk.chunks, print, source)
     return dict(files=root, repo=True, want_files=True, borrower="bob", conversation="one", saves=True, **fields)
 
 
