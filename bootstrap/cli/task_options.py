@@ -62,7 +62,8 @@ MaxTokensOption = Annotated[
     int | None, typer.Option("--max-tokens", metavar="N", min=1, help="The most model tokens that a task may spend.")
 ]
 MaxUsdOption = Annotated[
-    float | None, typer.Option("--max-usd", metavar="N", help="The most dollars that a task's model may cost.")
+    float | None,
+    typer.Option("--max-usd", metavar="N", min=0.0001, max=1_000_000, help="The most dollars that a task may spend."),
 ]
 RetriesOption = Annotated[
     int, typer.Option("--retries", metavar="N", help="Try again up to N times when the agent reports an error.")

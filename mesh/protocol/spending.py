@@ -98,6 +98,5 @@ def micro_usd(usd: float) -> int:
 
 
 def dollars(micro: int) -> str:
-    """An amount for people: "$1,200.50", and "$0.0042" below ten cents."""
-    whole_cents = micro >= USD // 10 or micro % (USD // 100) == 0
-    return f"${micro / USD:,.2f}" if whole_cents else f"${max(micro, 100) / USD:.4f}"
+    """An amount for people: "$1,200.50", and "$0.0042" below a cent."""
+    return f"${max(micro, 100) / USD:.4f}" if 0 < micro < USD // 100 else f"${micro / USD:,.2f}"

@@ -13,7 +13,7 @@ export const pretty = (value) => (typeof value === "string" ? value : JSON.strin
 export const sum = (rows, value) => rows.reduce((total, row) => total + value(row), 0);
 export const distinct = (values) => [...new Set(values)].sort();
 export const tokens = (usage) => usage.input_tokens + usage.output_tokens;
-export const dollars = (usd) => `$${usd.toFixed(usd > 0 && usd < 0.1 ? 4 : 2)}`;
+export const dollars = (usd) => `$${usd.toFixed(usd > 0 && usd < 0.01 ? 4 : 2)}`;
 /** The estimated cost. A plus sign says that some tokens have no price. */
 export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) + (cost.unpriced_tokens ? "+" : ""));
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);

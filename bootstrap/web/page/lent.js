@@ -22,8 +22,10 @@ export async function lent({ status, query: { before } }) {
 }
 
 function runTable(runs) {
-    const line = (label, names) => names.length > 0 && h("p.muted", {}, `${label}: ${names.join(", ")}`);
+    const line = (label, names) => names.length > 0 && h("p.muted.wrapped", {}, `${label}: ${names.join(", ")}`);
     const work = (run) => [
+        h("strong", {}, run.borrower),
+        " ",
         run.summary || `Task ${shortId(run.task)}`,
         line("Models", run.models),
         line("Hosts", run.hosts),
@@ -31,9 +33,8 @@ function runTable(runs) {
     ];
     return table(runs, (run) => `${run.agent} ${run.started_ms} ${run.task}`, [
         ["ID", (run) => shortId(run.task), "wide mono muted"],
-        ["Task", work, "grow"],
-        ["Borrower", (run) => run.borrower],
-        ["State", (run) => badge(run.state)],
+        ["Borrower and task", work, "grow"],
+        ["State", (run) => badge(run.state), "wide"],
         ["Tokens", (run) => run.usage && number(tokens(run.usage)), "wide right"],
         ["Est. cost", cost, "right"],
         ["Took", (run) => run.ended_ms && duration(run.ended_ms - run.started_ms), "wide right"],

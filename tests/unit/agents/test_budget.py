@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import random
 from collections import defaultdict, deque
 
+import pytest
 import trio
-from hypothesis import given
-from hypothesis import strategies as st
 from trio.testing import wait_all_tasks_blocked
 
 from mesh.agents.gateway.budget import Account, Budget
@@ -77,40 +77,39 @@ class Day:
                     budget.settle(most, used)
 
 
-TASKS, SIZES = st.integers(0, 2), st.sampled_from([1, LARGEST // 2, LARGEST, LARGEST])
-ASKS = st.tuples(st.just("ask"), TASKS, SIZES, SIZES, st.sampled_from([True, True, False]))
-STEPS = st.one_of(
-    ASKS,
-    ASKS.map(tuple),
-    st.tuples(st.just("answer"), st.integers(0, 20)),
-    st.tuples(st.just("end"), TASKS),
-    st.just(("hear",)),
-)
+async def play(day: Day, chance: random.Random) -> None:
+    """Tasks send bursts of requests, most of which cost all that they reserve."""
+    for _ in range(20):
+        task = chance.randrange(3)
+        match chance.choice(["ask", "ask", "answer", "answer", "hear", "end"]):
+            case "ask":
+                for _ in range(chance.choice([1, 8])):
+                    size, used = chance.choices([1, LARGEST // 2, LARGEST], [1, 1, 8], k=2)
+                    day.ask(task, size, used, priced=chance.random() < 0.6)
+            case "answer":
+                day.answer(chance.randrange(99))
+            case "hear":
+                day.hear()
+            case "end":
+                day.end(task)
+        await wait_all_tasks_blocked()
+    while day.under_way:
+        day.answer(0)
+        await wait_all_tasks_blocked()
 
 
-@given(
-    st.sampled_from(list(MEASURES)),
-    st.integers(1, 8 * LARGEST),
-    st.none() | st.integers(1, 4 * LARGEST),
-    st.lists(STEPS, min_size=30, max_size=60),
-)
-def test_a_limit_is_passed_by_at_most_one_request_of_each_running_task(measure, quota, of_a_task, steps):
-    async def play() -> Day:
+@pytest.mark.parametrize("measure", MEASURES)
+async def test_a_limit_is_passed_by_at_most_one_request_of_each_running_task(measure):
+    of = MEASURES[measure]
+    for seed in range(40):
+        chance = random.Random(seed)
+        quota, of_a_task = chance.randint(1, 8 * LARGEST), chance.choice([None, None, chance.randint(1, 4 * LARGEST)])
         with trio.fail_after(60):  # no request waits for ever
             async with trio.open_nursery() as nursery:
-                day = Day(Limits(**{measure: quota}), Limits(**{measure: of_a_task}), nursery)
-                for name, *arguments in steps:
-                    getattr(day, name)(*arguments)
-                    await wait_all_tasks_blocked()
-                while day.under_way:
-                    day.answer(0)
-                    await wait_all_tasks_blocked()
-        return day
-
-    day, of = trio.run(play), MEASURES[measure]
-    assert of(day.spent()) < quota + max(1, day.most_at_once) * LARGEST
-    assert of_a_task is None or all(of(budget.spent) < of_a_task + LARGEST for budget in day.all)
-    assert day.account.spent == day.spent()
+                await play(day := Day(Limits(**{measure: quota}), Limits(**{measure: of_a_task}), nursery), chance)
+        assert of(day.spent()) < quota + max(1, day.most_at_once) * LARGEST, seed
+        assert of_a_task is None or all(of(budget.spent) < of_a_task + LARGEST for budget in day.all), seed
+        assert day.account.spent == day.spent(), seed
 
 
 async def test_a_task_does_not_wait_for_the_single_requests_of_others(nursery):

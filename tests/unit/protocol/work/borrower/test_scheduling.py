@@ -272,6 +272,7 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
     assert [submit(town, wait_s=30, **new)["swarm"] for new in ({}, {"max_tokens": 9}, {"data": b""})] == [
         *("beta", "gamma", "gamma")
     ]
+    assert submit(town, wait_s=30, max_usd=1)["swarm"] == "gamma"
     assert (
         "newer zenmesh at beta" in refused(town, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
     )

@@ -107,15 +107,21 @@ def test_cancelling_a_parent_cancels_all_below_it() -> None:
     assert [run.ended is not None for run in agents.runs] == [True] * 3
 
 
-def test_subtasks_spend_the_tokens_of_their_parent() -> None:
+@pytest.mark.parametrize(("limit", "named"), [({"max_tokens": 100}, "100 tokens"), ({"max_usd": 1}, "$1.00")])
+def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], named: str) -> None:
     town, agents = town_of({"beta": (pool(count=3),)})
-    parent, run = running(town, agents, subtask_depth=1, max_tokens=100)
+    parent, run = running(town, agents, subtask_depth=1, **limit)
     call(town, run, batch(2))
     town.world.run(SECOND)
     for child in agents.runs[1:]:
         assert show(town, parent)["state"] == "RUNNING"
-        says(town, "beta", MessageType.TASK_PROGRESS, TaskProgress(name_of(child), 0, "", Usage(60, 0)))
-    assert "has used its 100 tokens" in show(town, parent)["error"]
+        says(
+            town,
+            "beta",
+            MessageType.TASK_PROGRESS,
+            TaskProgress(name_of(child), 0, "", Usage(60, 0, micro_usd=600_000)),
+        )
+    assert f"has used its {named}" in show(town, parent)["error"]
 
 
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])

@@ -98,6 +98,7 @@ def running(**demands: Any) -> tuple[Town, SimulatedAgents, Tap, Row, MoveReques
         ("beta", {}, {"permit": b"", "conversation": ""}, "no valid permit"),
         ("beta", {}, {"input": b'"other work"'}, "no valid permit"),
         ("beta", {"max_tokens": 10}, {"max_tokens": None}, "no valid permit"),
+        ("beta", {"max_usd": 1}, {"max_micro_usd": None}, "no valid permit"),
         ("delta", {"swarms": ("beta", "gamma")}, {}, "no valid permit"),
     ],
 )
