@@ -19,6 +19,7 @@ RECONNECT_S = 60.0
 POLL_S = 20  # how long the node may hold one question
 LONG_POLLS = 128  # of one client at once, so that its waits cannot take all connections of the node
 _RETRY_S = 0.2
+_MAX_DIGITS = 4300  # of an integer that Python reads
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the last one is polled at this pace
 
 T = TypeVar("T")
@@ -118,7 +119,7 @@ def encode(value: object) -> bytes:
 def result_of(status: int, body: bytes) -> dict[str, Any]:
     """Return the result in an answer, or raise the error in it."""
     try:
-        return dict(json.loads(bytes_of(status, body))["result"])
+        return dict(_loads(bytes_of(status, body))["result"])
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise _unreadable(status) from error
 
@@ -134,6 +135,14 @@ def bytes_of(status: int, body: bytes) -> bytes:
     except (ValueError, KeyError, TypeError) as error:
         raise _unreadable(status) from error
     raise failure
+
+
+def _loads(body: bytes) -> Any:
+    """An earlier node stored any number that a lender gave. One that is too long for Python stays text."""
+    try:
+        return json.loads(body)
+    except ValueError:
+        return json.loads(body, parse_int=lambda text: text if len(text) > _MAX_DIGITS else int(text))
 
 
 def _unreadable(status: int) -> ZenmeshError:

@@ -29,6 +29,7 @@ from starlette.types import Scope as Connection
 from bootstrap.web import diffs, openapi
 from bootstrap.web.connections import MAX_CONNECTIONS
 from bootstrap.web.logins import Logins
+from bootstrap.web.readers import Peeking
 from bootstrap.web.scopes import SCOPES, Scope
 from mesh.api.files import OPERATIONS as FILE_OPERATIONS
 from mesh.api.routes import PREFIX, answer
@@ -71,6 +72,7 @@ class App:
 
     def __init__(self, node: Client, logins: Logins, hosts: Collection[str]) -> None:
         self._node = node
+        self._peeking = Client(Peeking(node))
         self._logins = logins
         self._hosts = hosts
         self._page = page_files()
@@ -129,7 +131,7 @@ class App:
             self._logins.require_for_page(request)
         elif path not in (LOGIN, TOKEN):  # these two are the logins
             needed = Scope.READ if path == "/openapi.json" else SCOPES.get(path.removeprefix(PREFIX))
-            self._logins.require(request, needed or Scope.READ)
+            request.scope["granted"] = self._logins.require(request, needed or Scope.READ)
             if needed is None:
                 raise HTTPException(404, f"{path!r} is not served to other hosts: /openapi.json lists what is")
 
@@ -147,12 +149,13 @@ class App:
         return Response(content, media_type=media_type)
 
     async def _diff(self, request: Request) -> Response:
-        result = await self._in_thread(partial(diffs.diff, self._node, await _body(request)))
+        result = await self._in_thread(partial(diffs.diff, self._peeking, await _body(request)))
         return JSONResponse({"ok": True, "result": result})
 
     async def _forward(self, name: str, request: Request) -> Response:
         method = "POST" if request.method == "POST" else "GET"
-        status, body = await self._in_thread(partial(self._node.request, method, PREFIX + name, await _body(request)))
+        node = self._peeking if request.scope["granted"] is Scope.READ else self._node
+        status, body = await self._in_thread(partial(node.request, method, PREFIX + name, await _body(request)))
         raw = name in FILE_OPERATIONS and status == 200
         return Response(body, status, media_type="application/octet-stream" if raw else "application/json")
 

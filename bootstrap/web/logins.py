@@ -78,13 +78,14 @@ class Logins:
         token = jwt.encode({**claims, "cnf": self._binding(grant)}, self._token_key, ALGORITHM)
         return {"access_token": token, "token_type": "Bearer", "expires_in": self._token_s, "scope": scope}
 
-    def require(self, request: Request, needed: Scope) -> None:
-        """Refuse a request whose token does not allow `needed`."""
+    def require(self, request: Request, needed: Scope) -> Scope:
+        """Refuse a request whose token does not allow `needed`. Return the token's scope."""
         grant, claims = self._grant(request), self._claims(request)
         if claims["cnf"] != self._binding(grant):
             raise _unauthorized("this token belongs to another certificate or login")
         if not Scope(claims["scope"]).includes(needed):
             raise HTTPException(403, f"this needs the scope {needed}, and {claims['sub']} has {claims['scope']}")
+        return Scope(claims["scope"])
 
     def require_for_page(self, request: Request) -> None:
         """Refuse a request that has neither the cookie nor a token."""

@@ -342,3 +342,17 @@ def test_another_host_needs_tls_and_a_certificate(server: Server) -> None:
                 == "read"
             )
             assert curl(0, "-i", link).startswith(b"HTTP/1.1 303")
+
+
+def test_a_reader_leaves_results_unfetched(server: Server, tmp_path: Path) -> None:
+    (tmp_path / "a.txt").write_text("a")
+    url = server.site.api
+    with zenmesh.Client(url, credentials=server.grant("reader", "read")) as reader:
+        submitted = zenmesh.Client(server.node.directory).submit("upper", dir=tmp_path, want_files=True).id
+        task = reader.task(submitted)
+        assert (task.result(), task.output()) == (1, b"1\n")
+        assert reader.call("task/wait-many", {"tasks": [submitted]})["tasks"]
+        assert "+A" in reader.call("task/diff", {"task": submitted})["diff"]
+    assert server.node.call("task/rm", {"tasks": [submitted], "fetched": True})["removed"] == 0
+    server.node.call("task/show", {"task": submitted})
+    assert server.node.call("task/rm", {"tasks": [submitted], "fetched": True})["removed"] == 1

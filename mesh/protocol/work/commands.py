@@ -114,6 +114,7 @@ class TaskWaitMany(ServiceOperation):
 
     tasks: Ids
     wait_s: Wait = 30
+    peek: bool = False  # the result does not count as fetched
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -155,6 +156,7 @@ class TaskGetOutput(ServiceOperation):
     """The exact bytes that an ended task wrote, or the directory that holds a large output."""
 
     task: Id
+    peek: bool = False  # the result does not count as fetched
 
 
 @operation("task/events")
@@ -178,6 +180,7 @@ class TaskShow(ServiceOperation):
     """One task, by the beginning of its id."""
 
     task: Id
+    peek: bool = False  # the result does not count as fetched
 
 
 @operation("task/wait")
@@ -188,6 +191,7 @@ class TaskWait(ServiceOperation):
     task: Id
     seen: int | None = None
     wait_s: Wait = 30
+    peek: bool = False  # the result does not count as fetched
 
     def patience_s(self) -> float:
         return float(self.wait_s)

@@ -71,9 +71,9 @@ class Answers:
             raise _unknown(task.id)
         return whole
 
-    def fetch(self, task: Task, now: Instant) -> Task:
-        """The same, for somebody who gets its result."""
-        if task.ended:
+    def fetch(self, task: Task, now: Instant, peek: bool = False) -> Task:
+        """The same, for somebody who gets its result. After a `peek` it still counts as unread."""
+        if task.ended and not peek:
             self._store.mark_fetched(task, now)
         return self.whole(task)
 

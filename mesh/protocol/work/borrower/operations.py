@@ -63,12 +63,12 @@ class TaskOperations(Service):
         return {kind: refusable(handle) for kind, handle in table.items()}
 
     def _show(self, request_id: int, operation: TaskShow, now: Instant, out: Outbox) -> None:
-        self._wait(request_id, TaskWait(task=operation.task, wait_s=0), now, out)
+        self._wait(request_id, TaskWait(task=operation.task, wait_s=0, peek=operation.peek), now, out)
 
     def _wait(self, request_id: int, operation: TaskWait, now: Instant, out: Outbox) -> None:
         answers = self._answers
         task = answers.find(operation.task)
-        answer = answers.later(request_id, lambda then: answers.row(answers.fetch(task, then), then))
+        answer = answers.later(request_id, lambda then: answers.row(answers.fetch(task, then, operation.peek), then))
 
         def has_news() -> bool:
             return operation.seen not in (None, answers.revision(task))
@@ -83,7 +83,8 @@ class TaskOperations(Service):
         def ended(then: Instant) -> Row:
             rows = []
             for task in _within(room, (self._answers.whole(task) for task in tasks if task.ended)):
-                self._store.mark_fetched(task, then)
+                if not operation.peek:
+                    self._store.mark_fetched(task, then)
                 rows.append(self._answers.row(task, then))
             return {"tasks": rows}
 
@@ -144,7 +145,7 @@ class TaskOperations(Service):
         self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, answer, now, out, has_news)
 
     def _output(self, request_id: int, operation: TaskGetOutput, now: Instant, out: Outbox) -> None:
-        task = self._answers.fetch(self._answers.find(operation.task), now)
+        task = self._answers.fetch(self._answers.find(operation.task), now, operation.peek)
         short, root = task.id[:8], task.output_files
         if not task.ended:
             raise Refused(FailureKind.REJECTED, f"task {short} has not ended: `zenmesh task wait {short}`")

@@ -293,13 +293,13 @@ def _readable(result: TaskResult) -> TaskResult:
     try:
         if result.value is not None:
             _check_json(result.value)
-    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         return replace(result, value=None, output=result.value, error=f"its answer cannot be read: {error}")
     return result
 
 
 def _check_json(text: bytes) -> None:
-    msgspec.json.decode(text.decode(), type=msgspec.Raw)
+    msgspec.json.decode(text.decode())  # as its lender should have: it refuses a number that no client can read
     if text.count(b"[") + text.count(b"{") > MAX_NESTING:
         brackets = _NO_BRACKET.sub(b"", text)
         if max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > MAX_NESTING:

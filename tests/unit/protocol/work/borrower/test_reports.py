@@ -88,7 +88,11 @@ def test_a_move_against_the_demands_is_not_followed(demand: dict) -> None:
     )
 
 
-@pytest.mark.parametrize("value", [b'1, "state": "DONE"', b'"\xff"', b"[" * 900 + b"]" * 900, b""], ids=range(4))
+@pytest.mark.parametrize(
+    "value",
+    [b'1, "state": "DONE"', b'"\xff"', b"[" * 900 + b"]" * 900, b"", b"1" * 5000, b"[1e999]", rb'"\ud800"'],
+    ids=range(7),
+)
 def test_an_answer_that_cannot_be_read_fails_the_task(value: bytes) -> None:
     town, agents = town_of({"beta": (pool(),)})
     task, run = running(town, agents)
