@@ -26,6 +26,7 @@ MODULES = (
     "lending",
     "task_queues",
     "repositories",
+    "applying",
     "moves",
     "coding",
     "web_page",

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 from zenmesh._batch import Batch
 from zenmesh._memory import Memory
 from zenmesh._session import POLL_S, RECONNECT_S, Session, given
-from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields
+from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields, preview_of
 from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
 from zenmesh._transport import Transport
@@ -19,6 +19,7 @@ from zenmesh.errors import NoQuorum, UsageError
 
 if TYPE_CHECKING:
     import zenmesh.results as results
+    from zenmesh.files import Preview
 
 _PAGE = 200
 _LOOK_S = 0.2  # between two looks at a move
@@ -105,6 +106,10 @@ class Client:
         for warning in task.info.get("warnings", ()):
             self._session.warn(warning)
         return task
+
+    def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
+        """List the files that `submit` would send with these arguments. Nothing is sent."""
+        return preview_of(self._session, options, None if continues is None else self.task(continues).info)
 
     def task(self, id: str) -> Task:
         """Find a task by its id, or by the beginning of it."""

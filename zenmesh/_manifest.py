@@ -111,6 +111,8 @@ class Checkout(msgspec.Struct, frozen=True, array_like=True):
 
     prefix: bytes = b""  # from the top of the repository: empty, or with a final slash
     ignores: tuple[bytes, ...] = ()  # rules from outside: for the top, then for each directory down to this one
+    submodules: tuple[bytes, ...] = ()  # the directories in this one where those rules end
+    submodule_ignores: tuple[bytes, ...] = ()  # for each of them, its own rules from outside
 
 
 class Root(msgspec.Struct, frozen=True, array_like=True):
@@ -177,6 +179,8 @@ def read_root(chunk: bytes) -> Root:
         check_size(listing.entries, listing.size)
     if root.checkout is not None:
         check_path(root.checkout.prefix + b"file")
+        for path in root.checkout.submodules:
+            check_path(path)
     return root
 
 

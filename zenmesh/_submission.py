@@ -6,7 +6,7 @@ import base64
 import math
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Literal, TypedDict
 
@@ -16,11 +16,14 @@ from zenmesh._target import StrPath
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
+    from zenmesh.files import Chunks, Preview
     from zenmesh.results import TaskInfo
 
 # A request has at most 1 MiB. Larger inputs travel as files.
 MAX_JSON = 1_000_000
 MAX_DATA = MAX_JSON * 3 // 4  # before base64
+
+Patterns = str | Sequence[str]
 
 
 class TaskOptions(TypedDict, total=False):
@@ -56,7 +59,7 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
     """Return the fields for `options`, after uploading the directory or repository that they name."""
     if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
-    swarms, deadline_s = _several(options.get("to")), options.get("deadline_s")
+    swarms, deadline_s = several(options.get("to")), options.get("deadline_s")
     as_they_are = (
         "lease",
         "priority",
@@ -79,8 +82,20 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
             deadline_s=None if deadline_s is None else math.ceil(deadline_s),
             want_files=options.get("want_files") or None,
         )
-        | _file_fields(session, options, last_turn)
+        | _file_fields(session, options, last_turn, session.chunks)
     )
+
+
+def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> Preview:
+    """List the files that `option_fields` would upload."""
+    from zenmesh.files import preview
+
+    def send(store: Chunks) -> bytes:
+        if (root := _file_fields(session, options, last_turn, lambda: store).get("files")) is None:
+            raise UsageError("the task would send no files: it has no repository and no directory")
+        return bytes.fromhex(str(root))
+
+    return preview(send, session.chunks())
 
 
 def json_fields(session: Session, value: object) -> dict[str, object]:
@@ -127,9 +142,11 @@ def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
     return {"input_files": pack_file("input", content, session.chunks()).hex()}
 
 
-def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> dict[str, object]:
-    repo, directory, exclude = options.get("repo"), options.get("dir"), _several(options.get("exclude"))
-    include = _several(options.get("include"))
+def _file_fields(
+    session: Session, options: TaskOptions, last_turn: TaskInfo | None, chunks: Callable[[], Chunks]
+) -> dict[str, object]:
+    repo, directory, exclude = options.get("repo"), options.get("dir"), several(options.get("exclude"))
+    include = several(options.get("include"))
     if repo is not None and directory is not None:
         raise UsageError("send a repository or a directory, not both")
     if options.get("history") and repo is None and not (last_turn and last_turn.get("repo")):
@@ -142,17 +159,18 @@ def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | N
         from zenmesh.files import send_next_turn
 
         result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
-        root = send_next_turn(bytes.fromhex(sent), result, session.chunks(), session.warn, path, exclude, include)
+        chosen = path, exclude, include
+        root = send_next_turn(bytes.fromhex(sent), result, chunks(), session.warn, *chosen, last_turn["id"])
         if last_turn["repo"]:
-            return _repository_fields(session, root, path, options, (bytes.fromhex(sent), result))
+            return _repository_fields(session, chunks(), root, path, options, (bytes.fromhex(sent), result))
         return {"files": root.hex(), "repo": False, "want_files": True}
     if path is not None:
         from zenmesh.files import send_directory, send_repository
 
         if repo is None:
-            return {"files": send_directory(path, session.chunks(), session.warn, exclude).hex()}
-        root = send_repository(path, session.chunks(), session.warn, exclude, include)
-        return _repository_fields(session, root, path, options, None)
+            return {"files": send_directory(path, chunks(), session.warn, exclude).hex()}
+        root = send_repository(path, chunks(), session.warn, exclude, include)
+        return _repository_fields(session, chunks(), root, path, options, None)
     if last_turn is not None and last_turn.get("repo"):
         raise UsageError(f"the node no longer has the files of task {last_turn['id'][:8]}: name the repository again")
     if exclude or include:
@@ -161,7 +179,12 @@ def _file_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | N
 
 
 def _repository_fields(
-    session: Session, root: bytes, path: Path | None, options: TaskOptions, last: tuple[bytes, bytes | None] | None
+    session: Session,
+    store: Chunks,
+    root: bytes,
+    path: Path | None,
+    options: TaskOptions,
+    last: tuple[bytes, bytes | None] | None,
 ) -> dict[str, object]:
     from zenmesh.files import add_git, has_history
 
@@ -169,11 +192,11 @@ def _repository_fields(
         if options.get("history"):
             raise UsageError("your node is too old for --history: restart it with this version of zenmesh")
         return {"files": root.hex(), "repo": True, "want_files": True}
-    store = session.chunks()
     history = options.get("history", False) or (last is not None and has_history(last[0], store))
     root = add_git(root, store, session.warn, path, history=history, last_turn=last)
     return given(files=root.hex(), repo=True, want_files=True, history=history or None)
 
 
-def _several(value: str | Sequence[str] | None) -> list[str]:
+def several(value: str | Sequence[str] | None) -> list[str]:
+    """Return an argument that may be one text or many as a list."""
     return [value] if isinstance(value, str) else list(value or ())

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from zenmesh._session import Session, encode, given
+from zenmesh._submission import Patterns, several
 from zenmesh._target import StrPath
 from zenmesh._waiting import Deadline
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError
@@ -47,6 +48,7 @@ class Task:
         self._session = session
         self.info = cast("TaskInfo", info)
         self.id = self.info["id"]
+        self._warned: set[str] = set()
 
     def __repr__(self) -> str:
         return f"<Task {self.id[:8]} {self.info['type']} {self.info['state']}>"
@@ -177,28 +179,45 @@ class Task:
         download(root, self._session.chunks(), Path(directory).expanduser(), self._session.warn)
         return deleted(root, self._session.chunks())
 
-    def changes(self) -> list[Change]:
-        """List the files that the agent added, modified, deleted or renamed."""
+    def changes(self, directory: StrPath | None = None, *, include: Patterns = ()) -> list[Change]:
+        """List the files that the agent added, modified, deleted or renamed. The arguments are those of `apply`."""
         from zenmesh.files import changes
 
-        return changes(*self._roots(), self._session.chunks(), self._session.warn)
+        return changes(*self._roots(), self._session.chunks(), self._warn_once, _path(directory), several(include))
 
-    def diff(self, *, limit: int | None = None) -> bytes:
-        """Return the agent's changes as a patch for `git apply`, or only its first `limit` bytes."""
+    def diff(self, directory: StrPath | None = None, *, limit: int | None = None, include: Patterns = ()) -> bytes:
+        """Return what `apply` takes as a patch for `git apply`, or only its first `limit` bytes."""
         from zenmesh.files import diff
 
-        return diff(*self._roots(), self._session.chunks(), self._session.warn, limit)
+        return diff(
+            *self._roots(), self._session.chunks(), self._warn_once, limit, _path(directory), several(include)
+        )
 
-    def apply(self, directory: StrPath | None = None) -> list[Change]:
+    def apply(
+        self, directory: StrPath | None = None, *, include: Patterns = (), conflicts: bool = False
+    ) -> list[Change]:
         """Merge the agent's changes into the directory that was sent, or into `directory`: all or nothing.
+
+        `include` takes new files that your git rules ignore. With `conflicts`, git's markers show each conflict.
 
         Raises:
             zenmesh.files.Conflict: you changed the same lines meanwhile. Nothing was written.
         """
         from zenmesh.files import apply
 
-        path = None if directory is None else Path(directory).expanduser()
-        return apply(*self._roots(), self._session.chunks(), self._session.warn, path)
+        arguments = *self._roots(), self._session.chunks(), self._warn_once, _path(directory), several(include)
+        return apply(*arguments, conflicts=conflicts, task=self.id)
+
+    def undo(self, directory: StrPath | None = None, *, conflicts: bool = False) -> list[Change]:
+        """Take back `apply`, and keep the edits that you have made since. It raises as `apply` does."""
+        from zenmesh.files import undo
+
+        return undo(_path(directory), self._session.warn, conflicts=conflicts, task=self.id)
+
+    def _warn_once(self, warning: str) -> None:
+        if warning not in self._warned:
+            self._warned.add(warning)
+            self._session.warn(warning)
 
     def branch(
         self, name: str, directory: StrPath | None = None, *, source: str | None = None, include: Sequence[str] = ()
@@ -238,7 +257,7 @@ class Task:
         if info["files"] is not None:
             for line in self.logs().splitlines():
                 if line.endswith(": left out"):  # the lender could not send this file back
-                    self._session.warn(f"at {info['swarm']}: {printable(line)}")
+                    self._warn_once(f"at {info['swarm']}: {printable(line)}")
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
             raise UsageError(f"task {short} is still {info['state'].lower()}, and has saved no work yet: wait for it")
@@ -251,6 +270,10 @@ class Task:
         if not sent:
             raise UsageError(f"task {self.id[:8]} got no repository or directory, so there is nothing to compare")
         return bytes.fromhex(sent), result
+
+
+def _path(directory: StrPath | None) -> Path | None:
+    return None if directory is None else Path(directory).expanduser()
 
 
 def _value_of(output: bytes) -> Any:

@@ -17,7 +17,7 @@ from bootstrap.cli.console import on_terminal, say, show_text
 from bootstrap.cli.memories import PIPED, parsed
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from bootstrap.cli.task_branches import check_branch, make_branch, show_branch
-from bootstrap.cli.task_changes import apply_changes, show_changes
+from bootstrap.cli.task_changes import apply_changes, has_changes, show_changes, show_preview
 from bootstrap.cli.task_options import PRIORITIES as PRIORITIES
 from bootstrap.cli.task_progress import Bar, follow, has_live_output, show_events
 from bootstrap.cli.usage import cost_text
@@ -92,8 +92,12 @@ def submit(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the files that would be sent.")] = False,
 ) -> int:
     """Have an idle agent of the federation do a task. Your own agents come first."""
+    if dry_run:
+        show_preview(node_of(home, credentials).preview(continues=continues, **options), as_json)
+        return 0
     wait = wait or apply or raw or branch is not None
     if type_ is None and continues is None:
         raise UsageError("--type is missing: `zenmesh agents` lists the types")
@@ -293,7 +297,7 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -
     if delivery.as_json:
         print_json({**task.info, "result": task.result() if done else None, **extra})
     elif done:
-        _show_next_steps(task.info, extra.get("applied"), extra.get("branch"))
+        _show_next_steps(task, extra.get("applied"), extra.get("branch"))
     else:
         task_text.show_failure(task.info, with_output=not delivery.raw)
     return 0 if done else int(FailureKind.REJECTED)
@@ -309,17 +313,19 @@ def _on_screen(result: object, last_words: str) -> bool:
     )
 
 
-def _show_next_steps(task: Result, applied: object, branch: object) -> None:
-    short, steps = task["id"][:8], []
+def _show_next_steps(done: Task, applied: object, branch: object) -> None:
+    task, short, steps = done.info, done.id[:8], []
     if applied is not None:
         with redirect_stdout(sys.stderr):
             show_changes({"changes": applied})
     elif branch is not None:
         with redirect_stdout(sys.stderr):
             show_branch({"branch": branch})
+    elif task.get("repo") and not has_changes(done):
+        steps.append("it changed no files")
     elif task.get("repo"):
         steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
-    if (task.get("check") or {}).get("status") == "passed":
+    if (check := task.get("check")) and check["status"] == "passed":
         steps.insert(0, "its check passed")
     if spent := task_text.tokens(task):
         cost = cost_text(task.get("cost"))

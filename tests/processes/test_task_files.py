@@ -95,3 +95,26 @@ def test_a_second_turn_brings_the_first_one_along(homes, tmp_path):
     write(top, {"app.py": "mine\n" + LINES})
     bob.cli("task", "submit", "--continue", first.json["id"], "--text", "git mv app.py main.py", "--apply")
     assert sh(top, "ls; cat main.py") == f"main.py\nmine\n{LINES}1\n"
+
+
+def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
+    top = repository(tmp_path / "repo", {"a.txt": LINES, ".gitignore": "*.md\n", "notes.md": "mine"})
+
+    def run(*arguments, code=0):
+        command = [*ZENMESH, "task", *arguments, "--home", homes["bob"].directory]
+        done = subprocess.run(command, cwd=top, capture_output=True, text=True, check=False)
+        assert done.returncode == code, done.stderr
+        return done
+
+    listed = run("submit", "--repo", ".", "--include", "*.md", "--exclude", ".*", "--dry-run").stdout
+    assert listed.split() == [str(len(LINES)), "a.txt", "4", "notes.md"]
+    said = run("submit", "--type", "shell", "--repo", ".", "--text", "touch new.md", "--wait").stderr
+    assert "it changed no files" in said
+    assert "new files that git ignores (new.md)" in said
+    task = zenmesh.Client(homes["bob"].directory).submit("shell", text="echo theirs >> a.txt", repo=top)
+    task.wait()
+    write(top, {"a.txt": LINES + "mine\n"})
+    assert "With --conflicts" in run("apply", task.id, code=1).stderr
+    assert run("apply", task.id, "--conflicts", code=1).stdout == "conflict  a.txt\n"
+    assert run("apply", "--undo").stdout == "modified  a.txt\n"
+    assert (top / "a.txt").read_text() == LINES + "mine\n"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import stat
@@ -106,6 +107,18 @@ def scramble(top: Path, draw: random.Random, steps: int = 15, *, any_link: bool 
             other.write_bytes(b"edited\n" + other.read_bytes())
         else:
             other.unlink()
+
+
+def killed_at(step: int, work: Callable[[], object]) -> bool:
+    """Run `work` in a process that dies before its rename number `step`. Return False if it needed fewer."""
+    if not (child := os.fork()):
+        rename, count = os.rename, itertools.count()
+        os.rename = lambda *names, **places: os._exit(9) if next(count) == step else rename(*names, **places)
+        try:
+            work()
+        finally:
+            os._exit(0)
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 9
 
 
 class Loan:

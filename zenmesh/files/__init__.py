@@ -8,7 +8,7 @@
 Neither side trusts the other's manifests, and the lender does not trust what an agent leaves on the disk.
 """
 
-from zenmesh.files.applying import apply
+from zenmesh.files.applying import apply, undo
 from zenmesh.files.borrowing import download, send_directory, send_repository
 from zenmesh.files.branch import Branch, check_branch, make_branch
 from zenmesh.files.disk import disk_usage, empty, remove
@@ -20,6 +20,7 @@ from zenmesh.files.node import NodeChunks, Progress
 from zenmesh.files.packer import pack_file
 from zenmesh.files.packing import pack, snapshot
 from zenmesh.files.patch import Change, changes, diff
+from zenmesh.files.preview import Preview, preview
 from zenmesh.files.store import Caps, Chunks, deleted, entries_of, read_file, size_of
 from zenmesh.files.turns import send_next_turn
 from zenmesh.files.unpacking import check_out, restore, unpack
@@ -35,6 +36,7 @@ __all__ = [
     "Conflict",
     "DirectoryError",
     "NodeChunks",
+    "Preview",
     "Progress",
     "Skip",
     "Tell",
@@ -54,6 +56,7 @@ __all__ = [
     "pack",
     "pack_changes",
     "pack_file",
+    "preview",
     "read_file",
     "receive",
     "remove",
@@ -64,5 +67,6 @@ __all__ = [
     "send_repository",
     "size_of",
     "snapshot",
+    "undo",
     "unpack",
 ]

@@ -13,11 +13,10 @@ from zenmesh._manifest import Kind, stays_inside
 from zenmesh.files import git
 from zenmesh.files.blobs import Blob
 from zenmesh.files.conversation import Conversation
-from zenmesh.files.disk import opened
 from zenmesh.files.errors import Conflict
-from zenmesh.files.paths import IGNORE_FILE, LEADS_OUT, file_name, in_git, is_git_head, parents, plain_target
+from zenmesh.files.paths import IGNORE_FILE, LEADS_OUT, STAGING, file_name, in_git, is_git_head, parents, plain_target
 from zenmesh.files.rules import EXCLUDED, HELD, IGNORED, matcher, under
-from zenmesh.files.working_tree import WorkingTree
+from zenmesh.files.working_tree import working_tree
 
 NOT_SENT = "was not sent, and you have a file of your own there"
 IN_INDEX = "was not sent, and your repository has that path"
@@ -41,7 +40,8 @@ class Admission:
         user has made since the send at a path that is free to travel is no refusal: it is a conflict of the merge.
         """
         sent, survey = self._conversation.sent, self._conversation.survey
-        refused = {path: why for path, new in changes.items() if (why := unsafe(sent.prefix + path, new))}
+        refused = dict.fromkeys(under([STAGING.encode()], changes), "is a name that zenmesh needs")
+        refused |= {path: why for path, new in changes.items() if (why := unsafe(sent.prefix + path, new))}
         paths = [path for path in changes if path not in refused]
         private = self._conversation.rules.refused(paths)
         own = self._own_files({path: changes[path] for path in private})
@@ -64,8 +64,7 @@ class Admission:
         """Return the paths where the disk has a version that the agent has never seen."""
         sent, survey, own = self._conversation.sent, self._conversation.survey, set[bytes]()
         if survey is not None:
-            with opened(survey.place) as top:
-                tree = WorkingTree(survey.place, top)
+            with working_tree(survey.place) as tree:
                 for path, new in changes.items():
                     try:
                         if tree.get(path) not in (None, new, sent.base(path)):

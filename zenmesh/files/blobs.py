@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 
-from zenmesh._manifest import Entry, Kind
+from zenmesh._manifest import SMALL, Entry, Kind
 from zenmesh.files.store import Contents
 
 
@@ -21,8 +21,8 @@ class Blob:
     mode: int | None = None  # of the user's own file
 
     @staticmethod
-    def of(kind: Kind, data: bytes) -> Blob:
-        return Blob(kind, len(data), lambda: [data])
+    def of(kind: Kind, data: bytes, mode: int | None = None) -> Blob:
+        return Blob(kind, len(data), lambda: [data], mode)
 
     @staticmethod
     def stored(entry: Entry | None, contents: Contents) -> Blob | None:
@@ -46,7 +46,11 @@ class Blob:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Blob):
             return NotImplemented
-        return (self.kind, self.size) == (other.kind, other.size) and self.digest == other.digest
+        if self is other:
+            return True
+        if self.size != other.size or self.kind is not other.kind:
+            return False
+        return self.read() == other.read() if self.size < SMALL else self.digest == other.digest
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.node import NodeChunks
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import RelocatingReader
-from zenmesh.files.paths import IGNORE_FILE, in_git, parents
+from zenmesh.files.paths import IGNORE_FILE, STAGING, in_git, parents
 from zenmesh.files.rules import EXCLUDED, Rules, outermost
 from zenmesh.files.stat_cache import pack_repository
 from zenmesh.files.store import Chunks, deleted, size_of
@@ -54,13 +54,13 @@ def send_repository(
 
 def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
     """Store the files that `rules` let leave, and note the rules with the root. Raises DirectoryError."""
-    place, checkout = survey.place, survey.checkout
+    place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
     with Report(tell) as report, explained(place), opened(place) as top:
         choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
 
         def chosen() -> Iterator[Found]:
             for found in walk(top):
-                found.enter = choice.takes(found)
+                found.enter = found.path != staging and choice.takes(found)
                 if found.enter:
                     yield found
 

@@ -12,12 +12,10 @@ from zenmesh.files.blobs import Blob
 from zenmesh.files.disk import opened, parent_of
 from zenmesh.files.errors import DirectoryError, explained
 from zenmesh.files.git_rules import GitRules
-from zenmesh.files.paths import IGNORE_FILE, in_git
+from zenmesh.files.paths import IGNORE_FILE, MAX_LINKS, in_git
 from zenmesh.files.rules import Rules, decoded
 from zenmesh.files.store import Chunks, Contents, Entries, listed
 from zenmesh.files.survey import Survey
-
-_MAX_LINKS = 40  # in a row, as the kernel follows them
 
 
 class SentTree:
@@ -42,7 +40,7 @@ class SentTree:
     def rules(self) -> Rules:
         """Return the sender's rules as far as they travelled with her files."""
         path, blob = os.fsencode(IGNORE_FILE), None
-        for _ in range(_MAX_LINKS):
+        for _ in range(MAX_LINKS):
             if (blob := self.base(path)) is None or blob.kind is not Kind.LINK:
                 break
             path = os.path.normpath(os.path.join(os.path.dirname(path), blob.read()))
@@ -60,17 +58,19 @@ class Conversation:
     """Opens the tree `sent` for a diff, an apply or the next turn. Raises DirectoryError, ManifestError and OSError.
 
     `directory` may be anywhere in a repository. By default it is where `sent` came from. If that is gone and not
-    `required`, `survey` is None.
+    `required`, `survey` is None. With `note`, the rules of today stay in force for the conversation.
     """
 
-    def __init__(self, sent: bytes, store: Chunks, directory: Path | None = None, *, required: bool = True) -> None:
+    def __init__(
+        self, sent: bytes, store: Chunks, directory: Path | None = None, *, required: bool = True, note: bool = True
+    ) -> None:
         self.root = sent
         self.sent = SentTree(sent, store)
         self.origin = origin = origins.recall(sent)
         self.survey: Survey | None = None
         try:
             place = place_of(self.sent.checkout, directory, origin)
-            self.survey = Survey(place, repo=self.sent.checkout is not None)
+            self.survey = Survey(place, repo=self.sent.checkout is not None, note=note)
         except DirectoryError:
             if required or directory is not None:
                 raise
@@ -80,7 +80,7 @@ class Conversation:
             self.rules = self.sent.rules().joined(Rules(tuple(origin.exclude if origin else ())))
         if self.survey is not None:
             self.rules = self.rules.joined(self.survey.rules)
-        if origin is not None and origin.rules != self.rules:  # a result may soon remove a rule that is new
+        if note and origin is not None and origin.rules != self.rules:  # a result may soon remove a rule that is new
             origin.rules = self.rules
             origins.remember(sent, origin)
 
@@ -94,13 +94,6 @@ class Conversation:
         """Return True if zenmesh has applied `result` in `place`."""
         origin = self.origin
         return origin is not None and origin.directory == str(self.place) and result.hex() in origin.applied
-
-    def note_applied(self, result: bytes, applied: bool = True) -> None:
-        """Remember whether `place` has `result`."""
-        if self.origin is not None and self.origin.directory == str(self.place):
-            others = [one for one in self.origin.applied if one != result.hex()]
-            self.origin.applied = [*others, result.hex()] if applied else others
-            origins.remember(self.root, self.origin)
 
 
 def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.Origin | None) -> Path:

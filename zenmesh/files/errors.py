@@ -23,10 +23,10 @@ class DirectoryError(ZenmeshError):
 class Conflict(DirectoryError):
     """A change does not fit the files as they are now. Nothing was written."""
 
-    def __init__(self, causes: Mapping[bytes, str]) -> None:
+    def __init__(self, causes: Mapping[bytes, str], verb: str = "applied") -> None:
         self.paths = [os.fsdecode(path) for path in causes]
         named = [f"{shown(path)} ({why})" for path, why in causes.items()]
-        super().__init__(f"nothing was applied, because of a conflict in {some(named)}")
+        super().__init__(f"nothing was {verb}, because of a conflict in {some(named)}")
 
 
 class Report:

@@ -14,7 +14,7 @@ from typing import IO
 
 from zenmesh._manifest import Checkout, shown
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
-from zenmesh.files.paths import parents
+from zenmesh.files.paths import MAX_LINKS, parents
 
 # A hook that calls zenmesh has these set for its own repository.
 _OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
@@ -87,14 +87,19 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
     return ignored
 
 
-def checkout_of(directory: Path) -> Checkout:
-    """Return the place of `directory` in its repository, with the ignore rules that stand outside of it."""
+def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
+    """Return the place of `directory` in its repository, with the ignore rules that stand outside of it.
+
+    If it `travels`, no link in the working tree is followed: an agent may have pointed it at a private file.
+    """
     top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
     default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
     users = _line(top, "config", "--path", "--default", default, "core.excludesFile")
     parts = Path(prefix).parts
-    texts = [_rules(top.joinpath(*parts[:depth], ".gitignore")) for depth in range(len(parts))] or [b""]
-    texts[0] = _rules(top / users) + _rules(top / _line(top, "rev-parse", "--git-path", "info/exclude")) + texts[0]
+    inner = [top.joinpath(*parts[:depth], ".gitignore") for depth in range(len(parts))]
+    outer = top / users, top / _line(top, "rev-parse", "--git-path", "info/exclude")
+    texts = [b"" if file.is_symlink() else _rules(file) for file in inner] or [b""]  # git follows no such link
+    texts[0] = b"".join(_rules(file) for file in outer if not (travels and _has_link_in(top, file))) + texts[0]
     return Checkout(os.fsencode(prefix), tuple(texts))
 
 
@@ -177,6 +182,17 @@ def names(output: bytes) -> list[bytes]:
 
 def _line(directory: Path, *arguments: str) -> str:
     return os.fsdecode(run(directory, *arguments).stdout.removesuffix(b"\n"))
+
+
+def _has_link_in(top: Path, file: Path) -> bool:
+    """Return True if a link that lies in the working tree `top` is on the way to `file`."""
+    for _ in range(MAX_LINKS):
+        if (link := next((one for one in reversed((file, *file.parents)) if one.is_symlink()), None)) is None:
+            return False
+        if (folder := link.parent.resolve()).is_relative_to(top) and not folder.is_relative_to(top / ".git"):
+            return True
+        file = folder / link.readlink() / file.relative_to(link)
+    return True
 
 
 def _rules(file: Path) -> bytes:

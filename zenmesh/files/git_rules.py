@@ -29,12 +29,14 @@ class GitRules:
         parts, joined = checkout.prefix.split(b"/"), defaultdict[bytes, bytes](bytes)
         for depth, text in enumerate(checkout.ignores):
             joined[b"".join(part + b"/" for part in parts[:depth])] += text
-        for directory, text in texts:
+        tops = [top + b"/" for top in checkout.submodules]
+        for directory, text in (*zip(tops, checkout.submodule_ignores, strict=False), *texts):
             joined[checkout.prefix + directory] += git.rules_in(text)
         rows = tuple(
             (os.fsdecode(directory), os.fsdecode(text)) for directory, text in sorted(joined.items()) if text
         )
-        return GitRules(os.fsdecode(checkout.prefix), rows, (), tuple(map(os.fsdecode, sorted(tracked))))
+        edges = tuple(os.fsdecode(checkout.prefix + top) for top in tops)
+        return GitRules(os.fsdecode(checkout.prefix), rows, edges, tuple(map(os.fsdecode, sorted(tracked))))
 
     def ignored_among(self, paths: Collection[bytes]) -> list[bytes]:
         """Return the files that git would ignore. Raises DirectoryError and OSError."""

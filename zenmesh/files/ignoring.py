@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from zenmesh._manifest import KIB, Checkout
 from zenmesh.files.errors import DirectoryError
+from zenmesh.files.paths import parents
 
 MAX_TEXT = 256 * KIB  # bytes of the rules that are in force at one place
 MAX_RULE = 512  # bytes of one rule
@@ -57,11 +58,13 @@ class Ignores:
         self._outer = len(self._texts)
         self._rules: list[list[_Rule]] = []  # of the first texts; the others are parsed when they are needed
         self._steps = 0
+        self.submodules = dict(zip(checkout.submodules, checkout.submodule_ignores, strict=False))
 
     def enter(self, directory: bytes, text: bytes) -> None:
         """Take the `.gitignore` of a directory. The top is b""."""
         depth = directory.count(b"/") + bool(directory)
         del self._texts[self._outer + depth :], self._rules[self._outer + depth :]
+        text = self.submodules.get(directory, b"") + text
         room = max(0, MAX_TEXT - sum(len(text) for _, text in self._texts))
         self._texts.append((self._depth + depth, text if len(text) <= room else text[:room].rpartition(b"\n")[0]))
 
@@ -72,7 +75,9 @@ class Ignores:
         for _, text in self._texts[len(self._rules) : levels]:
             self._spend(10 * len(text))
             self._rules.append(list(_parse(text)))
-        for level in reversed(range(levels)):
+        edge = next(filter(self.submodules.__contains__, parents(path)), None) if self.submodules else None
+        first = 0 if edge is None else self._outer + edge.count(b"/") + 1  # the rules above a submodule end there
+        for level in reversed(range(first, levels)):
             below = names[self._texts[level][0] :]
             for rule in reversed(self._rules[level]):
                 self._spend(len(rule.parts) * len(below) if rule.anchored else 1)

@@ -9,16 +9,18 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root
+from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root, shown
 from zenmesh.files.disk import READ, Found, opened, stamp, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_lending import is_worktree, pack_work
 from zenmesh.files.ignoring import MAX_TEXT, Ignores
 from zenmesh.files.inventory import Inventory
+from zenmesh.files.left_behind import moved_into, summary
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import Reader
 from zenmesh.files.paths import in_git, parents
@@ -34,12 +36,13 @@ class Baseline(msgspec.Struct):
 
     stamps: dict[bytes, int] = {}
     checkout: Checkout | None = None  # set for a repository
+    root: bytes = b""  # of that repository
 
     def dump(self, directory: Path) -> bytes:
         """Return the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
         now = self._stamps_in(directory)
         stamps = {path: int(now.get(path) == old) for path, old in self.stamps.items()}
-        return msgspec.msgpack.encode(Baseline(stamps, self.checkout))
+        return msgspec.msgpack.encode(Baseline(stamps, self.checkout, self.root))
 
     @staticmethod
     def load(data: bytes, directory: Path) -> Baseline:
@@ -52,7 +55,7 @@ class Baseline(msgspec.Struct):
             raise DirectoryError("the checkpoint's list of the task's files has a path that is too long")
         now = saved._stamps_in(directory)
         stamps = {path: now.get(path, _CHANGED) if same else _CHANGED for path, same in saved.stamps.items()}
-        return Baseline(stamps, saved.checkout)
+        return Baseline(stamps, saved.checkout, saved.root)
 
     def _stamps_in(self, directory: Path) -> dict[bytes, int]:
         stamps = {}
@@ -94,7 +97,7 @@ def receive_repository(
             raise
         return receive_repository(root, store, directory, caps)
     stamps = {item.entry.path: item.stamp for items in inventory.pages.values() for item in items if item.index_stamp}
-    return Baseline(stamps, checkout), inventory
+    return Baseline(stamps, checkout, root), inventory
 
 
 def pack_changes(
@@ -115,7 +118,8 @@ def pack_changes(
         reader = Reader(directory, packer, report)
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
         commits, forced = pack_work(top, store, tell, caps or Caps()) if baseline.checkout else (Listing(), set())
-        for found in _candidates(top, baseline, forced, ignored):
+        staying: list[bytes] = []
+        for found in _candidates(top, baseline, forced, staying.append):
             changed = unseen.pop(found.path, None) != stamp(found.status) or found.problem
             if not changed and found.inner is None:
                 continue
@@ -129,9 +133,15 @@ def pack_changes(
                 above.append(found)
             if found.problem:
                 unreadable.add(found.path)
-        for path in sorted(unseen):
-            if unreadable.isdisjoint(parents(path)):
-                packer.add(Entry(path, Kind.DELETED))
+        gone = [path for path in sorted(unseen) if unreadable.isdisjoint(parents(path))]
+        for path in gone:
+            packer.add(Entry(path, Kind.DELETED))
+        for path in staying:
+            ignored(path)
+        if staying:
+            tell(summary(staying))
+            for old, new in moved_into(staying, gone, top, baseline.root, store):
+                report(old, f"is deleted, and may have moved to {shown(new)}, which git ignores: left out")
         return packer.finish(git=commits)
 
 
@@ -154,7 +164,7 @@ def _candidates(
     ignores.enter(b"", _gitignore(top))
 
     def in_ignored_directory(path: bytes) -> bool:
-        for parent in reversed(list(parents(path))):
+        for parent in reversed(list(takewhile(lambda one: one not in ignores.submodules, parents(path)))):
             if parent not in directories:
                 directories[parent] = ignores.match(parent, True)
             if directories[parent]:

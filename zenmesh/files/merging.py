@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -26,15 +27,41 @@ class Tree(Protocol):
         """Return all but the directories below `path`."""
 
 
-class Merge:
-    """`writes` brings the edits into `ours`; None deletes. In `conflicts`, the user's lines or files stay."""
+class Overlay:
+    """A tree as it would be after `writes`."""
 
-    def __init__(self, edits: Mapping[bytes, Edit], renames: Mapping[bytes, bytes], ours: Tree) -> None:
+    def __init__(self, tree: Tree, writes: Mapping[bytes, Blob | None]) -> None:
+        self.writes = writes
+        self._tree = tree
+        self._below = defaultdict[bytes, list[bytes]](list)
+        for path in filter(writes.get, writes):
+            for parent in parents(path):
+                self._below[parent].append(path)
+
+    def get(self, path: bytes) -> Blob | None:
+        return self.writes[path] if path in self.writes else self._tree.get(path)
+
+    def below(self, path: bytes) -> list[bytes]:
+        return [other for other in self._tree.below(path) if other not in self.writes] + self._below.get(path, [])
+
+
+class Merge:
+    """`writes` brings the edits into `ours`; None deletes. In `conflicts`, the user's lines or files stay.
+
+    With a `label` for the side of the edits, lines in conflict get git's markers instead.
+    """
+
+    def __init__(
+        self, edits: Mapping[bytes, Edit], renames: Mapping[bytes, bytes], ours: Tree, label: str = ""
+    ) -> None:
         self.writes: dict[bytes, Blob | None] = {}
         self.conflicts: dict[bytes, str] = {}
         self._ours = ours
+        self._label = label
         edits = dict(edits)
         for new, old in renames.items():
+            if old not in edits or new not in edits:
+                continue
             here, there = ours.get(old), ours.get(new)
             edit = Edit(edits[old].base, edits[new].sent, edits[new].result)
             if here is not None and there is None:  # her edits follow the file
@@ -48,8 +75,8 @@ class Merge:
                 del edits[new]
         for path, edit in edits.items():
             self._plan(path, self._merged(path, edit, ours.get(path)), ours.get(path))
-        for path in [path for path, blob in self.writes.items() if blob]:
-            self._check_place(path)
+        for path in [path for path, blob in self.writes.items() if blob and ours.get(path) is None]:
+            self._check_place(path, renames)
 
     @property
     def is_empty(self) -> bool:
@@ -58,7 +85,7 @@ class Merge:
 
     def _plan(self, path: bytes, blob: Blob | None, own: Blob | None) -> None:
         if blob != self._ours.get(path):
-            self.writes[path] = replace(blob, mode=own.mode) if blob and own else blob
+            self.writes[path] = Blob(blob.kind, blob.size, blob.pieces, own.mode) if blob and own else blob
 
     def _merged(self, path: bytes, edit: Edit, ours: Blob | None) -> Blob | None:
         base, theirs = edit.base, edit.result
@@ -92,16 +119,19 @@ class Merge:
         with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
             for name, blob in blobs.items():
                 Path(scratch, name).write_bytes(blob.read())
-            merged = git.run(Path(scratch), "merge-file", "--stdout", *blobs, codes=range(128), scratch=True)
+            command = "merge-file", "--stdout", "-L", "yours", "-L", "base", "-L", self._label
+            merged = git.run(Path(scratch), *command, *blobs, codes=range(128), scratch=True)
             if merged.returncode:
                 self.conflicts[path] = "both of you changed the same lines"
-                merged = git.run(Path(scratch), "merge-file", "--stdout", "--ours", *blobs, scratch=True)
+                if not self._label:
+                    merged = git.run(Path(scratch), *command, "--ours", *blobs, scratch=True)
         return Blob.of(ours.kind, merged.stdout)
 
-    def _check_place(self, path: bytes) -> None:
-        """A file needs directories above it, and no files below it."""
+    def _check_place(self, path: bytes, renames: Mapping[bytes, bytes]) -> None:
+        """A new file needs directories above it, and no files below it."""
         for other in (*parents(path), *self._ours.below(path)):
             if self.writes.get(other, self._ours.get(other)) is not None:
                 self.conflicts[path] = f"{shown(other)} is in the way"
                 del self.writes[path]
+                self.writes.pop(renames.get(path, path), None)  # the old file has the only copy of her edits
                 return

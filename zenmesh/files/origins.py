@@ -52,6 +52,13 @@ def copy(root: bytes, other: bytes) -> None:
         remember(other, replace(recall(other) or origin, branch=origin.branch))
 
 
+def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool) -> None:
+    """Remember whether `place` has `result`, if `sent` came from there."""
+    if (origin := recall(sent)) is not None and origin.directory == str(place):
+        origin.applied = [one for one in origin.applied if one != result.hex()] + [result.hex()] * applied
+        remember(sent, origin)
+
+
 def left_out(top: Path) -> list[bytes]:
     """Return the untracked files and directories that the rules of a repository have kept at home."""
     try:
@@ -86,9 +93,15 @@ def write_note(place: Path, data: bytes) -> None:
             os.replace(temporary, place)
         finally:
             Path(temporary).unlink(missing_ok=True)
-        for other in place.parent.iterdir():
-            if other.stat().st_mtime < time.time() - KEPT_S:
-                other.unlink()
+        remove_old(place.parent.iterdir())
+
+
+def remove_old(notes: Iterable[Path]) -> None:
+    """Remove the notes that no task can need any more. A failure is ignored."""
+    with suppress(OSError):
+        for note in notes:
+            if note.stat().st_mtime < time.time() - KEPT_S:
+                note.unlink()
 
 
 def state_directory() -> Path:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -31,7 +31,7 @@ class Change:
     """What happens to one file. Paths are relative to the directory that was sent, and the agent chose them."""
 
     path: str
-    status: Literal["added", "modified", "deleted", "renamed"]
+    status: Literal["added", "modified", "deleted", "renamed", "conflict"]
     old_path: str | None = None
 
 
@@ -97,17 +97,6 @@ class Patch:
         """The old path of each renamed file, by its new path."""
         return _renames(self.edits)
 
-    def describe(self, steps: dict[bytes, tuple[Blob | None, Blob | None]]) -> list[Change]:
-        """Return the changes for paths that go from one version to another."""
-        renames = {new: old for new, old in self.renames.items() if new in steps and old in steps}
-        moved, found = set(renames.values()), []
-        for path, (old, new) in sorted(steps.items()):
-            if path in renames:
-                found.append(Change(os.fsdecode(path), "renamed", os.fsdecode(renames[path])))
-            elif path not in moved:
-                found.append(Change(os.fsdecode(path), "modified" if old and new else "added" if new else "deleted"))
-        return found
-
 
 def diff(
     sent: bytes,
@@ -123,7 +112,9 @@ def diff(
     Raises DirectoryError.
     """
     with Report(tell) as report, explained():
-        patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
+        # The start of a diff is only for reading. A whole one may go to `git apply`, which can remove a rule.
+        conversation = Conversation(sent, store, directory, required=False, note=limit is None)
+        patch = Patch(conversation, result, store, include)
         patch.tell_left_out(report)
         name_other_work(result, store, tell)
         return patch.diff(limit)
@@ -137,9 +128,28 @@ def changes(
         patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
         patch.tell_left_out(report)
         name_other_work(result, store, tell)
-        return patch.describe(
-            {path: (one.base, one.result) for path, one in patch.edits.items() if one.base != one.result}
-        )
+        steps = {path: (one.base, one.result) for path, one in patch.edits.items() if one.base != one.result}
+        return describe(steps, patch.renames)
+
+
+def describe(
+    steps: Mapping[bytes, tuple[Blob | None, Blob | None]],
+    renames: Mapping[bytes, bytes],
+    conflicts: Collection[bytes] = (),
+) -> list[Change]:
+    """Return the changes for paths that go from one version to another."""
+    renames = {new: old for new, old in renames.items() if new in steps and old in steps}
+    moved, found = set(renames.values()), []
+    for path in sorted({*steps, *conflicts} - moved):
+        old, new = steps.get(path, (None, None))
+        old_path = os.fsdecode(renames[path]) if path in renames else None
+        if path in conflicts or renames.get(path) in conflicts:
+            found.append(Change(os.fsdecode(path), "conflict", old_path))
+        elif old_path is not None:
+            found.append(Change(os.fsdecode(path), "renamed", old_path))
+        else:
+            found.append(Change(os.fsdecode(path), "modified" if old and new else "added" if new else "deleted"))
+    return found
 
 
 def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes, Edit]:

@@ -10,6 +10,8 @@ from itertools import islice
 from zenmesh._manifest import Entry, stays_inside
 
 IGNORE_FILE = ".zenmeshignore"
+STAGING = ".zenmesh-apply"  # a directory at the top, while an apply runs
+MAX_LINKS = 40  # in a row, as the kernel follows them
 LEADS_OUT = "is a link that leads out of the directory"
 
 _INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # to HFS+

@@ -100,15 +100,16 @@ class Entries(Mapping[bytes, Entry]):
         common, extra, _ = read_root(store.get(root)).listings
         self._root, self._store = root, store
         self._names = hashes_of(common.pages)
-        self._pages: dict[bytes, tuple[bytes, dict[bytes, Entry]]] = {}  # where each begins, and its entries
-        self._extra = {entry.path: entry for entry in listed(extra, store) if entry.kind is not Kind.DELETED}
-        self._count = common.entries + len(self._extra)
+        self._starts: dict[bytes, bytes] = {}  # where each page that was read begins
+        self._read = {entry.path: entry for entry in listed(extra, store) if entry.kind is not Kind.DELETED}
+        self._count = common.entries + len(self._read)
 
     def __getitem__(self, path: bytes) -> Entry:
-        if path in self._extra or not self._names:
-            return self._extra[path]
-        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=lambda name: self._page(name)[0])
-        return self._page(self._names[after - 1])[1][path]
+        if path in self._read or not self._names:
+            return self._read[path]
+        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=self._read_page)
+        self._read_page(self._names[after - 1])
+        return self._read[path]
 
     def __iter__(self) -> Iterator[bytes]:
         return (entry.path for entry in entries_of(self._root, self._store))
@@ -116,12 +117,13 @@ class Entries(Mapping[bytes, Entry]):
     def __len__(self) -> int:
         return self._count
 
-    def _page(self, name: bytes) -> tuple[bytes, dict[bytes, Entry]]:
-        if name not in self._pages:
+    def _read_page(self, name: bytes) -> bytes:
+        if name not in self._starts:
             if not (entries := read_page(self._store.get(name))):
                 raise ManifestError("a page of its list of files is empty")
-            self._pages[name] = order(entries[0]), {entry.path: entry for entry in entries}
-        return self._pages[name]
+            self._starts[name] = order(entries[0])
+            self._read.update((entry.path, entry) for entry in entries)
+        return self._starts[name]
 
 
 def deleted(root: bytes, store: Chunks) -> list[str]:

@@ -16,19 +16,24 @@ from zenmesh.files.rules import Rules, ignore_file_of, matcher, under
 
 
 class Survey:
-    """The real directory `place`, as a repository or as plain files. Raises DirectoryError and OSError."""
+    """The real directory `place`, as a repository or as plain files. Raises DirectoryError and OSError.
 
-    def __init__(self, place: Path, *, repo: bool) -> None:
+    With `note`, later looks remember what is left out now.
+    """
+
+    def __init__(self, place: Path, *, repo: bool, note: bool = True) -> None:
         self.place = place
         self.checkout: Checkout | None = None
         self.known = git.Known()
         self.git: GitRules | None = None
         self.rules = Rules(ignore_files=(ignore_file_of(place),))
+        self.rules.exclusion()  # a broken pattern must not become a rule of the conversation
         self._ignored: list[bytes] = []  # untracked files and whole directories
         if repo:
-            self.checkout, self.known = git.checkout_of(place), git.known_in(place)
-            self.git = self._git_rules(self.checkout)
-            self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix))
+            self.known = git.known_in(place)
+            self.checkout = self._checkout(travels=True)
+            self.git = self._git_rules(self._checkout(travels=False))
+            self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix, note))
 
     def included(self, patterns: Sequence[str]) -> list[bytes]:
         """Return the ignored files that `patterns` match."""
@@ -43,6 +48,11 @@ class Survey:
                     with parent_of(top, path + b"/") as (inner, _):
                         yield from (found.path for found in walk(inner, path + b"/") if not found.is_directory)
 
+    def _checkout(self, *, travels: bool) -> Checkout:
+        tops = sorted(top.rstrip(b"/") for top in self.known.submodules)
+        own, *inner = (git.checkout_of(self.place / os.fsdecode(top), travels=travels) for top in (b"", *tops))
+        return Checkout(own.prefix, own.ignores, tuple(tops), tuple(one.ignores[0] for one in inner))
+
     def _git_rules(self, checkout: Checkout) -> GitRules:
         texts, tracked = [], []
         for top in (b"", *self.known.submodules):
@@ -50,21 +60,15 @@ class Survey:
             matched, others = git.ignored_in(directory)
             tracked += [top + path for path in matched]
             self._ignored += [top + path for path in others]
-            if top:
-                texts.append((top, git.checkout_of(directory).ignores[0]))
         for path in sorted((*self.known.tracked, *self.known.untracked, *self._ignored)):
             if path.endswith(b".gitignore") and os.path.basename(path) == b".gitignore":
                 file = self.place / os.fsdecode(path)
                 if os.path.realpath(file) == str(file) and file.is_file():  # git follows no link to its rules
                     texts.append((path.removesuffix(b".gitignore"), file.read_bytes()))
-        return replace(
-            GitRules.of(checkout, texts, tracked),
-            submodules=tuple(os.fsdecode(checkout.prefix + top) for top in self.known.submodules),
-            ignore_case=git.ignores_case(self.place),
-        )
+        return replace(GitRules.of(checkout, texts, tracked), ignore_case=git.ignores_case(self.place))
 
-    def _held(self, prefix: bytes) -> tuple[str, ...]:
-        """Return the untracked files that an earlier look left out and no rule matches now. Note those of today."""
+    def _held(self, prefix: bytes, note: bool) -> tuple[str, ...]:
+        """Return the untracked files that an earlier look left out and no rule matches now."""
         top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
         noted = origins.left_out(top)
         held = under(noted, [prefix + path for path in self.known.untracked])
@@ -73,7 +77,8 @@ class Survey:
             whole -= {parent for path in self.known.tracked for parent in parents(prefix + path)}
             held = sorted({min(whole.intersection(parents(path)), default=path) for path in held})
         excluded = self.rules.refused(self.known.untracked)
-        today = (prefix + path for path in (*self._ignored, *excluded))
-        origins.note_left_out(top, {*(path for path in noted if not path.startswith(prefix)), *held, *today})
+        if note:
+            today = (prefix + path for path in (*self._ignored, *excluded))
+            origins.note_left_out(top, {*(path for path in noted if not path.startswith(prefix)), *held, *today})
         inside = (path[len(prefix) :] for path in held)
         return tuple(os.fsdecode(path) for path in inside if path not in excluded)

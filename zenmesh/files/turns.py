@@ -12,20 +12,21 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from zenmesh._manifest import Entry, Kind, order, read_root
+from zenmesh.files import journal
 from zenmesh.files.admission import unsafe
 from zenmesh.files.blobs import Blob, Edit
 from zenmesh.files.borrowing import note, send
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.disk import opened, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
-from zenmesh.files.merging import Merge
+from zenmesh.files.merging import Merge, Overlay
 from zenmesh.files.packer import ListingWriter, Packer
 from zenmesh.files.patch import Patch
 from zenmesh.files.paths import parents
 from zenmesh.files.rules import Rules, outermost
 from zenmesh.files.stat_cache import ends_section
 from zenmesh.files.store import Chunks, Contents, entries_of
-from zenmesh.files.working_tree import WorkingTree
+from zenmesh.files.working_tree import working_tree
 
 
 def send_next_turn(
@@ -36,10 +37,12 @@ def send_next_turn(
     directory: Path | None = None,
     exclude: Sequence[str] = (),
     include: Sequence[str] = (),
+    task: str = "",
 ) -> bytes:
     """Store the files for the turn after the one that got `sent` and gave `result`. Raises DirectoryError.
 
     The rules of earlier turns stay in force. Where both sides changed the same lines, the borrower's win.
+    `task` is the one of `result`, as `apply` got it.
     """
     with Report(tell) as report, explained():
         conversation = Conversation(sent, store, directory)
@@ -52,7 +55,8 @@ def send_next_turn(
         held = () if origin is not None else _never_sent(conversation, patch.edits)
         rules = conversation.rules.joined(Rules(tuple(exclude), tuple(include), held=held))
         current = send(survey, rules, store, tell)
-        if result is not None and conversation.was_applied(result):
+        applied = result is not None and conversation.was_applied(result)
+        if applied:
             edits, renames = {}, {}
         else:
             edits, renames = dict(patch.edits), patch.renames
@@ -64,12 +68,16 @@ def send_next_turn(
         if not edits:
             return current
         tree = _StoredTree(current, store)
-        merge = Merge(edits, renames, tree)
-        for path, why in merge.conflicts.items():
-            report(path, f"goes to the agent with your edit: {why}")
-        if not merge.writes:
-            return current
-        root = tree.changed(merge.writes)
+        with journal.read(journal.file_of(survey.place, task)) as earlier:  # of a checkpoint, or of a killed apply
+            back = earlier.edits.items() if earlier and not applied else ()
+            own = Overlay(tree, Merge({path: one for path, one in back if tree.get(path)}, {}, tree).writes)
+            merge = Merge(edits, renames, own)
+            for path, why in merge.conflicts.items():
+                report(path, f"goes to the agent with your edit: {why}")
+            wanted = {**own.writes, **merge.writes}
+            if not (writes := {path: blob for path, blob in wanted.items() if blob != tree.get(path)}):
+                return current
+            root = tree.changed(writes)
         note(root, survey, rules)
     return root
 
@@ -78,8 +86,7 @@ def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tupl
     """Without a note, nobody knows the excludes. So every file stays that the agent has not seen."""
     seen, survey = set(conversation.sent.base_paths()), conversation.survey
     assert survey is not None
-    with opened(survey.place) as top:
-        tree = WorkingTree(survey.place, top)
+    with working_tree(survey.place) as tree, opened(survey.place) as top:
         seen.update(path for path, edit in edits.items() if tree.get(path) in (None, edit.sent, edit.result))
         if survey.checkout is None:
             paths = {found.path for found in walk(top) if not found.is_directory}

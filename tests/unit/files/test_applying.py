@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from tests.support.trees import LINES, as_git_sees, exactly, sh, write
+from tests.support.trees import LINES, as_git_sees, exactly, killed_at, sh, write
 from zenmesh import files
 from zenmesh._manifest import CHUNK, Entry, Kind
 from zenmesh.files import working_tree
@@ -108,16 +108,9 @@ def test_a_failure_at_any_step_is_undone(loan, monkeypatch, failure):
 @pytest.mark.parametrize("step", range(7))
 def test_a_second_run_finishes_what_a_killed_one_began(loan, step):
     loan.turn(MIXED + "rm app.pyc")
-    if not (child := os.fork()):
-        rename, count = os.rename, itertools.count()
-        os.rename = lambda *names, **places: os._exit(9) if next(count) == step else rename(*names, **places)
-        try:
-            loan.apply()
-        finally:
-            os._exit(0)
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 9
+    assert killed_at(step, loan.apply)
     loan.apply()
-    sh(loan.directory, "rm -r .env .zenmesh-apply-*")
+    sh(loan.directory, "rm .env")
     assert as_git_sees(loan.directory) == as_git_sees(loan.task)
 
 

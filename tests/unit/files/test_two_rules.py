@@ -1,0 +1,153 @@
+"""What leaves and what lands, in named cases. `tests/laws/test_file_rules.py` mixes them at random."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+
+from tests.support.trees import Loan, repository, sh, write
+from zenmesh import files
+from zenmesh.files import origins
+
+
+def has_left(loan: Loan) -> bool:
+    return any(b"made-up" in chunk for chunk in loan.store.chunks.values())
+
+
+def again(loan: Loan) -> Loan:
+    return Loan(loan.directory, loan.task)
+
+
+def test_a_rule_that_the_user_adds_later_stays_in_force(loan):
+    loan.turn("echo '!secret' > lib/.gitignore")
+    sh(loan.directory, "echo secret >> .gitignore")
+    sh(loan.directory, "git apply; echo made-up > lib/secret; git add -A", loan.diff())
+    loan.turn("true")
+    assert not has_left(loan)
+    assert any(line.startswith("lib/secret is left out") for line in loan.told)
+
+
+@pytest.mark.parametrize("rules", [".gitignore", "global"])
+def test_rules_that_travel_are_not_read_through_an_agents_link(loan, rules):
+    sh(loan.directory, "git config core.excludesFile global")
+    loan.turn(f"ln -sf .env {rules}")
+    loan.apply()
+    (part := Loan(loan.directory / "lib", loan.task)).turn("true")
+    loan.turn("true")
+    assert not has_left(part)
+    assert not has_left(loan)
+
+
+def test_excludes_stay_with_their_conversation(loan):
+    loan.turn("true", "*.pem")
+    (other := again(loan)).turn("true")
+    write(loan.directory, {"key.pem": "made-up"})
+    loan.turn("true")
+    assert not has_left(loan)
+    assert other.turn("cat key.pem") == "made-up"
+
+
+@pytest.mark.parametrize("release", ["git add", "include"])
+def test_a_new_conversation_leaves_out_what_was_ignored_before(loan, release):
+    loan.turn("rm .gitignore")
+    loan.apply()
+    (second := again(loan)).turn("true")
+    assert not has_left(second)
+    if release == "git add":
+        sh(loan.directory, "git add .env")
+    files.send_repository(loan.directory, second.store, second.told.append, include=[".env"] * (release == "include"))
+    assert has_left(second)
+
+
+def test_include_sends_ignored_files_for_the_whole_conversation(loan):
+    write(loan.directory, {".venv/a/notes.md": "notes\n", ".venv/b.md": "", ".venv/other": ""})
+    loan.sent = files.send_repository(loan.directory, loan.store, pytest.fail, ["b.md"], ["*.md"])
+    loan.result = None
+    assert loan.turn("find .venv -type f; echo more >> .venv/a/notes.md") == ".venv/a/notes.md\n"
+    assert loan.apply() == [files.Change(".venv/a/notes.md", "modified")]
+
+
+def test_an_untracked_secret_gets_a_warning(loan):
+    key = f"-----BEGIN OPENSSH {'PRIVATE'} KEY-----\n{'A' * 70}\n"
+    write(loan.directory, {"deploy": key, "lib/.env.local": "", ".env.example": "", "fixture": key})
+    sh(loan.directory, "git add fixture")
+    loan.turn("true")
+    (warning,) = loan.told
+    assert "a private key or an .env file: deploy, lib/.env.local." in warning
+
+
+def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
+    repository(tmp_path / "module", {"inner.py": ""})
+    sh(loan.directory, "git submodule -q add ../module; git commit -qm module")
+    inner = Loan(loan.directory / "module", loan.task)
+    inner.turn("touch new.py")
+    sh(loan.directory, "git submodule -q deinit module")
+    for step in (inner.apply, lambda: inner.apply(inner.directory), lambda: inner.turn("true")):
+        with pytest.raises(files.DirectoryError, match="no longer in the repository that was sent"):
+            step()
+
+
+@pytest.mark.parametrize("note", ["old", "none"])
+def test_a_conversation_without_stored_rules_goes_on_safely(loan, note):
+    write(loan.directory, {"conf": "made-up"})
+    loan.turn("rm .gitignore; echo theirs > new.py", "conf")
+    sh(loan.directory, "git apply", loan.diff())
+    for folder in ("sent", "left-out"):
+        files.remove(origins.state_directory() / folder)
+    if note == "old":
+        old = {"directory": str(loan.directory.resolve()), "exclude": ["conf"], "applied": []}
+        write(origins.state_directory(), {f"sent/{loan.sent.hex()[:2]}/{loan.sent.hex()}": json.dumps(old)})
+    loan.sent = files.send_next_turn(loan.sent, loan.result, loan.store, loan.told.append, loan.directory)
+    loan.result = None
+    write(loan.directory, {"later.pyc": "made-up"})
+    assert loan.turn("cat new.py") == "theirs\n"
+    assert not has_left(loan)
+
+
+@pytest.mark.parametrize(
+    "script", ["mkdir lib; echo stub > lib/util.py", "touch lib", "mkdir -p lib/util.py/x; touch lib/util.py/x/y"]
+)
+def test_a_path_outside_of_a_sparse_checkout_is_not_created(loan, script):
+    sh(loan.directory, "git update-index --skip-worktree lib/util.py; rm -r lib")
+    loan.turn(script)
+    assert (loan.diff(), loan.apply()) == (b"", [])
+    assert "your repository has that path: left out" in loan.told[0]
+
+
+def test_an_ignored_new_file_is_named_kept_for_the_agent_and_taken_on_request(loan):
+    loan.turn("echo > .gitignore; mv old.py old.pyc")
+    assert [one.path for one in loan.apply()] == [".gitignore", "old.py"]
+    assert loan.told[:2] == [
+        "old.pyc is ignored by your git rules: left out. `--include PATTERN` takes it",
+        "old.py is deleted. Warning: the agent moved it to old.pyc, which is left out",
+    ]
+    loan.turn("test -f old.pyc")
+    taken = files.apply(loan.sent, loan.result, loan.store, pytest.fail, include=["*.pyc"])
+    assert (taken, loan.apply()) == ([files.Change("old.pyc", "added")], [])
+
+
+def test_the_lender_names_ignored_files_and_what_moved_there(loan):
+    loan.turn("mkdir .venv; mv old.py .venv/moved.py; touch a.pyc lib/a.pyc")
+    assert loan.told == [
+        "new files that git ignores (.venv, a.pyc and 1 more): left out",
+        "old.py is deleted, and may have moved to .venv/moved.py, which git ignores: left out",
+    ]
+
+
+def test_ignore_rules_end_at_a_submodule(loan, tmp_path):
+    repository(tmp_path / "module", {"inner.py": ""})
+    sh(loan.directory, "git submodule -q add -f ../module .venv/module; git commit -qm module")
+    write(loan.directory, {".git/modules/.venv/module/info/exclude": "*.o\n"})
+    loan.turn("cd .venv/module; touch new.pyc new.o ../other")
+    assert loan.apply() == [files.Change(".venv/module/new.pyc", "added")]
+    assert loan.told == ["new files that git ignores (.venv/other, .venv/module/new.o): left out"]
+
+
+def test_a_preview_lists_the_files_and_stores_nothing(loan):
+    found = files.preview(
+        lambda store: files.send_repository(loan.directory, store, pytest.fail, ["*.py"]), loan.store
+    )
+    assert found.files == {".gitignore": os.path.getsize(loan.directory / ".gitignore")}
+    assert not loan.store.chunks
