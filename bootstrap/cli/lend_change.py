@@ -88,7 +88,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # the node will start with it
         warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
-        warnings += read_warnings(given.get("readable", ()))
+        warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)
         trial = _trial(home, config, pool) if with_trial else None

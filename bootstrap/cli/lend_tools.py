@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from bootstrap.cli.lend_program import ask_program
@@ -17,7 +17,7 @@ from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from mesh.agents.sandbox import is_below, wants_closed
 from mesh.agents.system import SYSTEM
-from mesh.agents.tools import interpreter_of
+from mesh.agents.tools import interpreter_of, rustup_home
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
 
@@ -80,11 +80,11 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
             yield f"{name} starts in the sandbox, but does not tell its version: {ran.complaint}"
 
 
-def read_warnings(paths: Iterable[str]) -> Iterator[str]:
+def read_warnings(paths: Sequence[str]) -> Iterator[str]:
     """Yield what is wrong with showing these directories to get at a tool."""
     for path in map(Path, paths):
-        if os.path.exists(path / "rustup") or os.path.exists(path / "bin/rustup"):
-            yield f"--read {path}: without RUSTUP_HOME, rustup finds no toolchain in the sandbox. Use --tool cargo"
+        if any(os.path.exists(path / name) for name in ("rustup", "bin/rustup")) and not rustup_home(paths):
+            yield f"--read {path}: rustup finds no toolchain in the sandbox. Use --tool cargo"
         elif path.name == "shims" or os.path.isdir(path / "shims"):
             yield f"--read {path}: shims may not work in the sandbox. --tool NAME finds the program behind one"
         for file in (path / name for name in _TOKEN_FILES if os.path.isfile(path / name)):

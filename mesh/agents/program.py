@@ -153,7 +153,7 @@ class Setup:
 
     @cached_property
     def _tools(self) -> Needs:
-        return needs_of(self.pool.tools)
+        return needs_of(self.pool.tools, self.pool.readable)
 
     @property
     def _search_path(self) -> list[str]:

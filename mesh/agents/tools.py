@@ -49,7 +49,7 @@ class Needs:
     variables: dict[str, str] = field(default_factory=dict)
 
 
-def needs_of(tools: Iterable[str]) -> Needs:
+def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> Needs:
     """Look at the files of these programs. Of two that bring a program of one name, the first wins."""
     needs = Needs()
     seen: set[Path] = set()
@@ -59,7 +59,15 @@ def needs_of(tools: Iterable[str]) -> Needs:
             needs.path.append(str(tool.parent))
         if (tool.parent / "java").exists() and (tool.parent.parent / "release").exists():
             needs.variables.setdefault("JAVA_HOME", str(tool.parent.parent))
+    if home := rustup_home(readable):  # rustup would look in the agent's home
+        needs.variables["RUSTUP_HOME"] = home
     return needs
+
+
+def rustup_home(paths: Iterable[str]) -> str:
+    """The first of `paths` that holds the toolchains of rustup, if any does."""
+    marks = ("toolchains", "settings.toml")
+    return next((path for path in paths if all(os.path.exists(f"{path}/{mark}") for mark in marks)), "")
 
 
 def interpreter_of(program: str | Path) -> list[str]:

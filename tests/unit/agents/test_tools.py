@@ -101,6 +101,12 @@ def test_reading_the_directory_of_a_version_manager_is_warned_of(home):
     assert list(read_warnings([f"{home}/shop"])) == []
 
 
+def test_rustup_is_told_of_its_home_if_that_is_shown(home):
+    (home / ".rustup/settings.toml").touch()
+    shown = [f"{home}/.cargo/bin", f"{home}/.rustup"]
+    assert (needs_of([], shown).variables, list(read_warnings(shown))) == ({"RUSTUP_HOME": shown[1]}, [])
+
+
 def test_settings_are_shown_without_their_secrets(tmp_path):
     public = ["java-17-openjdk/security/java.security", "maven/m2.conf", "maven/settings.xml", "pip.conf", "npmrc"]
     private = tmp_path / "etc/java-17-openjdk/management/jmxremote.password"
