@@ -27,6 +27,7 @@ Row = tuple[tuple[str, str], ...]  # pieces of one line: text and style
 
 _AWAITED = {"setup": "the set-up", "model": "the model", "rate_limit": "a rate limit", "check": "the check"}
 _MARKS = {"pending": ("☐", "[ ]", ""), "in_progress": ("▸", "[>]", "bold"), "completed": ("✔", "[x]", "dim strike")}
+_NOTE = "[zenmesh] "
 _SIGNS = {"+": "green", "-": "red", "@": "dim"}
 
 
@@ -88,6 +89,9 @@ class EventView:
                 if text.strip() or not (begins and self._styled):
                     yield from self._begin("text")
                     yield (("" if not self._styled else "● " if begins else "  ", ""), (text, ""))
+            case "stderr" if is_note(event):
+                yield from self._begin("note")
+                yield self._remark("zenmesh", text.removeprefix(_NOTE))
             case "thought" | "stdout" | "stderr" if self._live:
                 if text.strip() and (event["kind"] == "thought" or self._waits.keys() & {"setup", "check"}):
                     self._activity.append(text)
@@ -183,6 +187,11 @@ class EventView:
     def _below(self, lines: list[tuple[str, str]]) -> Iterator[Row]:
         for number, (text, style) in enumerate(lines):
             yield ("  ⎿ " if self._styled and not number else "    ", "dim"), (text[:WIDTH], style)
+
+
+def is_note(event: TaskEvent) -> bool:
+    """Return True for a line of the lender's node, such as that a check has failed."""
+    return event["kind"] == "stderr" and event["text"].startswith(_NOTE)
 
 
 def _output(event: TaskEvent | None, most: int) -> list[tuple[str, str]]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Self
 
 from bootstrap.cli.asking import Result, warn
 from bootstrap.cli.console import clean, on_terminal, rich_console
-from bootstrap.cli.task_events import EventView, Row, plain_row, styled_row
+from bootstrap.cli.task_events import EventView, Row, is_note, plain_row, styled_row
 from zenmesh import Event, Task
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ def follow(task: Task, quiet: bool, silent_s: float) -> str:
         changed(task.info)
         live = has_live_output(task) and not quiet and not task.info["ended_ms"]
         for event in task.typed_events(on_change=changed) if live else ():
-            if terminal or event["kind"] not in _QUIET:
+            if terminal or event["kind"] not in _QUIET or is_note(event):
                 rows = view.take(event)
                 if event["kind"] == "text":
                     last_words = [*last_words[-1000:], event["text"]]

@@ -347,7 +347,8 @@ class Run:
             self.outcome = replace(ended, check=check)
         elif self._place.pool.mode is Mode.ACP and self._rounds < commands.check_rounds:
             self._rounds += 1
-            self.note([f"the check failed, and goes back to the agent ({self._rounds} of {commands.check_rounds})"])
+            rounds = f"{self._rounds} of {commands.check_rounds}"
+            self.note([f"the check failed, and goes back to the agent ({rounds}){_last(check)}"])
             self.feedback = f"{failure('check', commands.check, check)}\n\n{MEND_IT}"
         else:
             why = f"its check `{commands.check}` failed with exit status {check.exit_status}"

@@ -51,6 +51,13 @@ def test_a_wait_is_said_once_and_is_in_the_status_while_it_lasts():
     assert (shown(view, {**wait, "over": True}), view.status()[0]) == ([], "1,050 tokens")
 
 
+def test_a_note_of_the_lender_stays_on_a_terminal_and_other_output_does_not():
+    view = EventView(styled=True, live=True)
+    assert shown(view, event("stderr", "1 failed"), event("stderr", "[zenmesh] the check failed")) == [
+        "  the check failed"
+    ]
+
+
 def test_no_text_steers_the_terminal_or_is_read_as_markup():
     sly = "\x1b]8;;http://x\x07[link=http://x]\r\u202e"
     events = [
