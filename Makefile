@@ -22,7 +22,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help run test test-root interop check lint bench soak mutants clean
 
 help:
-	@echo "make run      the main job on this machine: three swarms find each other, share state, survive a crash"
+	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
 	@echo "make check    lint, types, import contract, and the fast tests with few examples"
 	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
 	@echo "make test-root  the tests that need root: network namespaces, files of other users"

@@ -1,40 +1,39 @@
-"""The demo: what a user would do by hand in several terminals, done here step by step with the same commands.
+"""The demo: a failing test goes to a teammate's coding agent, and a tested branch comes back.
 
-Nothing is faked: every node is a `zenmesh run` process with its own home, and everything the demo knows it asked
-through the control sockets.
+Every node is a `zenmesh run` process with its own home. The demo runs each command that it shows, and prints what the
+command prints. Only the agent's decisions are scripted.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
+import shlex
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import typer
 
-from bootstrap.live import demo_work
-from bootstrap.live.demo_agent import index
-from bootstrap.live.swarm import INVITES, Swarm
+from bootstrap.live import demo_coder, demo_shop, demo_work
+from bootstrap.live.swarm import INVITES, ZENMESH, Swarm
+from mesh.agents.sandbox import find_sandbox
 from wire.errors import Unavailable
 
-NAMES = ("atlas", "boreas", "ceres", "daphne", "eos", "faunus", "gaia", "helios")
-STEP_S = 30.0
+NAMES = ("bob", "alice", "carol", "dave", "erin", "frank", "grace", "heidi")
+STEP_S = 60.0
 POLL_S = 0.05
 TURN_S = 1.5
-KILL_AT = 0.3  # so much of the task is done then
-MOVE_AT = 0.1
-URGENT = ("PRIORITY_CHANGE", "--action", "set_priority")
-WISH = {"kind": "swarm", "priority": "high"}
 LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns")
+_NO_GIT = "git is not installed: install it (`sudo apt install git`)"
 
 
 @dataclass(slots=True)
@@ -52,41 +51,39 @@ class _Story:
     @contextlib.contextmanager
     def step(self, text: str) -> Iterator[None]:
         """One step, and how long it took."""
-        self.say(f"\n• {text}")
+        self.say(f"\n# {text}", fg=typer.colors.CYAN, bold=True)
         began = time.monotonic()
         yield
-        took = time.monotonic() - began
-        self.steps.append({"step": text, "seconds": round(took, 3)})
-        self.say(f"    done in {took:.1f} s", fg=typer.colors.GREEN)
+        self.steps.append({"step": text, "seconds": round(time.monotonic() - began, 3)})
 
-    def show(self, swarms: list[Swarm]) -> list[dict[str, Any]]:
-        """How the swarms are, one row each."""
-        rows = [_row(swarm) for swarm in swarms]
-        for row in rows:
-            root, memory = str(row["state_root"])[:12], row["rss_bytes"] // 1_000_000
-            state = f"{row['lifecycle']:<12} state {root}  links {row['links']}  {memory} MB"
-            self.say(f"    {row['swarm']:<10} {state}")
-        return rows
+    def type(self, swarm: Swarm, line: str, *, quiet: bool = False, status: int = 0) -> None:
+        """Show a command, and run it as the person of `swarm`. Raises Unavailable if it has another exit status."""
+        self.say(f"{swarm.name}$ {line}", bold=True)
+        _run(swarm, line, aloud=self.aloud and not quiet, status=status)
 
 
 def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
     """Play the story, and tell it if `aloud`; how it ended. Raises Unavailable when a step does not come true."""
     story = _Story(aloud)
     with _swarms(story, count, keep) as (swarms, directory):
-        rows = _play(story, swarms, directory)
-        return {"directory": str(directory) if keep else None, "steps": story.steps, "swarms": rows}
+        _form(story, swarms, lambda _: None)
+        _play(story, swarms)
+        _until(lambda: _agree(swarms), "all members agree")
+        return {"directory": str(directory) if keep else None, "steps": story.steps, "swarms": [*map(_row, swarms)]}
 
 
 def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
     """Keep the swarms at work, and serve the first one's page until a signal comes. `ready` gets the login link."""
     story = _Story(aloud)
+    if not shutil.which("git"):
+        raise Unavailable(_NO_GIT)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     with _swarms(story, count, keep) as (swarms, directory), contextlib.suppress(KeyboardInterrupt):
         _form(story, swarms, demo_work.lend)
         _until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
         with swarms[0].web() as link:
-            ready({"directory": str(directory), "steps": story.steps, "swarms": story.show(swarms), "link": link})
+            ready({"directory": str(directory), "steps": story.steps, "swarms": [*map(_row, swarms)], "link": link})
             for _ in demo_work.turns(swarms, directory / "packages"):
                 time.sleep(TURN_S)
 
@@ -109,108 +106,135 @@ def _swarms(story: _Story, count: int, keep: bool) -> Iterator[tuple[list[Swarm]
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def _lend_indexers(swarms: list[Swarm]) -> None:
-    for lender in swarms[1:]:
-        lender.lend("indexer", (sys.executable, "-m", "bootstrap.live.demo_agent"))
-
-
 def _form(story: _Story, swarms: list[Swarm], lend: Callable[[list[Swarm]], None]) -> None:
-    first = swarms[0]
-    with story.step(f"{len(swarms)} swarms make their homes; {first.name} founds the federation `demo`"):
-        for swarm in swarms:
-            swarm.zenmesh("init", "--swarm", swarm.name, "--project", "demo")
+    first, names = swarms[0], ", ".join(swarm.name for swarm in swarms)
+    with story.step(f"{len(swarms)} swarms start their nodes on this machine, and form a federation: {names}"):
+        _at_once(lambda swarm: swarm.zenmesh("init", "--swarm", swarm.name, "--project", "demo"), swarms)
         lend(swarms)
         first.zenmesh("federation", "create", "--name", "demo", *INVITES)
-    with story.step(f"{first.name} runs, and invites the others by one-line tickets"):
         first.start()
         _until(lambda: _operational([first], 1), f"{first.name} is operational")
+        _at_once(lambda swarm: swarm.zenmesh("join", first.call("invite")["ticket"]), swarms[1:])
         for swarm in swarms[1:]:
-            swarm.zenmesh("join", first.zenmesh("invite"))
             swarm.start()
         _until(lambda: _operational(swarms, len(swarms)), "all members are operational")
 
 
-def _play(story: _Story, swarms: list[Swarm], directory: Path) -> list[dict[str, Any]]:
-    first, last = swarms[0], swarms[-1]
-    _form(story, swarms, _lend_indexers)
-    _work(story, first, swarms[1:], directory / "library")
-    with story.step(f"{last.name} writes, {first.name} reads"):
-        last.zenmesh("memory", "put", "plan", '{"step": 1, "goal": "ship"}')
-        _until(lambda: _reads(first, "plan"), "the write arrives")
-    story.say(f"    {first.zenmesh('memory', 'get', 'plan', '--json')}")
-    with story.step(f"{last.name} asks for priority, and the queens decide"):
-        _until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
-        last.zenmesh("propose", *URGENT, "--details", json.dumps({**WISH, "target": last.name}))
-        _until(lambda: all(list(map(_decided, swarms))), "the decision")
-    (decided,) = first.call("decisions")["decisions"]
-    tally = decided["tally"]
-    story.say(f"    {decided['action']}: {decided['status']}, with {tally['approve']} of {tally['total']} votes")
-    with story.step("everyone holds the same state"):
-        _until(lambda: _agree(swarms), "all members agree")
-    return story.show(swarms)
+def _at_once(work: Callable[[Swarm], object], swarms: list[Swarm]) -> None:
+    with ThreadPoolExecutor(os.cpu_count()) as threads:
+        list(threads.map(work, swarms))
 
 
-def _work(story: _Story, borrower: Swarm, lenders: list[Swarm], library: Path) -> None:
-    """A task of one swarm on an agent of another, whose node is killed in the middle."""
-    _copy_library(library)
-    with story.step(f"{borrower.name} has work and no agent: it submits the texts of a library, to be indexed"):
-        _until(lambda: len(borrower.ask("agents").get("offers", ())) == len(lenders), "the agents are offered")
-        told = borrower.zenmesh("task", "submit", "--type", "indexer", "--dir", str(library), "--json")
-        task = json.loads(told)["id"]
-        _until(lambda: _progress(borrower, task) >= KILL_AT, "an agent works on it")
-    row = borrower.call("task/show", task=task)
-    killed = next(swarm for swarm in lenders if swarm.name == row["swarm"])
-    story.say(f"    an idle agent of {killed.name} works on it: {row['progress']:.0%} are done")
-    with story.step(f"{killed.name} is killed (kill -9) in the middle of it; the task goes on elsewhere"):
-        killed.end(signal.SIGKILL)
-        if len(lenders) == 1:
-            killed.start()
-        _until(lambda: borrower.ask("task/show", task=task).get("state") == "DONE", "the task is done")
-    row = borrower.call("task/show", task=task)
-    result = row["result"]
-    what = f"{result['words']:,} words in {result['files']} files"
-    story.say(f"    {row['agent']} of {row['swarm']} finished it in attempt {row['attempt']}: {what}")
-    with story.step("the result is complete and right: the same as on this machine, without a federation"):
-        if result != index(library, lambda value, note: None):
-            raise Unavailable("the index is not what it should be")
-    if killed.process is None:
-        with story.step(f"{killed.name} comes back from its disk, and finds the others"):
-            killed.start()
-            _until(lambda: len(borrower.ask("agents").get("offers", ())) == len(lenders), "it lends its agent again")
-        _move(story, borrower, lenders, library, result)
+def _play(story: _Story, swarms: list[Swarm]) -> None:
+    bob, alice, *others = swarms
+    _shop(bob).mkdir()
+    for name, text in demo_shop.FILES.items():
+        (_shop(bob) / name).write_text(text)
+    if missing := _missing():
+        with story.step(f"no coding agent can run here, so a plain program takes its place: {'; '.join(missing)}"):
+            story.say("Mend that and run the demo again, to see a failing test become a branch.")
+        _index(story, bob, alice, others)
+    else:
+        _code(story, bob, alice, others)
+    _until(lambda: _operational(swarms, len(swarms)), "alice is back")
 
 
-def _move(story: _Story, borrower: Swarm, lenders: list[Swarm], library: Path, right: dict[str, Any]) -> None:
-    """The same task again; this time its agent goes to another swarm while it works."""
-    with story.step(
-        f"{borrower.name} submits it again; in the middle of it, the running agent moves to another swarm"
-    ):
-        told = borrower.zenmesh("task", "submit", "--type", "indexer", "--dir", str(library), "--json")
-        task = json.loads(told)["id"]
-        _until(lambda: _progress(borrower, task) >= MOVE_AT, "an agent works on it")
-        lender = next(one for one in lenders if one.name == borrower.call("task/show", task=task)["swarm"])
-        moved = lender.call("migrate", agent="indexer-1", wait=True)
-        if moved["state"] != "DONE":
-            raise Unavailable(f"the agent did not move: {moved['cause']}")
-        _until(lambda: borrower.ask("task/show", task=task).get("state") == "DONE", "the task is done")
-    row = borrower.call("task/show", task=task)
-    if row["result"] != right:
-        raise Unavailable("the index is not the same")
-    size, pause = moved["total"] / 1_000_000, moved["pause_ms"]
-    story.say(
-        f"    from {moved['from']} to {moved['to']} with {size:.1f} MB, standing still for {pause} ms: same result"
+def _missing() -> list[str]:
+    """What a coding agent needs and this machine lacks, each with its remedy."""
+    sandbox = find_sandbox()
+    remedy = sandbox.remedy.replace(", then run `zenmesh reload`", "").replace(" and `zenmesh reload`", "")
+    return [f"{sandbox.problem}: {remedy}"] * bool(sandbox.problem) + [_NO_GIT] * (not shutil.which("git"))
+
+
+def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
+    """Two turns of one conversation. Its lender is killed between them."""
+    shutil.copyfile(demo_coder.__file__, _shop(bob).with_name("scripted.py"))
+    for line in ("init -q", "checkout -qb main", "config user.name bob", "config user.email bob@example.org"):
+        _run(bob, f"git {line}")
+    _run(bob, "git add .")
+    _run(bob, "git commit -qm 'Add the cart'")
+    lend = "zenmesh lend coder --to bob --mode acp -- python3 ../scripted.py"
+    with story.step("alice lends a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code"):
+        story.type(alice, lend, quiet=True)
+    with story.step("bob has a repository with a failing test"):
+        story.type(bob, demo_shop.CHECK, status=1)
+    with story.step("bob sends it to the agent, with a check. A red check goes back to the agent"):
+        _until(lambda: bool(bob.ask("agents").get("offers")), "the agent is offered")
+        request = f'--text "make the failing test pass" --check "{demo_shop.CHECK}"'
+        story.type(bob, f"zenmesh task submit --type coder --repo . --history {request} --branch fix")
+    _lose_lender(story, alice, others, lend)
+    with story.step(f"the conversation goes on at {(others or [alice])[0].name}'s, with its history and commits"):
+        request = '--text "now add a test for the empty list"'
+        story.type(bob, f"zenmesh task submit --continue {_last_task(bob)} {request} --branch fix")
+    _come_back(story, alice)
+    with story.step("bob has a tested branch with the agent's commits. His working tree is as he left it"):
+        story.type(bob, "git log --oneline --decorate fix")
+
+
+def _index(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
+    """The part that needs neither git nor a sandbox."""
+    lend = "zenmesh lend indexer --to bob --open --mode lines -- python3 -m bootstrap.live.demo_agent"
+    submit = "zenmesh task submit --type indexer --dir . --wait --quiet"
+    with story.step("alice lends a program that indexes texts, and bob sends it his files"):
+        story.type(alice, lend, quiet=True)
+        _until(lambda: bool(bob.ask("agents").get("offers")), "the agent is offered")
+        story.type(bob, submit)
+    _lose_lender(story, alice, others, lend)
+    with story.step(f"the same task runs at {(others or [alice])[0].name}'s"):
+        story.type(bob, submit)
+    _come_back(story, alice)
+
+
+def _lose_lender(story: _Story, alice: Swarm, others: list[Swarm], lend: str) -> None:
+    """Kill the lender's node. If no other swarm can take over, start it again."""
+    then = f"{others[0].name} lends the same agent" if others else "she starts it again"
+    with story.step(f"alice's node is killed (kill -9), and {then}"):
+        assert alice.process is not None, "it runs"
+        story.say(f"alice$ kill -9 {alice.process.pid}", bold=True)
+        alice.end(signal.SIGKILL)
+        if others:
+            story.type(others[0], lend, quiet=True)
+        else:
+            alice.start()
+
+
+def _come_back(story: _Story, alice: Swarm) -> None:
+    if alice.process is None:
+        with story.step("alice starts her node again"):
+            alice.start()
+
+
+def _shop(swarm: Swarm) -> Path:
+    return swarm.path.with_name("shop")
+
+
+def _run(swarm: Swarm, line: str, *, aloud: bool = False, status: int = 0) -> None:
+    """Run a command in the repository. The user's own settings of git and zenmesh stay out of it."""
+    program, *arguments = shlex.split(line)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("GIT_", "ZENMESH_"))}
+    environment |= {
+        "PATH": os.pathsep.join([os.path.dirname(sys.executable), *os.get_exec_path()]),
+        "ZENMESH_HOME": str(swarm.path),
+        "XDG_STATE_HOME": str(swarm.path.with_name("state")),
+        "GIT_CONFIG_GLOBAL": os.devnull,
+        "GIT_CONFIG_NOSYSTEM": "1",
+        "GIT_PAGER": "cat",
+    }
+    ran = subprocess.run(
+        [*(ZENMESH if program == "zenmesh" else [program]), *arguments],
+        cwd=_shop(swarm),
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=None if aloud else subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
     )
+    if ran.returncode != status:
+        raise Unavailable(f"`{line}` ended with exit status {ran.returncode}\n{ran.stdout or ''}".strip())
 
 
-def _copy_library(directory: Path) -> None:
-    """Texts that every machine has: the modules of Python's own library."""
-    directory.mkdir()
-    for path in sorted(Path(os.__file__).parent.glob("*.py")):
-        shutil.copyfile(path, directory / path.name)
-
-
-def _progress(borrower: Swarm, task: str) -> float:
-    return float(borrower.ask("task/show", task=task).get("progress", 0))
+def _last_task(borrower: Swarm) -> str:
+    return str(borrower.call("task/list", limit=1)["tasks"][0]["id"][:8])
 
 
 def _row(swarm: Swarm) -> dict[str, Any]:
@@ -219,16 +243,8 @@ def _row(swarm: Swarm) -> dict[str, Any]:
     return {"swarm": swarm.name, **shown, "links": len(status["peers"])}
 
 
-def _runs(swarm: Swarm) -> bool:
-    return bool(swarm.ask("status").get("lifecycle") == "OPERATIONAL")
-
-
 def _has_vote(swarm: Swarm) -> bool:
     return bool(swarm.ask("status").get("consensus", {}).get("voting"))
-
-
-def _decided(swarm: Swarm) -> bool:
-    return bool(swarm.ask("decisions").get("decisions"))
 
 
 def _operational(swarms: list[Swarm], members: int) -> bool:
@@ -239,10 +255,6 @@ def _operational(swarms: list[Swarm], members: int) -> bool:
 def _agree(swarms: list[Swarm]) -> bool:
     roots = [(s.get("state_root"), s.get("height")) for s in (swarm.ask("status") for swarm in swarms)]
     return len(set(roots)) == 1 and roots[0][0] is not None
-
-
-def _reads(swarm: Swarm, key: str) -> bool:
-    return bool(swarm.ask("memory/get", key=key).get("values"))
 
 
 def _until(holds: Callable[[], bool], what: str) -> None:

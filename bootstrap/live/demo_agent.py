@@ -1,4 +1,4 @@
-"""The agent of the demo: it indexes a directory of texts, as an agent that speaks JSON lines (`docs/agents.md`).
+"""The agent of the demo where no coding agent can run. It indexes texts, and speaks JSON lines (`docs/agents.md`).
 
 The result says how many files, lines and words there are, which long words occur most, and the SHA-256 of the whole
 index, so that anybody can see that two runs came to the same. What it has found in a file is kept in its working

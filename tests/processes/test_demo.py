@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import tempfile
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,29 +13,46 @@ from tests.support.commands import command, conforms
 pytestmark = pytest.mark.processes
 
 
-def test_the_story_in_lines_and_as_one_object(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is played once; the second command only shows how it ended."""
+@pytest.fixture(autouse=True)
+def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    endings: list[dict[str, Any]] = []
-    play = demo.run_demo
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("GIT_DIR", str(tmp_path / "the user's repository"))
 
-    def played(swarms: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
-        if aloud:
-            endings.append(play(swarms, keep, aloud=aloud))
-        return endings[-1]
 
-    monkeypatch.setattr(demo, "run_demo", played)
-    told = command("demo", "--swarms", "2").out
-    assert (
-        told.count("\n• ") == told.count("    done in ") == 8
-    )  # with one lender, nobody can take over a running agent
-    assert "in attempt 2" in told
-    assert '{"boreas": {"step": 1, "goal": "ship"}}' in told
+def test_a_failing_test_becomes_a_branch_and_outlives_its_lender(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    ended = demo.run_demo(3, keep=False, aloud=True)
+    rest = told = capfd.readouterr().out
+    for part in (
+        "FAIL: total([3, 4], 0) is 4, not 7",
+        "I am scripted",
+        "the check failed, and goes back to the agent (1 of 2): FAIL: total([200], 10) is 200, not 180",
+        "its check passed",
+        "alice$ kill -9",
+        'It begins with "make the failing test pass"',
+        "its check passed",
+        "(fix) Test the empty list",
+        "Keep the discount",
+        "Add the prices",
+        "(HEAD -> main) Add the cart",
+    ):
+        _, found, rest = rest.partition(part)
+        assert found, f"{part!r} does not follow:\n{told}"
+    conforms(ended, "demo")
+    assert [row["lifecycle"] for row in ended["swarms"]] == ["OPERATIONAL"] * 3
+    assert len({(row["state_root"], row["height"]) for row in ended["swarms"]}) == 1
+    assert list(tmp_path.iterdir()) == []
 
+
+def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path / "no programs"))
     ended = command("demo", "--swarms", "2", "--json").json
     conforms(ended, "demo")
-    assert ended["directory"] is None
-    assert [row["lifecycle"] for row in ended["swarms"]] == ["OPERATIONAL"] * 2
-    assert len({(row["state_root"], row["height"]) for row in ended["swarms"]}) == 1
-    assert any("killed (kill -9) in the middle" in row["step"] for row in ended["steps"])
-    assert list(tmp_path.iterdir()) == []
+    steps = "\n".join(row["step"] for row in ended["steps"])
+    for part in ("sudo apt install bubblewrap", "sudo apt install git", "killed (kill -9)", "the same task runs"):
+        assert part in steps
+    assert (ended["directory"], list(tmp_path.iterdir())) == (None, [])

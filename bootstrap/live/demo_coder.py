@@ -1,0 +1,93 @@
+"""The coding agent of the demo. It speaks the Agent Client Protocol, and follows a script in place of a model.
+
+Its commands, edits and commits are real. Its history is a file in its home, as with other coding agents. It runs in
+the closed sandbox, so it imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+
+SESSION = "demo"
+HISTORY = Path.home() / "requests"
+
+
+def answer(prompt: str) -> None:
+    """Take one turn. The request is the prompt's last line: the node's notes come before it."""
+    request = prompt.splitlines()[-1]
+    if "do not weaken the check" in request:
+        _say("The check is red, because I dropped the discount.")
+        _edit("cart.py", "sum(prices)", "sum(prices) * (100 - percent_off) // 100")
+        _run("git commit -qam 'Keep the discount'")
+        _say("total() adds the prices, and takes off the discount.")
+    elif "failing test" in request:
+        _say("I am scripted: no model is behind me. My edits and commands are real.")
+        _edit("cart.py", "max(prices) * (100 - percent_off) // 100", "sum(prices)")
+        _run("git commit -qam 'Add the prices'")
+        _say("total() took the highest price. Now it adds them.")
+    elif "empty list" in request and HISTORY.exists():
+        _say(f'My history came along. It begins with "{HISTORY.read_text().splitlines()[0]}".')
+        _edit("test_cart.py", "CASES = [\n", "CASES = [\n    ([], 0, 0),\n")
+        _run("git commit -qam 'Test the empty list'")
+        _say("I added the test.")
+    else:
+        _say("I am scripted, and know only the two requests of `zenmesh demo`.")
+    with HISTORY.open("a") as history:
+        history.write(f"{request}\n")
+
+
+def _say(text: str) -> None:
+    _update("agent_message_chunk", content={"type": "text", "text": f"{text}\n"})
+
+
+def _edit(name: str, old: str, new: str) -> None:
+    call, path = _begin("edit", f"Edit {name}"), Path(name).absolute()
+    before = path.read_text()
+    path.write_text(after := before.replace(old, new))
+    diff = {"type": "diff", "path": str(path), "oldText": old, "newText": new}
+    _update("tool_call_update", toolCallId=call, status="failed" if after == before else "completed", content=[diff])
+
+
+def _run(command: str) -> None:
+    call = _begin("execute", command)
+    ran = subprocess.run(command, shell=True, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    status = "failed" if ran.returncode else "completed"
+    _update("tool_call_update", toolCallId=call, status=status, rawOutput=ran.stdout + ran.stderr)
+
+
+def _begin(kind: str, title: str) -> str:
+    call = uuid.uuid4().hex
+    _update("tool_call", toolCallId=call, kind=kind, title=title, status="in_progress")
+    return call
+
+
+def _update(what: str, **fields: object) -> None:
+    _send(method="session/update", params={"sessionId": SESSION, "update": {"sessionUpdate": what, **fields}})
+
+
+def _send(**message: object) -> None:
+    sys.stdout.write(json.dumps({"jsonrpc": "2.0", **message}) + "\n")
+    sys.stdout.flush()
+
+
+def main() -> None:
+    """Answer the client until it closes the input."""
+    for call in map(json.loads, sys.stdin):
+        match call["method"]:
+            case "initialize":
+                _send(id=call["id"], result={"protocolVersion": 1, "agentCapabilities": {"loadSession": True}})
+            case "session/new" | "session/load":
+                _send(id=call["id"], result={"sessionId": SESSION})
+            case "session/prompt":
+                answer(call["params"]["prompt"][0]["text"])
+                _send(id=call["id"], result={"stopReason": "end_turn"})
+            case unknown if "id" in call:
+                _send(id=call["id"], error={"code": -32601, "message": f"no method {unknown}"})
+
+
+if __name__ == "__main__":
+    main()

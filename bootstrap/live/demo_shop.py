@@ -1,0 +1,27 @@
+"""The repository of the demo: a shopping cart with a bug, and its test."""
+
+from __future__ import annotations
+
+CHECK = "python3 test_cart.py"
+FILES = {
+    ".gitignore": "__pycache__/\n",
+    "cart.py": """\
+def total(prices, percent_off):
+    return max(prices) * (100 - percent_off) // 100
+""",
+    "test_cart.py": """\
+import sys
+
+from cart import total
+
+CASES = [
+    ([3, 4], 0, 7),
+    ([200], 10, 180),
+]
+
+for prices, percent_off, expected in CASES:
+    if (got := total(prices, percent_off)) != expected:
+        sys.exit(f"FAIL: total({prices}, {percent_off}) is {got}, not {expected}")
+print(f"{len(CASES)} tests pass")
+""",
+}
