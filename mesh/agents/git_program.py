@@ -141,8 +141,10 @@ def _check_out(head: str) -> None:
 
 
 def _adjust_index(history: Record) -> None:
-    tracked = set(_names(_git("ls-files", "-z")))
-    _git("update-index", "-z", "--skip-worktree", "--stdin", stdin=_joined(tracked.intersection(history["hidden"])))
+    tracked = {row.partition("\t")[2]: row[:6] for row in _names(_git("ls-files", "-z", "--stage"))}
+    absent = [path for path, mode in tracked.items() if mode == _SUBMODULE and not os.path.lexists(_on_disk(path))]
+    hidden = tracked.keys() & {*history["hidden"], *absent}
+    _git("update-index", "-z", "--skip-worktree", "--stdin", stdin=_joined(hidden))
     if added := [path for path in history["added"] if path not in tracked and os.path.lexists(_on_disk(path))]:
         options = "--intent-to-add", "--force", "--pathspec-from-file=-", "--pathspec-file-nul"
         _git("--literal-pathspecs", "add", *options, stdin=_joined(added), check=False)

@@ -206,7 +206,8 @@ def test_a_directory_of_a_repository(talk):
 @pytest.mark.parametrize("history", [False, True])
 def test_changes_in_a_submodule_are_named(talk, history):
     repository(talk.home.parent / "inner", {"s": "s\n"})
-    talk.at_home("git submodule -q add ../inner sub; git commit -qm sub")
+    talk.at_home("for to in sub off; do git submodule -q add ../inner $to; done; git commit -qm sub")
+    talk.at_home("git submodule -q deinit off")
     assert talk.turn("git status -s; echo 1 | tee -a a >> sub/s; git commit -qam one", history=history) == ""
     assert talk.branch() == ["one"]
     assert talk.at_home("git diff --name-only main fix") == "a\n"
