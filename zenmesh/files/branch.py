@@ -16,25 +16,21 @@ from pathlib import Path
 
 from zenmesh._manifest import ManifestError, shown
 from zenmesh.files import git
-from zenmesh.files.admission import TAKEN_BY_INCLUDE, Admission, unsafe
 from zenmesh.files.base_tree import BaseTree
-from zenmesh.files.blobs import Blob
-from zenmesh.files.commit_writer import CommitWriter, plain_message, why_git_refuses
-from zenmesh.files.commits import BASE, Commit, GitData, Work, digest_of
+from zenmesh.files.branch_files import BranchFiles, Changes
+from zenmesh.files.commit_writer import CommitWriter, plain_message
+from zenmesh.files.commits import BASE, GitData, Work
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.other_work import other_work, tell_other_work
 from zenmesh.files.patch import edits_of
 from zenmesh.files.paths import parents
-from zenmesh.files.rules import under
 from zenmesh.files.store import Chunks
 
 _HERS = "Add the uncommitted changes that were sent"
 _LEFT = "The agent left these changes uncommitted."
 _SUBJECT = 72  # characters
-_SUBMODULE = b"160000"
-
-Changes = dict[bytes, Blob | None]
+_FORMAT = "--format=%H %T %P%n%B"
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,36 +133,18 @@ class _Builder:
     def __init__(
         self, conversation: Conversation, result: bytes, store: Chunks, writer: CommitWriter, report: Report, old: str
     ) -> None:
-        self._conversation, self._result, self._writer, self._report = conversation, result, writer, report
+        self._result, self._writer = result, writer
         self._tree, self._place = tree, place = BaseTree(conversation.root, store), conversation.place
         self._edits = edits_of(conversation.sent, result, store)
         self._start = tree.record.head if tree.record else git.commit_of(place, "HEAD")
         if self._start and not git.commit_of(place, self._start):
             raise DirectoryError(f"this repository lacks the commit {self._start[:12]}, which the task started from")
         self._old = self.log(old) if old else []
-        self._tracked = writer.modes_in(self._start)
-        self._directories = {parent for path in self._tracked for parent in parents(path)}
-        self._submodules = {path for path, mode in self._tracked.items() if mode == _SUBMODULE}
-        untracked = [path for path in tree.base_paths() if path not in self._tracked and not self._in_submodule(path)]
-        self._private = set(git.ignored_among(place, untracked))  # sent on purpose, and never to be committed
-        dirty = [
-            path
-            for path in self._tracked.keys() - self._submodules
-            if (digest_of(path) in tree.record.dirty if tree.record else tree.base(path))
-        ]
-        self._hers: Changes = {path: tree.base(path) for path in (*dirty, *untracked) if path not in self._private}
-        self._left_out = set[bytes]()
+        self._files = BranchFiles(conversation, tree, writer.modes_in(self._start), report)
 
     def log(self, tip: str) -> list[_Made]:
         """Return the commits of the branch at `tip`, the oldest first."""
-        options = (
-            "--no-show-signature",
-            "--encoding=UTF-8",
-            "-z",
-            "--topo-order",
-            "--reverse",
-            "--format=%H %T %P%n%B",
-        )
+        options = "--no-show-signature", "--encoding=UTF-8", "--topo-order", "--reverse", "-z", _FORMAT
         rows = self._writer.ask("log", *options, tip, *([f"^{self._start}"] if self._start else []), "--").split("\0")
         made = [(head.split(), message.strip()) for head, _, message in (row.partition("\n") for row in rows if row)]
         return [_Made(ids[0], ids[1], tuple(ids[2:]), message) for ids, message in made]
@@ -192,7 +170,7 @@ class _Builder:
         With `other` the branch ends with that commit of the agent, and not with its working tree.
         """
         last = other or work.commit_of(work.head)
-        commits = [(commit, self._changes(data, commit)) for commit in work.leading_to(last)]
+        commits = [(commit, self._files.of_commit(data, commit)) for commit in work.leading_to(last)]
         first = self._commit_hers([changes for _, changes in commits])
         made = {BASE: first}
         for commit, changes in commits:
@@ -205,14 +183,14 @@ class _Builder:
         tip = made.get(last, last)
         if other is None:
             committed = {version.path for commit, _ in commits for version in commit.changes}
-            tip = self._commit_rest(tip, self._rest(tip, committed, include), subject)
+            rest = self._files.of_working_tree(self._edits, committed, self._differing(tip), include)
+            tip = self._commit_rest(tip, rest, subject)
         return None if tip == first and not self._old else tip or None
 
     def _check(self, work: Work) -> None:
         """Raise ManifestError unless each commit follows the base, a commit before it, or one of the sent history."""
         record, known = self._tree.record, {BASE}
         sent = [record.head, *record.history.refs.values()] if record and record.history else []
-
         without = "".join(f"^{tip}\n" for tip in sent).encode()
 
         def was_sent(one: str) -> bool:
@@ -235,22 +213,12 @@ class _Builder:
 
     def _commit_hers(self, commits: list[Changes]) -> str:
         """Commit her uncommitted changes, except those that the agent was asked to commit."""
-        hers, final = dict(self._hers), {path: blob for changes in commits for path, blob in changes.items()}
+        hers, final = dict(self._files.hers), {path: blob for changes in commits for path, blob in changes.items()}
         for changes in commits:
-            if all(path in self._hers and final[path] == self._hers[path] for path in changes):
+            if all(path in self._files.hers and final[path] == self._files.hers[path] for path in changes):
                 hers = {path: blob for path, blob in hers.items() if path not in changes}
         tree = self._writer.tree(self._start, hers)
         return self._start if tree == self._writer.tree_of(self._start) else self._commit(tree, [self._start], _HERS)
-
-    def _rest(self, tip: str, committed: set[bytes], include: Sequence[str]) -> Changes:
-        """Return the agent's working tree, at all paths where it may differ from `tip`."""
-        tree, edits = self._tree, self._edits
-        paths = {*committed, *edits, *tree.older, *self._hers, *self._differing(tip)}
-        files = {path: edits[path].result if path in edits else tree.sent(path) for path in sorted(paths)}
-        others = {
-            path: blob for path, blob in files.items() if path not in committed and (blob or self._was_sent(path))
-        }
-        return self._taken({path: files[path] for path in committed}, ["*"]) | self._taken(others, include)
 
     def _commit_rest(self, tip: str, changes: Changes, subject: str) -> str:
         final = self._writer.tree(tip, changes)
@@ -274,53 +242,3 @@ class _Builder:
     def _differing(self, tip: str) -> list[bytes]:
         trees = map(self._writer.tree_of, (self._start, tip))
         return git.names(git.run(self._place, "diff-tree", "-r", "-z", "--name-only", "--relative", *trees).stdout)
-
-    def _changes(self, data: GitData, commit: Commit) -> Changes:
-        for name, _ in commit.submodules:
-            self._leave_out(name.encode("latin-1"), "is a submodule, which only you add or move: left out")
-        return self._taken({version.path: data.blob(version) for version in commit.changes}, ["*"])
-
-    def _taken(self, changes: Changes, include: Sequence[str]) -> Changes:
-        """Return the changes that a commit may have, and name the others."""
-        new = {
-            path: blob for path, blob in changes.items() if blob != self._tree.base(path) or not self._was_sent(path)
-        }
-        refused = Admission(self._conversation, include).refusals(new)
-        for path, blob in new.items():
-            if why := refused.get(path) or self._why_not(path, blob):
-                refused[path] = why
-                self._leave_out(
-                    path, f"{why}: left out" + ". `--include PATTERN` takes it" * (why in TAKEN_BY_INCLUDE)
-                )
-        taken = (path for path in changes if path not in refused and path not in self._private)
-        return {path: changes[path] for path in taken if not self._in_submodule(path)}
-
-    def _why_not(self, path: bytes, blob: Blob | None) -> str:
-        if self._in_submodule(path):
-            return "is in a submodule, so only `task apply` without --branch takes it"
-        if path in self._private:
-            return "is ignored by git, so only `task apply` without --branch takes it"
-        if path in self._tracked and not self._was_sent(path):
-            return "was not sent"
-        if blob is not None and not all(map(self._may_be_deleted, self._in_the_way(path))):
-            return "is in the place of a file that the agent must not change"
-        return why_git_refuses(path, blob)
-
-    def _in_the_way(self, path: bytes) -> list[bytes]:
-        """Return her files that git would drop to make room for `path`."""
-        below = under([path], self._tracked) if path in self._directories else []
-        return [*self._tracked.keys() & parents(path), *below]
-
-    def _may_be_deleted(self, path: bytes) -> bool:
-        return not (unsafe(path, None) or self._why_not(path, None))
-
-    def _leave_out(self, path: bytes, sentence: str) -> None:
-        if path not in self._left_out:
-            self._left_out.add(path)
-            self._report(path, sentence)
-
-    def _was_sent(self, path: bytes) -> bool:
-        return path in self._hers or bool(self._tree.base(path) or self._tree.sent(path))
-
-    def _in_submodule(self, path: bytes) -> bool:
-        return bool(self._submodules) and not self._submodules.isdisjoint((path, *parents(path)))

@@ -105,6 +105,13 @@ def test_a_branch_has_her_changes_the_commits_and_the_rest_and_touches_nothing_e
     assert talk.at_home("git log -1 --format=%b fix~") == "why\n\n"
 
 
+def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
+    talk.at_home("mkdir dist; echo x > dist/x; git add -f dist/x")
+    talk.turn("echo 1 | tee -a a dist/x")
+    talk.branch()
+    assert talk.at_home("git show fix~:dist/x fix:dist/x") == "x\nx\n1\n"
+
+
 def test_no_changes_make_no_branch(talk):
     talk.at_home("echo mine >> b")
     talk.turn("true")

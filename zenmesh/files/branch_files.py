@@ -1,0 +1,112 @@
+"""Chooses the files of each commit on a branch: those that rule 2 admits, and that git can hold."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from zenmesh.files import git
+from zenmesh.files.admission import TAKEN_BY_INCLUDE, Admission, unsafe
+from zenmesh.files.base_tree import BaseTree
+from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.commit_writer import why_git_refuses
+from zenmesh.files.commits import Commit, GitData, digest_of
+from zenmesh.files.conversation import Conversation
+from zenmesh.files.errors import Report
+from zenmesh.files.paths import parents
+from zenmesh.files.rules import under
+
+_SUBMODULE = b"160000"
+_EVEN_IGNORED = ("*",)
+
+Changes = dict[bytes, Blob | None]  # None deletes
+
+
+class BranchFiles:
+    """`tracked` has the mode of each path in the commit where the branch starts. `hers` turns it into the base."""
+
+    def __init__(
+        self, conversation: Conversation, tree: BaseTree, tracked: Mapping[bytes, bytes], report: Report
+    ) -> None:
+        self._conversation, self._tree, self._tracked, self._report = conversation, tree, tracked, report
+        self._directories = {parent for path in tracked for parent in parents(path)}
+        self._submodules = {path for path, mode in tracked.items() if mode == _SUBMODULE}
+        self._left_out = set[bytes]()
+
+        def is_dirty(path: bytes) -> bool:  # an old client noted nothing
+            return digest_of(path) in tree.record.dirty if tree.record else path in tracked and bool(tree.base(path))
+
+        new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]
+        # She has sent these with --include, and has not staged them.
+        self._private = {path for path in git.ignored_among(conversation.place, new) if not is_dirty(path)}
+        paths = *filter(is_dirty, tracked.keys() - self._submodules), *new
+        self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
+
+    def of_commit(self, data: GitData, commit: Commit) -> Changes:
+        """Return the changes of one of the agent's commits."""
+        for name, _ in commit.submodules:
+            self._leave_out(name.encode("latin-1"), "is a submodule, which only you add or move: left out")
+        return self._taken({version.path: data.blob(version) for version in commit.changes}, _EVEN_IGNORED)
+
+    def of_working_tree(
+        self,
+        edits: Mapping[bytes, Edit],
+        committed: Collection[bytes],
+        differing: Iterable[bytes],
+        include: Sequence[str],
+    ) -> Changes:
+        """Return the agent's working tree, at all paths where it may differ from its last commit.
+
+        Its commits have touched `committed`, and the last one differs from her commit at `differing`.
+        """
+
+        def final(path: bytes) -> Blob | None:
+            return edits[path].result if path in edits else self._tree.sent(path)
+
+        paths = sorted({*edits, *self._tree.older, *self.hers, *differing}.difference(committed))
+        others = {path: final(path) for path in paths if final(path) or self._was_sent(path)}
+        return self._taken({path: final(path) for path in committed}, _EVEN_IGNORED) | self._taken(others, include)
+
+    def _taken(self, changes: Changes, include: Sequence[str]) -> Changes:
+        """Return the changes that a commit may have, and name the others."""
+        new = {path: blob for path, blob in changes.items() if not self._is_hers(path, blob)}
+        refused = Admission(self._conversation, include).refusals(new)
+        for path, blob in new.items():
+            if why := refused.get(path) or self._why_not(path, blob):
+                refused[path] = why
+                advice = ". `--include PATTERN` takes it" if why in TAKEN_BY_INCLUDE else ""
+                self._leave_out(path, f"{why}: left out{advice}")
+        taken = (path for path in changes if path not in refused and path not in self._private)
+        return {path: changes[path] for path in taken if not self._in_submodule(path)}
+
+    def _why_not(self, path: bytes, blob: Blob | None) -> str:
+        if self._in_submodule(path):
+            return "is in a submodule, so only `task apply` without --branch takes it"
+        if path in self._private:
+            return "is ignored by git, so only `task apply` without --branch takes it"
+        if path in self._tracked and not self._was_sent(path):
+            return "was not sent"
+        if blob is not None and not all(map(self._may_be_deleted, self._in_the_way(path))):
+            return "is in the place of a file that the agent must not change"
+        return why_git_refuses(path, blob)
+
+    def _in_the_way(self, path: bytes) -> list[bytes]:
+        """Return her files that git would drop to make room for `path`."""
+        below = under([path], self._tracked) if path in self._directories else []
+        return [*self._tracked.keys() & parents(path), *below]
+
+    def _may_be_deleted(self, path: bytes) -> bool:
+        return not (unsafe(path, None) or self._why_not(path, None))
+
+    def _leave_out(self, path: bytes, sentence: str) -> None:
+        if path not in self._left_out:
+            self._left_out.add(path)
+            self._report(path, sentence)
+
+    def _is_hers(self, path: bytes, blob: Blob | None) -> bool:
+        return blob == self._tree.base(path) and self._was_sent(path)
+
+    def _was_sent(self, path: bytes) -> bool:
+        return path in self.hers or bool(self._tree.base(path) or self._tree.sent(path))
+
+    def _in_submodule(self, path: bytes) -> bool:
+        return bool(self._submodules) and not self._submodules.isdisjoint((path, *parents(path)))
