@@ -135,6 +135,7 @@ MODULES = {
     "mesh.protocol.work.migration_target": "mesh.protocol.work.migration.target",
     "mesh.protocol.work.tasks": "mesh.protocol.work.borrower.tasks",
     "mesh.protocol.writer": "mesh.protocol.replication.writer",
+    "zenmesh.files.exposure": "zenmesh._exposure",
 }
 
 # By present module: an old name in it, and the new one, with its module if that is another.
@@ -261,6 +262,7 @@ NAMES = {
         "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
     },
     "wire.errors": {"Overtaken": "Stale"},
+    "zenmesh.files.applying": {"place_of": "zenmesh.files.conversation.place_of"},
 }
 
 
@@ -325,6 +327,10 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
     "mesh.protocol.work.borrower.borrowing": {
         f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")
+    },
+    "zenmesh.files.patch": {
+        **{f"Patch.{name}": attrgetter(f"conversation.sent.{name}") for name in ("base", "base_paths", "checkout")},
+        "Patch.describe": lambda patch: lambda steps: _load("zenmesh.files.patch.describe")(steps, patch.renames),
     },
 }
 

@@ -59,13 +59,13 @@ def apply(
         str | None, typer.Argument(metavar="ID", help="The task, or the beginning of its id. --undo needs none.")
     ] = None,
     repo: RepoOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
     branch: BranchOption = None,
     source: Annotated[
         str | None, typer.Option("--from", metavar="NAME", help="With --branch: take this other branch of the agent.")
     ] = None,
-    home: NodeOption = None,
-    credentials: CredentialsOption = None,
-    as_json: JsonOption = False,
     include: IncludeOption = None,
     conflicts: Annotated[
         bool, typer.Option("--conflicts", help="Write git's markers where lines conflict, and exit 1.")

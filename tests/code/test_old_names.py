@@ -15,7 +15,11 @@ from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
 from tests.support import earlier, public_names
 from tests.support.governed import town_of
+from tests.support.trees import MemoryChunks, repository
 from zenmesh._renamed import ATTRIBUTES, MODULES, NAMES
+from zenmesh.files import send_repository
+from zenmesh.files.errors import Report
+from zenmesh.files.patch import Patch
 
 
 def present(name: str) -> str:
@@ -40,10 +44,12 @@ def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
     assert listed - set(map(present, broken)) == set(), "these work again: remove them from changed_names.txt"
 
 
-def test_every_old_attribute_can_be_read():
+def test_every_old_attribute_can_be_read(tmp_path):
     node = town_of(1).node("alpha")
     chain = node.context.chain
     objects = [node, node.context, chain, chain.checkpoints, Turns(), *node.services]
+    sent = send_repository(repository(tmp_path, {"file": ""}), store := MemoryChunks(), pytest.fail)
+    objects.append(Patch(sent, None, store, Report(pytest.fail)))
     by_class = {type(one).__name__: one for one in objects}
     for owner, attribute in (name.split(".") for names in ATTRIBUTES.values() for name in names):
         assert getattr(by_class[owner], attribute) is not None

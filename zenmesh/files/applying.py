@@ -13,7 +13,7 @@ from pathlib import Path
 
 from zenmesh._manifest import shown
 from zenmesh.files import git, journal, origins
-from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.blobs import Blob, Edit, Edits
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.errors import Conflict, DirectoryError, Report, Tell, explained
 from zenmesh.files.journal import Applied, Journal
@@ -51,8 +51,7 @@ def apply(
     applied = Applied(task or (sent + result).hex(), sent, result)
     with Report(tell) as report, explained():
         conversation = Conversation(sent, store, directory)
-        patch, place = Patch(conversation, result, store, include), conversation.place
-        patch.tell_left_out(report)
+        patch, place = Patch(sent, result, store, report, conversation, include), conversation.place
         name_other_work(result, store, tell)
         _tell_branch(conversation, tell)
         file = journal.file_of(place, applied.task)
@@ -61,8 +60,8 @@ def apply(
                 tell("warning: the apply of another task was interrupted here. Run it again, or give it --undo")
             before = dict(earlier.edits) if earlier else {}
             kept = {path: before.pop(path) for path in patch.left_out if path in before}  # taken by --include
-            own = Overlay(tree, Merge(before, earlier.renames, tree).writes if earlier else {})
-            merge = Merge(patch.edits, patch.renames, own, "the agent's" if conflicts else "")
+            own = Overlay(tree, Merge(Edits(before, earlier.renames), tree).writes if earlier else {})
+            merge = Merge(patch, own, "the agent's" if conflicts else "")
             _settle(merge.conflicts, conflicts, report)
             wanted = {**own.writes, **merge.writes}
             writes = {path: blob for path, blob in wanted.items() if blob != tree.get(path)}
@@ -94,7 +93,7 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
             if last is None:
                 raise DirectoryError("another command has just undone that apply")
             tree.remove_staging()
-            merge = Merge(last.edits, last.renames, tree, "before the apply" if conflicts else "")
+            merge = Merge(last, tree, "before the apply" if conflicts else "")
             _settle(dict.fromkeys(merge.conflicts, "you changed it after the apply"), conflicts, report, "undone")
             origins.note_applied(last.applied.sent, last.applied.result, place, applied=False)
             if merge.writes:

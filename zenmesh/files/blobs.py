@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
@@ -60,3 +60,16 @@ class Edit:
     base: Blob | None  # in the sender's directory, when she sent it
     sent: Blob | None  # differs from `base` where an earlier turn was not applied
     result: Blob | None
+
+
+class Edits:
+    """A change of many paths."""
+
+    def __init__(self, edits: dict[bytes, Edit], renames: Mapping[bytes, bytes] | None = None) -> None:
+        self.edits = edits
+        self._renames = renames or {}
+
+    @property
+    def renames(self) -> Mapping[bytes, bytes]:
+        """The old path of each renamed file, by its new path."""
+        return self._renames

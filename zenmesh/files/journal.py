@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -20,7 +19,7 @@ import msgspec
 
 from zenmesh._manifest import CHUNK, Kind
 from zenmesh.files import origins
-from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.blobs import Blob, Edit, Edits
 from zenmesh.files.errors import DirectoryError
 
 KEPT = 10  # journals of one directory
@@ -42,17 +41,16 @@ class _Index(msgspec.Struct, array_like=True):
     edits: dict[bytes, tuple[_Version | None, _Version | None, _Version | None]]
 
 
-@dataclass(frozen=True)
-class Journal:
+class Journal(Edits):
     """The change that takes an apply back.
 
     The `base` of each edit is what the apply wrote, `sent` is what the disk had just before, and `result` is the
     user's file without any work of the task.
     """
 
-    applied: Applied
-    edits: Mapping[bytes, Edit]
-    renames: Mapping[bytes, bytes]
+    def __init__(self, applied: Applied, edits: dict[bytes, Edit], renames: Mapping[bytes, bytes]) -> None:
+        super().__init__(edits, renames)
+        self.applied = applied
 
 
 def file_of(place: Path, task: str) -> Path:

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from zenmesh._manifest import MIB, Kind, shown
 from zenmesh.files import git
-from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.blobs import Blob, Edit, Edits
 from zenmesh.files.paths import parents
 
 MAX_MERGE = 64 * MIB  # larger files are not merged line by line
@@ -51,14 +51,12 @@ class Merge:
     With a `label` for the side of the edits, lines in conflict get git's markers instead.
     """
 
-    def __init__(
-        self, edits: Mapping[bytes, Edit], renames: Mapping[bytes, bytes], ours: Tree, label: str = ""
-    ) -> None:
+    def __init__(self, patch: Edits, ours: Tree, label: str = "") -> None:
         self.writes: dict[bytes, Blob | None] = {}
         self.conflicts: dict[bytes, str] = {}
         self._ours = ours
         self._label = label
-        edits = dict(edits)
+        edits, renames = dict(patch.edits), patch.renames
         for new, old in renames.items():
             if old not in edits or new not in edits:
                 continue
@@ -71,7 +69,7 @@ class Merge:
             elif here is None and there is None:
                 self.conflicts[old] = "you deleted it, and the agent renamed it"
                 del edits[new]
-            elif here is None and Merge({new: edit}, {}, ours).is_empty:  # they have followed it already
+            elif here is None and Merge(Edits({new: edit}), ours).is_empty:  # they have followed it already
                 del edits[new]
         for path, edit in edits.items():
             self._plan(path, self._merged(path, edit, ours.get(path)), ours.get(path))

@@ -13,7 +13,7 @@ from typing import Literal
 from zenmesh._manifest import GIB, MIB, Checkout, Entry, Kind, shown
 from zenmesh.files import git
 from zenmesh.files.admission import TAKEN_BY_INCLUDE, Admission
-from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.blobs import Blob, Edit, Edits
 from zenmesh.files.conversation import Conversation, SentTree
 from zenmesh.files.disk import opened
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
@@ -35,25 +35,33 @@ class Change:
     old_path: str | None = None
 
 
-class Patch:
+class Patch(Edits):
     """All that a conversation changed and its sender did not have, as far as rule 2 admits it.
 
-    `left_out` has the other edits, and `refusals` says why.
+    `left_out` has the other edits, and `report` hears of them.
     """
 
     def __init__(
-        self, conversation: Conversation, result: bytes | None, store: Chunks, include: Sequence[str] = ()
+        self,
+        sent: bytes,
+        result: bytes | None,
+        store: Chunks,
+        report: Report,
+        conversation: Conversation | None = None,
+        include: Sequence[str] = (),
     ) -> None:
-        self.prefix = conversation.sent.prefix
-        self.edits = edits_of(conversation.sent, result, store)
+        self.conversation = conversation or Conversation(sent, store, required=False)
+        self.prefix = self.conversation.sent.prefix
+        super().__init__(edits_of(self.conversation.sent, result, store))
         changed = {path: edit.result for path, edit in self.edits.items()}
-        self.refusals = Admission(conversation, include).refusals(changed)
-        self.left_out = {path: self.edits.pop(path) for path in sorted(self.refusals)}
+        refusals = Admission(self.conversation, include).refusals(changed)
+        self.left_out = {path: self.edits.pop(path) for path in sorted(refusals)}
+        self._tell_left_out(refusals, report)
 
-    def tell_left_out(self, report: Report) -> None:
+    def _tell_left_out(self, refusals: Mapping[bytes, str], report: Report) -> None:
         """Name what is left out, and each deletion that is one half of a rename."""
         for path in self.left_out:
-            why = self.refusals[path]
+            why = refusals[path]
             option = why in TAKEN_BY_INCLUDE and self.left_out[path].base is None
             report(path, f"{why}: left out" + ". `--include PATTERN` takes it" * option)
         for new, old in _renames(self.edits | self.left_out).items() if self.left_out else ():
@@ -114,8 +122,7 @@ def diff(
     with Report(tell) as report, explained():
         # The start of a diff is only for reading. A whole one may go to `git apply`, which can remove a rule.
         conversation = Conversation(sent, store, directory, required=False, note=limit is None)
-        patch = Patch(conversation, result, store, include)
-        patch.tell_left_out(report)
+        patch = Patch(sent, result, store, report, conversation, include)
         name_other_work(result, store, tell)
         return patch.diff(limit)
 
@@ -125,8 +132,7 @@ def changes(
 ) -> list[Change]:
     """Return the files that `diff` changes. Raises DirectoryError."""
     with Report(tell) as report, explained():
-        patch = Patch(Conversation(sent, store, directory, required=False), result, store, include)
-        patch.tell_left_out(report)
+        patch = Patch(sent, result, store, report, Conversation(sent, store, directory, required=False), include)
         name_other_work(result, store, tell)
         steps = {path: (one.base, one.result) for path, one in patch.edits.items() if one.base != one.result}
         return describe(steps, patch.renames)

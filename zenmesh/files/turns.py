@@ -14,7 +14,7 @@ from pathlib import Path
 from zenmesh._manifest import Entry, Kind, order, read_root
 from zenmesh.files import journal
 from zenmesh.files.admission import unsafe
-from zenmesh.files.blobs import Blob, Edit
+from zenmesh.files.blobs import Blob, Edit, Edits
 from zenmesh.files.borrowing import note, send
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.disk import opened, walk
@@ -51,7 +51,7 @@ def send_next_turn(
         named = directory is None or survey.place.is_relative_to(os.path.realpath(directory))
         if not named and (origin is None or origin.directory != str(survey.place)):
             raise DirectoryError(f"the conversation would send {survey.place}, which is more than {directory}")
-        patch = Patch(conversation, result, store)
+        patch = Patch(sent, result, store, Report(lambda _: None), conversation)
         held = () if origin is not None else _never_sent(conversation, patch.edits)
         rules = conversation.rules.joined(Rules(tuple(exclude), tuple(include), held=held))
         current = send(survey, rules, store, tell)
@@ -70,8 +70,8 @@ def send_next_turn(
         tree = _StoredTree(current, store)
         with journal.read(journal.file_of(survey.place, task)) as earlier:  # of a checkpoint, or of a killed apply
             back = earlier.edits.items() if earlier and not applied else ()
-            own = Overlay(tree, Merge({path: one for path, one in back if tree.get(path)}, {}, tree).writes)
-            merge = Merge(edits, renames, own)
+            own = Overlay(tree, Merge(Edits({path: one for path, one in back if tree.get(path)}), tree).writes)
+            merge = Merge(Edits(edits, renames), own)
             for path, why in merge.conflicts.items():
                 report(path, f"goes to the agent with your edit: {why}")
             wanted = {**own.writes, **merge.writes}

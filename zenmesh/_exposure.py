@@ -1,0 +1,35 @@
+"""The functions of the former `zenmesh.files.exposure`. `zenmesh._renamed` leads here; zenmesh uses `files.rules`."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from zenmesh.files import git
+from zenmesh.files.patch import Patch
+from zenmesh.files.paths import file_name
+from zenmesh.files.rules import outermost
+
+
+def changes_rules(paths: Iterable[bytes]) -> bool:
+    """Return True if one of `paths` is a `.gitignore`."""
+    return any(file_name(path) == ".gitignore" for path in paths)
+
+
+def exposed(place: Path, known: set[bytes]) -> list[bytes]:
+    """Return the files, or whole directories, that git shows in `place` beyond the `known` files."""
+    return outermost(set(git.repository_paths(place, lambda _: None)) - known, known)
+
+
+def exposed_by(patch: Patch, place: Path) -> list[bytes]:
+    """Return those that git shows in `place`, and the rules of the patch's conversation refuse."""
+    paths = set() if patch.conversation.sent.checkout is None else set(git.repository_paths(place, lambda _: None))
+    refused = patch.conversation.rules.refused(paths)
+    return outermost(refused, paths - refused.keys())
+
+
+def pattern_of(path: bytes) -> str:
+    """Return the pattern that excludes just this path."""
+    return "/" + re.sub(r"[][*?\\ ]", r"\\\g<0>", os.fsdecode(path))
