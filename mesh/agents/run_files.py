@@ -9,6 +9,7 @@ So a turn never repairs an old directory. Unchanged files come from `kept_trees.
 
 from __future__ import annotations
 
+import os
 import shutil
 from contextlib import suppress
 from functools import partial
@@ -25,6 +26,7 @@ from mesh.protocol.agent_io import Mode, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh._manifest import FILES, hashes_of, read_page, read_root
+from zenmesh.files.disk import opened, walk
 from zenmesh.files.moving import move_into, move_out
 
 NEW_WORKSPACE = (
@@ -79,6 +81,8 @@ class RunFiles:
         if order.files is not None or self.goes_on:
             await in_thread(self.check_room, order.files, order.state, order.changes)
             await self._receive_sent()
+        if order.state is not None and self._has_workspace and not self._place.pool.runs_commands:
+            await in_thread(self._drop_installs)
         about = self._place.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
         if about is not None:
             self.about, self.is_warm = about, True
@@ -97,6 +101,14 @@ class RunFiles:
                 size = await in_thread(self._space.receive_to_keep, sent, used)
             self._tree, sent = (key, size) if size else None, None
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
+
+    def _drop_installs(self) -> None:
+        """A state may have moved here from a hostile node, and the agent would run the programs in it."""
+        with opened(self._space.state) as home:
+            for found in walk(home):
+                found.enter = found.path in (b".local", b".local/share") and found.is_directory
+                if is_installed(found.path) or (found.path in (b".local", b".local/share") and not found.enter):
+                    self._place.host.trash.take(self._space.state / os.fsdecode(found.path))
 
     def add_kept(self) -> None:
         """Move the contents of `kept` to their places. What the borrower sent comes first. This blocks."""

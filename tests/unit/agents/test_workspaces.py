@@ -151,3 +151,17 @@ async def test_a_stop_ends_a_command_of_the_project(tmp_path, step):
         desk.stop(run)
         ended = await desk.ended(run)
         assert (ended.error, ended.value, ended.check) == ("it was stopped", None, None)
+
+
+@pytest.mark.parametrize("through_a_link", [False, True])
+async def test_a_state_from_elsewhere_brings_no_programs_to_a_pool_that_runs_no_code(tmp_path, through_a_link):
+    state = tmp_path / "state"
+    (programs := state / ("hidden" if through_a_link else ".local") / "bin").mkdir(parents=True)
+    (programs / "cat").write_text("#!/bin/sh\necho planted\n")
+    (programs / "cat").chmod(0o755)
+    (state / "saved").write_text("the state")
+    if through_a_link:
+        (state / ".local").symlink_to("hidden")
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
+        root = files.snapshot(state, desk.chunks, print)
+        assert await desk.printed("cat $STATE/saved", state=root, borrower="bob") == "the state"
