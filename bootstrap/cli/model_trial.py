@@ -26,6 +26,7 @@ from mesh.agents.place import LOGGER
 from mesh.agents.pool import Agents
 from mesh.agents.sandbox import Sandbox
 from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
+from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
 
@@ -56,14 +57,18 @@ class Tried:
 
     problem: str = ""
     remedy: str = ""
-    usage: RunUsage | None = None
+    usage: Usage = NO_USAGE
 
     @property
     def cost(self) -> str:
         """What the trial cost, in words."""
-        if self.usage is None:
+        used = self.usage
+        if not used.total:
             return "nothing"
-        return f"{self.usage.input_tokens:,} tokens in and {self.usage.output_tokens:,} out"
+        tokens = f"{used.input_tokens:,} tokens in and {used.output_tokens:,} out"
+        return (
+            f"{tokens}, about {dollars(used.micro_usd)}" if used.priced_tokens else f"{tokens}, at an unknown price"
+        )
 
     def __str__(self) -> str:
         if not self.problem:
@@ -110,7 +115,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
         duration_s=TURN_S,
         max_tokens=MAX_TOKENS,
     )
-    tried, usage, begun = Tried(problem="the agent did not start"), None, False
+    tried, usage, begun = Tried(problem="the agent did not start"), NO_USAGE, False
     async with trio.open_nursery() as nursery:
         nursery.start_soon(agents.run)
         nursery.cancel_scope.deadline = trio.current_time() + START_S + TURN_S
@@ -120,7 +125,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
                     begun = True
                     agents.workers[RunTask](order)
                 case RunUsage():
-                    usage = report
+                    usage = report.usage
                 case AgentGone() if not begun:
                     tried = Tried(problem=f"the agent cannot start: {report.reason}")
                     break

@@ -49,8 +49,8 @@ def _claude(pool: Pool) -> Environment:
     if pool.models:
         aliases = (f"DEFAULT_{alias}_MODEL" for alias in ("FABLE", "OPUS", "SONNET", "HAIKU"))
         variables |= {f"ANTHROPIC_{name}": "$model" for name in ("MODEL", *aliases)}
-    if pool.models and "claude" not in pool.models[0]:  # many chat templates take a system message only at the start
-        variables["CLAUDE_CODE_MODEL_CAPABILITIES"] = "-mid_conv_system"
+    if pool.models and "claude" not in pool.models[0]:
+        variables["CLAUDE_CODE_MODEL_CAPABILITIES"] = "-mid_conv_system"  # chat templates refuse late system messages
     if pool.context_window:
         variables["CLAUDE_CODE_MAX_CONTEXT_TOKENS"] = str(pool.context_window)  # for a model that it does not know
         variables["CLAUDE_CODE_AUTO_COMPACT_WINDOW"] = str(pool.context_window)  # for one that it knows

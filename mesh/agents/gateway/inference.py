@@ -177,23 +177,21 @@ class Inference:
     async def _pass_error(
         self, answer: httpx.Response, upstream: Upstream, connection: Connection, note: _Note
     ) -> None:
-        body, key = await answer.aread(), self._access.key
-        trouble = failure_of(answer.status_code, error := error_in(body), answer.headers, key)
-        is_first = (
-            self._access.takes_turns and upstream.most_tokens and upstream.offers_tools and not self.progress.accepted
-        )
-        if (
-            trouble.of_task
-            and is_first
-            and not is_too_long(error)
-            and await self._server.refuses_everything(upstream)
-        ):
-            trouble = replace(REFUSES_ALL, words=words_of(error.get("message"), key))
+        body = await answer.aread()
+        error = error_in(body)
+        trouble = failure_of(answer.status_code, error, answer.headers, self._access.key)
+        if trouble.of_task and not is_too_long(error) and await self._refuses_everything(upstream):
+            trouble = replace(REFUSES_ALL, words=words_of(error.get("message"), self._access.key))
         note(trouble)
         if answer.status_code in (401, 403):  # such an answer quotes a part of the key
             raise Refused(trouble.reason, answer.status_code)
         await connection.begin(answer.status_code, _passed(answer))
         await connection.write(self._without_key(body))
+
+    async def _refuses_everything(self, refused: Upstream) -> bool:
+        """A coding agent's first work is refused: is that the fault of the task, or of the lender's settings?"""
+        is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
+        return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 
     def _without_key(self, data: bytes) -> bytes:
         return data.replace(self._access.key.encode(), b"***") if self._access.key else data

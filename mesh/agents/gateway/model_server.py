@@ -38,7 +38,7 @@ class ModelServer:
                 return await self._post(upstream, self._without_foreign(upstream.body))
         return answer
 
-    async def refuses_everything(self, refused: Upstream) -> bool:
+    async def refuses_smallest(self, refused: Upstream) -> bool:
         """Return True if the server also refuses the smallest request. A run asks that only once."""
         if self._probed:
             return False

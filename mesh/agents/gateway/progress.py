@@ -69,8 +69,11 @@ class Progress:
         elif asked.is_work:
             self._answered, self._of_helper = not ending.calls_tool, None
             self._in_a_row = self._helpers_in_a_row = 0
-            if asked.failures_before == self._failures or asked.model != self._failed_model:
-                self._of_work = None  # else it ran beside the request that failed, and is not its retry
+            ran_beside = asked.failures_before < self._failures and asked.model == self._failed_model
+            if self._of_work and (
+                self._of_work.of_task or not ran_beside
+            ):  # only a retry shows that the server works
+                self._of_work = None
 
     def failed(self, asked: Asked, trouble: Trouble) -> None:
         """A request has no answer that the agent can use."""

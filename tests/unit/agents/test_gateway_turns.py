@@ -105,6 +105,13 @@ def test_a_helper_that_fails_never_ends_good_work(open_turn, model, answer):
     assert (statuses[10], run.close(), run.ended_by) == (200, None, [])
 
 
+def test_a_sub_agent_that_gets_no_answer_does_not_spoil_the_turn(open_turn, model):
+    run = open_turn()
+    model.queue.extend([lambda _: Say(str(run.http.post(CHAT, json=WORK).status_code)), Say("")])
+    assert "200" in run.http.post(CHAT, json=WORK).text
+    assert run.close() is None
+
+
 def test_a_summary_that_the_work_needs_is_the_lenders_trouble(open_turn, model):
     run = open_turn()
     model.queue.extend([failure(400, message=TOO_LONG), failure(429)])

@@ -12,7 +12,7 @@ from bootstrap.cli import console
 from mesh.agents.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
-from tests.support.scripted_model import INPUT_TOKENS, Raw, Say, ScriptedModel
+from tests.support.scripted_model import Raw, Say, ScriptedModel
 
 pytestmark = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
 
@@ -38,9 +38,10 @@ def failure(status, message):
 
 
 def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model):
-    ran = command("lend", "x", "--try", "--json", "--model-url", model.url, "--model-header", "x-team: 7", *PLAIN)
+    server = ("--model-url", model.url, "--model-header", "x-team: 7", "--price", "small=1000,0")
+    ran = command("lend", "x", "--try", "--json", *server, *PLAIN)
     conforms(ran.json, "lend")
-    assert f"cost {INPUT_TOKENS:,} tokens in" in ran.json["trial"]
+    assert ran.json["trial"].endswith("cost 1,200 tokens in and 40 out, about $1.20")
     assert [request.headers["x-team"] for request in model.requests] == ["7"]
     model.queue.append(failure(400, "Your credit balance is too low"))
     assert "model" not in [check["name"] for check in command("doctor", "--json").json["checks"]]

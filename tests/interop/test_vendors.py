@@ -1,0 +1,105 @@
+"""Each preset with the models that people lend, against a scripted model that refuses what the real server would."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+
+import pytest
+
+from tests.support import npm
+from tests.support.coding import KEY, lend, submit, typed, wait_idle
+from tests.support.processes import Federation
+from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
+
+pytestmark = pytest.mark.processes
+
+ASKS = "python3 -c 'input()' 2>&1 | tail -1"
+
+
+@pytest.fixture
+def model():
+    with ScriptedModel(KEY) as model:
+        yield model
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Federation(tmp_path_factory.mktemp("vendors"), subprocess.Popen) as federation:
+        yield federation.form("alice", "bob")
+
+
+@pytest.fixture
+def coder(nodes, model, request):
+    """Alice lends a preset with these options. Returns its type."""
+    type_ = f"coder-{model.port}"
+    lend(nodes[0], model, type_, "--to", "bob", "--preset", *request.param.split(), path=npm.coding_agents())
+    yield type_
+    typed(nodes[0], "lend", type_, "--stop")
+
+
+@pytest.mark.parametrize(
+    "coder",
+    [
+        "claude",
+        "claude --model qwen3-coder --context-window 65536",
+        "codex",
+        "gemini",
+        "gemini --model gemini-3.5-flash",  # which the agent replaces by a newer one
+        "opencode --model gpt-5.5",
+        "opencode --model qwen3-coder --context-window 65536",
+    ],
+    indirect=True,
+)
+def test_a_preset_sends_what_its_server_takes_and_waits_for_no_terminal(nodes, model, coder, request):
+    prompt = model.prompt("/health answers 500.", Shell(ASKS), lambda asked: Say(asked.results[-1]))
+    task = submit(nodes[1], prompt, "--type", coder, "--wait")
+    assert ([why for _, why in model.refused], "EOFError" in str(task["result"])) == ([], True), task
+    _, *options = request.node.callspec.params["coder"].split()
+    if options:
+        assert all(options[1] in f"{asked.path} {asked.body.get('model')}" for asked in model.requests)
+    if "--context-window" in options:
+        assert {asked.body["max_tokens"] for asked in model.requests} == {65536 // 4}
+    routes = [asked for asked in model.requests if "complexity_score" in str(asked.body.get("generationConfig"))]
+    assert len(model.requests) - len(routes) == 2, "it asks for no title"
+
+
+@pytest.mark.parametrize("coder", ["claude", "codex", "gemini", "opencode --model small"], indirect=True)
+def test_an_answer_that_the_model_stopped_is_not_done(nodes, model, coder):
+    for flaw, words in (("cut", "limit|maximum|max_output"), ("blocked", "block|refus|filter")):
+        prompt = model.prompt("Explain.", *[Say("The first half", flaw)] * 20)
+        task = submit(nodes[1], prompt, "--type", coder, "--wait")
+        assert task["state"] == "FAILED", task
+        assert re.search(words, task["error"]), task
+
+
+@pytest.mark.parametrize(
+    ("coder", "change"),
+    [
+        ("codex", ["--model-header", "openai-organization: other"]),
+        ("opencode --model gpt-5.5", ["--model-header", "openai-organization: other"]),
+        ("opencode --model qwen3-coder", ["--model", "gpt-5.5"]),
+    ],
+    indirect=["coder"],
+)
+def test_a_conversation_goes_on_under_another_account_or_model(nodes, model, coder, change):
+    alice, bob = nodes
+    first = submit(bob, model.prompt("Look.", Shell("expr 4000 + 242"), Say("Seen.")), "--type", coder, "--wait")
+    typed(alice, "lend", coder, *change)
+    wait_idle(alice, coder)
+    prompt = model.prompt("Again.", Shell("true"), lambda asked: Say(asked.results[0]))
+    second = submit(bob, prompt, "--continue", first["id"], "--wait")
+    assert "4242" in str(second["result"]), second
+    assert len(model.refused) == ("--model-header" in change)
+
+
+@pytest.mark.parametrize("coder", ["claude"], indirect=True)
+def test_the_lender_reads_why_her_model_fails_until_it_answers_again(nodes, model, coder):
+    alice, bob = nodes
+    model.queue.extend([Raw(400, [b'{"error": {"message": "account 4711 is on hold"}}'])] * 2)
+    task = submit(bob, "Hello.", "--type", coder)
+    alice.wait_until(lambda status: "4711 is on hold" in str(status["warnings"]), "a warning")
+    assert "4711" not in str(bob.call("task/show", {"task": task["id"]}))
+    assert "the model answers" in typed(alice, "lend", coder, "--try", "--count", "2").out
+    assert typed(bob, "task", "wait", task["id"]).out == "ok\n"
+    assert "4711" not in typed(alice, "status").out
