@@ -159,7 +159,7 @@ class LeaseRelease(Struct, frozen=True, array_like=True):
 class Checkpoint(Struct, frozen=True, array_like=True):
     """The work of a coding agent so far. An attempt ends with one, and the next attempt or turn starts from it."""
 
-    coding_agent: Annotated[str, Meta(max_length=64)]  # as in `Offer`: no other can read the history
+    coding_agent: Annotated[str, Meta(min_length=1, max_length=64)]  # as in `Offer`: no other can read the history
     changes: Bytes32 | None = None  # root of all that differs from the task's `files`, with the commits
     state: Bytes32 | None = None  # root of the history. None: there is none, or it stays at its lender
     number: Natural = 0  # rises while a run stays at one lender

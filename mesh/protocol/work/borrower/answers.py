@@ -140,7 +140,8 @@ class Answers:
     def _reason(self, task: Task) -> str | None:
         """Why it waits, and what ended the attempt before."""
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
-        waits = "it pauses before the next attempt" if task.not_before_ms else "" if group is None else group.reason
+        pause = "it pauses before the next attempt" if task.attempts else "the turn before still saves its work"
+        waits = pause if task.not_before_ms else "" if group is None else group.reason
         earlier = [attempt for attempt in task.attempts if not (running and attempt.run == task.run)]
         again = [f"again, since {last.agent} of {last.swarm}: {last.cause}" for last in earlier[-1:]]
         return "; ".join(filter(None, (waits, *again))) or None

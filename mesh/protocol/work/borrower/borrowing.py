@@ -304,6 +304,10 @@ class Borrowing(Service):
                 loan.renewed = loan.asked = now
         return self._woke is not None and now - self._woke < LEASE_LOST
 
+    def confirm(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
+        """Ask at once whether a lease still lives."""
+        self._direct.send(loan.lender, MessageType.LEASE_RENEW, LeaseRenew(loan.lease.id, loan.run), now, out)
+
     def _plan_renewal(self, loan: BorrowedLease, now: Instant) -> None:
         at = max(now + 1, min(now + RENEW_EVERY, loan.renewed + LEASE_LOST))
         self._context.timers.set(("renew", loan.lease.id), at, lambda then, out: self._renew(loan, then, out))

@@ -2,7 +2,7 @@
 
 One rule keeps a late checkpoint from replacing a newer one. It counts only if it comes from the last lender of the
 task's last attempt, and has a higher number than those before it (`Task.takes`). A later turn is another task, and
-has its own copy of the checkpoint that it began with.
+has its own copy of the checkpoint that it began with: it takes a late one only before its first attempt.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ class Checkpoints:
         self._files = files
         self._store = store
         self._tasks = tasks
-        self._fetching: set[tuple[str, bool]] = set()  # a run, and whether it is the last checkpoint of that
+        self._fetching: dict[tuple[str, bool], list[bytes]] = {}  # by run, and whether it is the last one of that
+        files.keep_found("checkpoints", lambda now: [root for roots in self._fetching.values() for root in roots])
 
     def of_running(self, peer: PeerId, run: str, checkpoint: Checkpoint, now: Instant, out: Outbox) -> None:
         """Take a checkpoint of a turn that goes on. If it does not come, the lender names it again."""
@@ -61,12 +62,11 @@ class Checkpoints:
             if left and not error:
                 self._files.fetch(left[0], peer, partial(fetch, left[1:]), then, late)
                 return
-            self._fetching.discard((run, number == LAST))
+            del self._fetching[run, number == LAST]
             with suppress(StoreError):  # without an answer, the lender repeats it on the next link
                 if not error and (task := self._taker(peer, run, number)) is not None:
                     keep(task)
-                    self._store.save(task, then)
-                    self._tasks.changed(task, then, late)
+                    self._tasks.checkpoint_came(task, then, late)
                 if not error and done is not None:
                     done(then, late)
 
@@ -74,7 +74,7 @@ class Checkpoints:
             if done is not None:
                 done(now, out)
         elif (run, number == LAST) not in self._fetching:
-            self._fetching.add((run, number == LAST))
+            self._fetching[run, number == LAST] = roots
             fetch(roots, "", now, out)
 
     def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:

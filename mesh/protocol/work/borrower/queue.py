@@ -23,7 +23,7 @@ class Group:
     tasks: list[Task] = field(default_factory=list)
     reason: str = ""  # why they wait
     revision: int = 0  # counts the changes of `reason`, and adds to the revision of each task
-    absent: int = 0  # for how long the keeper of their conversation has been unreachable
+    absent: int = 0  # for how long no lender has been in reach that can go on with their work
 
 
 class Queue:

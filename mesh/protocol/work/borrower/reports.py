@@ -193,8 +193,8 @@ class Reports(Service):
                 self._postpone(task, error, then, late)
             elif tries > 1:
                 self._fetch(task, stay, result, roots, tries - 1, then, late)
-            elif result.lost or roots[0] not in (result.files, result.output_files):  # the lender keeps the history
-                self._take(task, stay, replace(result, checkpoint=None), then, late)
+            elif result.lost or roots[0] not in (result.files, result.output_files):
+                self._take(task, stay, _without(roots, result), then, late)
             else:
                 why = "; ".join(filter(None, (result.error, f"its files did not come: {error}")))
                 failed = replace(result, error=why, files=None, output_files=None, checkpoint=None)
@@ -286,6 +286,14 @@ class Reports(Service):
         ):
             if newest.keeper == was and newest.state not in (TaskState.RUNNING, TaskState.DONE):
                 self._tasks.relocate(newest, to, now)
+
+
+def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
+    """Leave out the parts of a checkpoint that did not come. The lender still has the history."""
+    saved = result.checkpoint
+    assert saved is not None, "only a checkpoint has other directories"
+    changes = None if saved.changes in missing else saved.changes
+    return replace(result, checkpoint=None if changes is None else replace(saved, changes=changes, state=None))
 
 
 def _readable(result: TaskResult) -> TaskResult:

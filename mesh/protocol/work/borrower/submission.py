@@ -18,12 +18,12 @@ from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import want_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.borrower.task import Task, no_history
+from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
 from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.messages import MAX_VALUE
 from wire.ids import sha256
-from wire.time import SECOND, Instant
+from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
 from zenmesh._keys import is_default_key
 
@@ -191,12 +191,12 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, message)
         if newest is not last:
             raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
-        task.keeper = (later[0] if later else last).keeper
-        if last.checkpoint is not None and self._store.has_files(last, now):
-            # The changes of the last turn are in `files`, unless the agent began with an empty directory.
-            changes = last.checkpoint.changes if task.files is None and last.files is None else None
-            start = replace(last.checkpoint, changes=changes, number=0)
-            task.checkpoint = start if start.roots else None
+        origin = self._tasks.origin(last)
+        task.keeper = (later[0] if later else last).keeper or origin.keeper
+        if self._store.has_files(origin, now):
+            task.start_from(origin)
+        if self._tasks.awaits_checkpoint(origin, now):
+            task.not_before_ms = origin.ended_ms + CHECKPOINT_WITHIN // MILLISECOND
         worked = [
             turn for turn in later if turn.has_history and turn.checkpoint not in (turn.began_with, task.checkpoint)
         ]
@@ -204,7 +204,7 @@ class Submission(Service):
             other = worked[0].id[:8]
             task.warning = f"this turn starts without the work of the later task {other}: --continue {other} has it"
         elif not task.keeper and not task.has_history:
-            task.warning = f"the agent of task {short} left no history: this turn starts without one"
+            task.warning = no_history(last.id)
 
     def _check_room(self, tasks: Sequence[Task]) -> None:
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()

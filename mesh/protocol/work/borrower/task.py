@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from mesh.protocol.agent_io import Check, Project
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
@@ -194,12 +195,15 @@ class Task(Struct, array_like=True, kw_only=True):
         is_last = last is not None and (last.run, last.lender) == (run, lender) and number > last.checkpoint
         return is_last and self.state is not TaskState.DONE
 
-    def keep_checkpoint(self, checkpoint: Checkpoint, number: int) -> None:
-        """Take a checkpoint whose directories are here. From then on the task has changes to show."""
-        self.checkpoint, self.attempts[-1].checkpoint = checkpoint, number
+    def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
+        """Take a checkpoint whose directories are here. Where it lacks a part, that of the one before holds."""
+        old = self.checkpoint if self.checkpoint and self.checkpoint.coding_agent == new.coding_agent else new
+        state = new.state or (None if lender_has_history else old.state)
+        self.checkpoint = replace(new, changes=new.changes or old.changes, state=state)
+        self.attempts[-1].checkpoint = number
         if self.want_files:
-            self.result_files = checkpoint.changes
-        if checkpoint.state is not None and not self.batch:
+            self.result_files = self.checkpoint.changes
+        if state is not None and not self.batch:
             self.conversation = self.conversation or self.id
 
     def keep_work(self, result: TaskResult) -> None:
@@ -208,11 +212,17 @@ class Task(Struct, array_like=True, kw_only=True):
         assert stay is not None, "its lender was given the run"
         self.attempts[-1].checkpoint = LAST
         if result.checkpoint is not None:
-            self.keep_checkpoint(result.checkpoint, LAST)
-        elif result.value is not None:  # an earlier version has the only history with this turn
+            self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
+        elif result.value is not None and not result.error:  # an earlier version has the only history with this turn
             self.checkpoint = None
         if result.conversation_s and (result.checkpoint is not None or self.ended):
             self.conversation, self.keeper = self.conversation or self.id, stay.lender
+
+    def start_from(self, turn: Task) -> None:
+        """Begin with the work of an earlier turn. Its changes are in `files`, unless neither turn has any."""
+        if (last := turn.checkpoint) is not None:
+            start = replace(last, changes=None if self.files or turn.files else last.changes, number=0)
+            self.checkpoint = start if start.roots else None
 
     def left_ms(self, wall_ms: int) -> int:
         """The time until its deadline. A clock that was set back does not extend it."""
@@ -285,6 +295,11 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     run: str
     number: Natural
     done: bool = False
+
+
+def no_history(turn: str) -> str:
+    """The warning of a task that continues this turn, and has nothing to start from."""
+    return f"the agent of task {turn[:8]} left no history: this turn starts without one"
 
 
 def task_of(run: str) -> str:

@@ -37,7 +37,7 @@ from mesh.protocol.work.borrower.notices import (
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
 from mesh.protocol.work.borrower.queue import Group, Queue, want_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Task, task_of
+from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Task, no_history, task_of
 from mesh.protocol.work.borrower.waiters import Waiters
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
@@ -54,8 +54,10 @@ FIRST_BACKOFF = seconds(0.5)
 LONGEST_BACKOFF = seconds(60)
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
-CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients wait no longer for it
+CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients and the next turn wait no longer for it
+SKIPPED_TURNS = 100  # in a row that no agent ever had
 KEEPER_AWAY = seconds(6)  # before a conversation leaves a lender that is not reachable
+KEEPER_FAILURES = 2  # attempts of one turn there, before it leaves the lender that has its workspace
 KEEPER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
 # A task may be what ends its agents. It is given up when its attempts in a row without an answer add up to MAX_LOST.
 MAX_LOST = 20
@@ -139,6 +141,32 @@ class Tasks(Service):
         saves = self._offers.coding_agent(PeerId(task.lender), task.type)
         return recent and bool(saves) and task.takes(task.lender, task.run, LAST)
 
+    def origin(self, turn: Task) -> Task:
+        """The turn whose work an ended turn has: itself, or the one before if no agent ever had it."""
+        for _ in range(SKIPPED_TURNS):
+            if turn.attempts or (before := self._store.get(turn.continues)) is None:
+                break
+            turn = before
+        return turn
+
+    def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Save a checkpoint that came late. A task that waits starts from it, perhaps at another lender."""
+        self._store.save(task, now)
+        self.changed(task, now, out)
+        if self.queue.group_of(task) is not None:
+            self._enqueue(task, now)
+        for turn in self._store.all_active() if task.ended else ():
+            if turn.continues and not turn.attempts and self.origin(turn).id == task.id:
+                turn.start_from(task)
+                turn.keeper = task.keeper or turn.keeper
+                if turn.warning == no_history(turn.continues) and (turn.keeper or turn.has_history):
+                    turn.warning = ""
+                if not self.awaits_checkpoint(task, now):
+                    self._enqueue(turn, now)
+                self._store.save(turn, now)
+                self.changed(turn, now, out)
+        self.may_begin(now, out)
+
     # waiting
 
     def add(self, task: Task, now: Instant, out: Outbox) -> None:
@@ -148,7 +176,7 @@ class Tasks(Service):
         self._store.add(task, now)
         if not task.keeper and not self._offers.are_complete(now):
             self._unchecked.append(task.id)
-        self._enqueue(task, now)
+        self._enqueue(task, now, (task.not_before_ms - task.submitted_ms) * MILLISECOND)
         self._plan_deadline(task, now)
 
     def _enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
@@ -156,6 +184,8 @@ class Tasks(Service):
 
         def again(then: Instant, out: Outbox) -> None:
             self._enqueue(task, then, picky=delay > 0)
+            if (group := self.queue.group_of(task)) is not None and (why := self._why_elsewhere(group)):
+                self._leave_keeper(task, why, then, out)
             self.changed(task, then, out)
             self.may_begin(then, out)
 
@@ -163,6 +193,7 @@ class Tasks(Service):
             self.queue.discard(task)
             self._context.timers.set(("queue", task.id), now + delay, again)
             return
+        self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, want_of(task, picky=picky)
         self.queue.put(task, want)
         if want.failed:
@@ -197,7 +228,7 @@ class Tasks(Service):
     def _look(self, now: Instant, out: Outbox) -> None:
         """Fail the tasks that can never start. Ask again for the others, since a message may have been lost."""
         for group in self.queue.groups():
-            group.absent = 0 if self._direct.reaches(PeerId(group.want.keeper)) else group.absent + LOOK_AGAIN
+            group.absent = group.absent + LOOK_AGAIN if self._lender_is_away(group.want) else 0
             if group.tasks and (why := self._why_elsewhere(group)):
                 for task in list(group.tasks):
                     self._leave_keeper(task, why, now, out)
@@ -207,6 +238,14 @@ class Tasks(Service):
         self._check_types(now, out)
         self.borrowing.requests.look_again()
         self.may_begin(now, out)
+
+    def _lender_is_away(self, want: Want) -> bool:
+        """Return True if no lender is in reach that can go on with a task's work, but others may be."""
+        if want.keeper:
+            return not self._direct.reaches(PeerId(want.keeper))
+        if not want.coding_agent or self._offers.matching(want):
+            return False
+        return bool(self._offers.matching(want._replace(coding_agent="")))
 
     def _check_types(self, now: Instant, out: Outbox) -> None:
         """Fail the tasks that would have been refused a little later. A node without links cannot tell."""
@@ -219,8 +258,11 @@ class Tasks(Service):
     def _why_elsewhere(self, group: Group) -> str:
         """Why a conversation leaves the lender that has its workspace. It stays while no other can take it."""
         want, task, keeper = group.want, group.tasks[0], PeerId(group.want.keeper)
-        if not (keeper and task.has_history) or task.lease is not None:
+        if not (keeper and task.has_history):
             return ""
+        if task.lease is not None:
+            loan = self.borrowing.loan(task.lease)
+            return "" if loan is None or loan.lender == keeper else "is not the lender of its lease"
         swarm = self._context.swarm_of(keeper)
         if swarm is None or not task.admits(swarm):
             return "has left the federation" if swarm is None else "is not named by --to"
@@ -229,7 +271,7 @@ class Tasks(Service):
             return ""
         if not self._direct.reaches(keeper):
             return "is not reachable" if group.absent >= KEEPER_AWAY else ""
-        if keeper in want.failed:
+        if sum(stay.answered and stay.lender == keeper for stay in task.attempts) >= KEEPER_FAILURES:
             return "has failed it"
         return "" if self._offers.candidates(want) else "cannot take it now"
 
@@ -246,14 +288,15 @@ class Tasks(Service):
             return "the lease that it was for has ended"
         if task.swarms and not self._allowed_names(task):
             return "the swarms that --to named have left the federation"
+        gone = group.absent >= KEEPER_GONE and task.deadline_ms is None
         if not task.keeper:
-            return ""
+            return f"{self._offers.why_waiting(group.want)}: continue it later, or start a new one" if gone else ""
         swarm, name = context.swarm_of(PeerId(task.keeper)), context.name_of_peer(PeerId(task.keeper))
         if swarm is None:
             return "its conversation is lost, because the node that had it has left: start a new one"
         if not task.admits(swarm):
             return f"its conversation is at {name}, which --to does not name"
-        if group.absent >= KEEPER_GONE and task.deadline_ms is None and not (task.has_history and task.attempts):
+        if gone and not (task.has_history and task.attempts):
             return f"its conversation is at {name}, which is not reachable: continue it later, or start a new one"
         return ""
 
@@ -495,6 +538,8 @@ class Tasks(Service):
             if not loan.run:
                 self.borrowing.release(loan, now, out, others_wait)
             return
+        if loan.held is not None and result is not None and result.lost:  # the lease may have ended with the run
+            self.borrowing.confirm(loan, now, out)
         if not loan.run:
             self._run_next(loan, None, now, out)
         if result is None or loan.held is not None:

@@ -33,6 +33,7 @@ from wire.types import MIB, MessageType
 MAX_CONVERSATIONS = 200  # of one borrower with one pool; the one with the oldest last turn ends first
 ANNOUNCE_AGAIN = seconds(5)  # and twice as long each time
 LOOK_FOR_OLD = seconds(600)
+ANOTHER_TURN = "another turn of the conversation is running"
 
 
 class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
@@ -109,7 +110,7 @@ class Conversations(Service):
         """Return None if the next turn can start from the kept state."""
         one, pool, me = self._kept.get((borrower, id_)), self._roster.pools.get(type_), self._context.me.name
         if self._roster.has_turn(borrower, id_):
-            return Absent("another turn of the conversation is running")
+            return Absent(ANOTHER_TURN)
         if one is not None and one.state is not None:
             if one.type == type_ and pool is not None and pool.preset == one.preset:
                 return None

@@ -270,7 +270,7 @@ class Lending(Service):
     def _without_lease(self, peer: PeerId, renewal: LeaseRenew, now: Instant, out: Outbox) -> None:
         """Answer for a lease that has moved away, is on its way here, or has ended."""
         arriving = self._roster.arriving.get(renewal.lease)
-        if arriving is not None and arriving.borrower == peer:
+        if arriving is not None and arriving.borrower == peer and not self._runs.has_result(peer, renewal.run):
             self._direct.send(peer, MessageType.LEASE_STATE, LeaseState(renewal.lease, alive=True), now, out)
             arriving.wanted(now, out)
         elif (peer, renewal.lease) in self._roster.forwarding:

@@ -40,6 +40,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
+from mesh.protocol.work.lender.conversations import ANOTHER_TURN
 from mesh.protocol.work.lender.history import LentStop
 from mesh.protocol.work.lender.output import LiveOutput
 from mesh.protocol.work.lender.parts import Parts
@@ -211,7 +212,7 @@ class Runs(Service):
         run.confined |= bool(run.pool.knows or agent.pool.knows) or (before is not None and before.confined)
         start = order.checkpoint or Checkpoint(run.pool.coding_agent)
         state = start.state or (None if before is None else before.state)
-        turn = self._open_turn(run, start, now, out)
+        turn = self._open_turn(run, now, out)
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -241,7 +242,7 @@ class Runs(Service):
         )
         out.add(Instruct(order=task))
 
-    def _open_turn(self, run: Run, start: Checkpoint, now: Instant, out: Outbox) -> Turn | None:
+    def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
         """Write down the run of a coding agent, if its borrower takes checkpoints."""
         pool = run.pool
         if not (run.order.takes_checkpoints and pool.coding_agent):
@@ -249,7 +250,7 @@ class Runs(Service):
         turn = Turn(
             conversation=self._parts.conversations.after(run, None, now),
             lease=run.order.lease,
-            start=replace(start, coding_agent=pool.coding_agent),
+            coding_agent=pool.coding_agent,
             private=run.confined or (pool.move_to is not None and "*" not in pool.move_to),
             moved=run.moved,
         )
@@ -350,7 +351,10 @@ class Runs(Service):
             return TaskResult(order.run, None, stopped)
         if not self._parts.entitlement.may_keep(loan):
             return later("this agent is no longer lent to you")
-        absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if order.resumes else None
+        if pool.coding_agent and order.conversation and self._roster.has_turn(peer, order.conversation):
+            return later(ANOTHER_TURN)  # which may end last, and leave the older history
+        needs_state = order.resumes and (order.checkpoint is None or order.checkpoint.state is None)
+        absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
         if absent is not None:
             return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
         if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
@@ -409,7 +413,7 @@ class Runs(Service):
         if (turn := self._unfinished.get(run.name)) is None or turn.private:
             return
         number = run.saved[-1].number + 1 if run.saved else 1
-        run.saved.append(Checkpoint(turn.start.coding_agent, notice.files, notice.state, number))
+        run.saved.append(Checkpoint(turn.coding_agent, notice.files, notice.state, number))
         for root in run.saved[-1].roots:
             self._parts.files.offer(root, run.borrower)
         self._withdraw_saved(run, OFFERED_CHECKPOINTS)
@@ -478,7 +482,8 @@ class Runs(Service):
         if (turn := self._unfinished.get(run.name)) is not None:
             result = _with_checkpoint(result, turn, ended)
         state = None if result.lost and turn is None else ended.state
-        if self._parts.conversations.turn_ended(run, state, now, out, ended.state_size):
+        kept = self._parts.conversations.turn_ended(run, state, now, out, ended.state_size)
+        if kept and (turn is None or state is not None):  # else the borrower may have a newer history
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
@@ -557,11 +562,12 @@ def _directories(order: TaskOrder) -> list[bytes]:
 
 
 def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
-    """Add the work that a run has left. Where a part could not be saved, the one that it began with holds."""
+    """Add the work that a run has left, as far as it could be saved."""
     if ended.files is None and ended.state is None:
         return result
-    state = None if turn.private else ended.state or turn.start.state
-    return replace(result, checkpoint=Checkpoint(turn.start.coding_agent, ended.files or turn.start.changes, state))
+    return replace(
+        result, checkpoint=Checkpoint(turn.coding_agent, ended.files, None if turn.private else ended.state)
+    )
 
 
 def _fitting(result: TaskResult) -> TaskResult:

@@ -17,7 +17,7 @@ from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Roster, run_name
-from mesh.protocol.work.messages import Checkpoint, TaskMoved
+from mesh.protocol.work.messages import TaskMoved
 from wire import cbor
 
 RESTARTED = "its node was started anew"
@@ -28,7 +28,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
 
     conversation: Conversation  # without its state. It names the borrower, the run and the agent
     lease: Bytes16
-    start: Checkpoint  # that the run began with; an empty one for a first attempt
+    coding_agent: str
     private: bool  # its history stays at this node
     moved: TaskMoved | None = None
     why: str = RESTARTED  # it stops
