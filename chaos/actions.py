@@ -17,6 +17,7 @@ from consensus.governance.actions import Priority
 Count = Annotated[int, Meta(ge=0)]
 Millis = Annotated[int, Meta(ge=0)]
 Probability = Annotated[float, Meta(ge=0, le=1)]
+Name = Annotated[str, Meta(min_length=1, max_length=64)]
 Detail = str | int | bool | None | list[str]
 
 
@@ -213,6 +214,7 @@ class Trick(StrEnum):
     FOREIGN_LEASES = "foreign-leases"
     FALSE_MOVES = "false-moves"
     PUSHED_AGENTS = "pushed-agents"
+    FALSE_CHECKPOINTS = "false-checkpoints"
 
 
 class Cheat(Action, frozen=True, kw_only=True, tag="cheat"):
@@ -251,6 +253,26 @@ class Batch(Task, frozen=True, kw_only=True, tag="batch"):
     """A user submits `count` tasks in one call. Most take milliseconds, so they are sent ahead to their lenders."""
 
     count: Annotated[int, Meta(ge=1, le=1_000)] = 50
+
+
+class Turn(Task, frozen=True, kw_only=True, tag="turn"):
+    """A user sends the next turn of a conversation to a coding agent, as soon as the last one has ended."""
+
+    conversation: Name = "talk"
+    takes_ms: Millis = 2_000  # each attempt
+
+
+class Cancel(Action, frozen=True, kw_only=True, tag="cancel"):
+    """A user cancels the last turn of a conversation."""
+
+    host: str
+    conversation: Name = "talk"
+
+
+class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
+    """An operator has the conversation of each coding agent at `host` go on elsewhere, in a turn or between two."""
+
+    host: str
 
 
 class Move(Action, frozen=True, kw_only=True, tag="move"):
@@ -317,6 +339,9 @@ AnyAction = (
     | Remove
     | Task
     | Batch
+    | Turn
+    | Cancel
+    | MoveConversations
     | Move
     | Propose
     | Vote

@@ -14,6 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from chaos.actions import Cheat, Trick
+from chaos.coding import CODER
 from chaos.host import Host
 from chaos.ways import MILLISECOND
 from chaos.workers import ONCE, POOL
@@ -104,10 +105,22 @@ def _pushed_agents(host: Host, victim: _Victim, rng: Rng) -> _Forged:
     yield victim.third, MessageType.MOVE_ABORT, MoveAbort(move, "")
 
 
+def _false_checkpoints(host: Host, victim: _Victim, rng: Rng) -> _Forged:
+    """Name work as the newest that is old, that nobody has, or that no agent can read."""
+    run, start = victim.order.run, victim.order.checkpoint or work.Checkpoint(CODER.coding_agent)
+    lies = [start, replace(start, state=rng.bytes(32)), replace(start, coding_agent=FORGED)]
+    false = replace(rng.choice(lies), number=1 << 40)
+    yield victim.borrower, MessageType.TASK_PROGRESS, work.TaskProgress(run, 500, checkpoint=false)
+    if rng.random() < 0.5:
+        lost = work.TaskResult(run, None, "it ended", lost=True, conversation_s=rng.randbelow(2), checkpoint=false)
+        yield victim.borrower, MessageType.TASK_RESULT, lost
+
+
 TRICKS: dict[Trick, Callable[[Host, _Victim, Rng], _Forged]] = {
     Trick.FALSE_RESULTS: _false_results,
     Trick.STOLEN_EFFECTS: _stolen_effects,
     Trick.FOREIGN_LEASES: _foreign_leases,
     Trick.FALSE_MOVES: _false_moves,
     Trick.PUSHED_AGENTS: _pushed_agents,
+    Trick.FALSE_CHECKPOINTS: _false_checkpoints,
 }

@@ -32,6 +32,7 @@ from chaos.actions import (
     Write,
 )
 from chaos.affairs import AFFAIRS
+from chaos.conversing import CONVERSING
 from chaos.disk import SimulatedDisk
 from chaos.host import Host
 from chaos.hostility import HOSTILITY
@@ -45,7 +46,7 @@ from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSub
 from mesh.protocol.work.migration.source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
-_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *AFFAIRS)
+_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *AFFAIRS)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # of an operator who waits for an agent to work
 
 
@@ -263,5 +264,6 @@ DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
     Task: _task,
     Batch: _batch,
     Move: _move,
+    **CONVERSING,
     **AFFAIRS,
 }

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from chaos.actions import (
     AnyAction,
     Batch,
+    Cancel,
     Cheat,
     Clock,
     Clog,
@@ -26,6 +27,7 @@ from chaos.actions import (
     Lie,
     Link,
     Move,
+    MoveConversations,
     Pause,
     Remove,
     Roam,
@@ -34,6 +36,7 @@ from chaos.actions import (
     Stop,
     Task,
     Trick,
+    Turn,
     Twin,
     Write,
 )
@@ -57,6 +60,12 @@ BATCHES_PER_S = 0.05  # at most
 BATCH_LEAD_MS = 400  # before a fault, at most
 COSTLY = 0.3  # of the lenders
 MOST_MOVES_PER_S = 1.0
+WITH_CODERS = 0.7  # of the seeds with agents also have coding agents
+PRIVATE = 0.25  # of the hosts that have those
+MOST_CONVERSATIONS = 3
+CANCELLED = 0.3  # of the turns
+LONG = 0.2  # of the turns outlast the time after which a lender is given up
+MOST_HAND_ONS = 12
 GOVERNED = 0.95  # of the seeds have a federation that governs itself
 SCATTERED = 0.4  # of the seeds have hosts that nobody can dial, and that move
 MOST_ADDRESSES = 4  # that one of them gets
@@ -125,6 +134,9 @@ def generate(
         actions += cheats(lending.split("cheats"), groups["hostile"], faults_s)
         if len(lenders) > 1:
             actions += moves(lending.split("moves"), lenders, faults_s)
+    talking = Rng(seed).split("conversations")
+    coders = lenders if talking.random() < WITH_CODERS else ()
+    actions += conversations(talking, hosts, coders, faults_s) if coders else []
     network = Rng(seed).split("network")
     closed: tuple[str, ...] = ()
     if swarms > 1 and (network.random() < SCATTERED if scattered is None else scattered):
@@ -134,7 +146,7 @@ def generate(
         closed = tuple(sorted(network.sample(others, 1 + network.randbelow(len(others)))))
         actions += moved(network.split("addresses"), others, faults_s)
     # A move waits 120 s for a destination that is silent, and that one need not be healed.
-    default_s = GOVERNED_SETTLE_S if governed or len(lenders) > 1 else SETTLE_S
+    default_s = GOVERNED_SETTLE_S if governed or coders or len(lenders) > 1 else SETTLE_S
     return Scenario(
         name=NAME,
         seed=seed,
@@ -145,6 +157,8 @@ def generate(
         memo=seed % MEMOLESS != 0,
         agents=lenders,
         costly=costly,
+        coders=coders,
+        private=tuple(host for host in coders if talking.random() < PRIVATE),
         closed=closed,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
         **way,
@@ -214,6 +228,27 @@ def batches(
         )
         for at in rng.sample(times, min(len(times), round(faults_s * BATCHES_PER_S * rng.random())))
     ]
+
+
+def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: int) -> list[AnyAction]:
+    """Users send turn after turn. They cancel some, and then often go on at once. Operators move conversations."""
+    actions: list[AnyAction] = [
+        MoveConversations(at_ms=rng.randbelow(faults_s * 1_000), host=rng.choice(coders))
+        for _ in range(rng.randbelow(MOST_HAND_ONS + 1))
+    ]
+    for number in range(1 + rng.randbelow(MOST_CONVERSATIONS)):
+        host, name, at = rng.choice(hosts), f"talk{number}", rng.randbelow(10_000)
+        others = tuple(coder for coder in coders if coder != host)  # its own agents would go first
+        while at < faults_s * 1_000:
+            takes = 100 + rng.randbelow(25_000 if rng.random() < LONG else 4_000)
+            actions.append(Turn(at_ms=at, host=host, targets=others, conversation=name, takes_ms=takes))
+            if rng.random() < CANCELLED:
+                at += 1 + rng.randbelow(takes)
+                actions.append(Cancel(at_ms=at, host=host, conversation=name))
+                at += 1 + rng.choice([0, rng.randbelow(3_000)])
+            else:
+                at += takes + rng.randbelow(4_000)
+    return [action for action in actions if action.at_ms < faults_s * 1_000]
 
 
 def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:

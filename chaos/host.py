@@ -8,6 +8,7 @@ from typing import Protocol
 
 from chaos.actions import Left
 from chaos.clocks import Clocks
+from chaos.coding import Workspaces
 from chaos.disk import SimulatedDisk
 from chaos.federation import Home
 from chaos.workers import Workers
@@ -59,6 +60,7 @@ class Host:
     image: dict[str, bytes] = field(default_factory=dict)
     archive: MemoryArchive = field(default_factory=MemoryArchive)  # of ended tasks: a write is atomic and durable
     archive_image: MemoryArchive | None = None  # at the last start
+    workspaces: Workspaces = field(default_factory=Workspaces)
     asked: dict[int, str] = field(default_factory=dict)
     replies: dict[int, Outcome] = field(default_factory=dict)
     peer: PeerId = field(init=False)  # the home's: asked for with every message

@@ -173,6 +173,8 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
         "late": tuple(renamed(host) for host in scenario.late if host not in gone),
         "backups": tuple(renamed(host) for host in scenario.backups if host not in gone),
         "agents": tuple(renamed(host) for host in scenario.agents if host not in gone),
+        "coders": tuple(renamed(host) for host in scenario.coders if host not in gone),
+        "private": tuple(renamed(host) for host in scenario.private if host not in gone),
         "costly": tuple(renamed(host) for host in scenario.costly if host not in gone),
         "closed": tuple(renamed(host) for host in scenario.closed if host not in gone),
         "expire_s": tuple((renamed(host), seconds) for host, seconds in scenario.expire_s if host not in gone),

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
+from chaos.coding import CODER
 from chaos.disk import Crash
 from chaos.federation import SimulatedFederation
 from chaos.gossip import Gossip
@@ -26,6 +27,7 @@ from chaos.workers import POOL, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
+from mesh.protocol.agent_io import Pool
 from mesh.protocol.archive_io import ArchiveWritten, WriteArchive
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
@@ -90,15 +92,19 @@ class Environment(Protocol):
     def release(self, process: Running, effect: Effect) -> None: ...
 
 
+def _pools(scenario: Scenario, host: str) -> tuple[Pool, ...]:
+    coder = replace(CODER, knows="project", move_to=("*",)) if host in scenario.private else CODER
+    pools = [pool for pool, hosts in ((POOL, scenario.agents), (coder, scenario.coders)) if host in hosts]
+    return tuple(replace(pool, cost_milli=1000 * scenario.cost_of(host)) for pool in pools)
+
+
 def _config(world: Environment, host: Host) -> NodeConfig:
     """As the scenario has it. Where queens vote each in its own way, a queen's way is the same after each start."""
     scenario = world.scenario
     choice = world.rng.split(f"{host.name}/policy").choice(_CHOICES[scenario.policy])
     return NodeConfig(
         profile=PROFILES[scenario.profile],
-        agents=(replace(POOL, cost_milli=1000 * scenario.cost_of(host.name)),)
-        if host.name in scenario.agents
-        else (),
+        agents=_pools(scenario, host.name),
         govern=scenario.govern,
         replica=ReplicaConfig(all_to_all=scenario.votes_to_all),
         checkpoint_every=scenario.checkpoint_every,
@@ -162,6 +168,7 @@ class Process:
         site = Site(
             host=host.name,
             disk=host.disk,
+            workspaces=host.workspaces,
             now=lambda: world.now,
             later=lambda delay, act: world.later(delay, lambda: self.attempt(act)),
             tell=lambda body: self.feed(Notice(body=body)) if self.alive else None,

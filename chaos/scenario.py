@@ -53,6 +53,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     checkpoint_every: Annotated[int, Meta(ge=1)] = 100  # heights; who lacks a quarter more leaps to the last one
     agents: tuple[str, ...] = ()  # who has agents, which work for all
     costly: tuple[str, ...] = ()  # whose agents cost COST; the others are free of charge
+    coders: tuple[str, ...] = ()  # who has coding agents, which work for all
+    private: tuple[str, ...] = ()  # whose coding agents know a project, so that their histories reach no borrower
     closed: tuple[str, ...] = ()  # who cannot be dialled: a third one carries the links between two of them
     memo: bool = True  # signatures are verified once in the world; without, by every node
     canary: str | None = None  # a planted fault that the world injects
@@ -73,6 +75,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *self.backups,
             *self.agents,
             *self.costly,
+            *self.coders,
+            *self.private,
             *self.closed,
             *(host for host, _ in self.expire_s),
             *(host for action in self.actions for host in hosts_of(action)),

@@ -5,17 +5,23 @@ comes of it: scenarios draw that from their seed, and tests set it.
 
 A run that moves takes two files along: its progress, and a seal on that. If the two are of different times, its
 answer is wrong.
+
+The run of a coding agent (`RunTask.saves`) also has work (`chaos.coding`). It saves that after each step, reports it
+whatever ends the run, and reports it again when its node starts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import NamedTuple, Protocol
 
 import msgspec
 
+from chaos.actions import Turn
+from chaos.coding import Work, Workspaces, step_at
 from chaos.disk import SimulatedDisk
 from chaos.shelf import Shelf
 from mesh.protocol.agent_io import (
@@ -36,6 +42,7 @@ from mesh.protocol.agent_io import (
     RunCopied,
     RunEnded,
     RunProgress,
+    RunSaved,
     RunTask,
     StopRun,
     ThawRun,
@@ -53,6 +60,8 @@ _QUICK = 0.98  # of those runs. The others hold up the tasks that wait behind th
 _MEND = SECOND
 _DISK = 2_000  # until it has done something
 _COPY = SECOND // 50
+_STEP = SECOND  # of a coding agent
+_RECOVERY = SECOND // 2  # of its work, after a start
 
 
 @dataclass(slots=True)
@@ -72,6 +81,8 @@ class Run:
     life: int = 0  # of its process: what an earlier one was about to do never happens
     works: bool = False
     frozen: bool = False  # its process has ended, and the node decides what becomes of it
+    work: Work | None = None  # of a coding agent, once it has begun
+    stops: bool = False  # it was told to, and still saves its work
 
     def done_at(self, now: int) -> int:
         """How much of its work is done."""
@@ -81,7 +92,7 @@ class Run:
     def files(self, now: int) -> dict[str, bytes]:
         """What it needs to go on elsewhere."""
         plan = msgspec.json.encode((self.takes, self.done_at(now), self.effects))
-        return {"plan": plan, "seal": _seal(self.order.task, plan)}
+        return {"plan": plan, "seal": _seal(self.order.task, plan), **(self.work.files() if self.work else {})}
 
 
 def _seal(task: str, plan: bytes) -> bytes:
@@ -110,7 +121,7 @@ def answer_to(task: str) -> bytes:
 
 @dataclass(slots=True)
 class Seeded:
-    """Agents of scenarios: each run has one effect, and a few break."""
+    """Agents of scenarios: each run has one effect, and a few break. A coding agent answers with its history."""
 
     rng: Rng
     load: int = SECOND // 5
@@ -118,7 +129,10 @@ class Seeded:
     def plan(self, run: Run) -> None:
         if run.order.checkpoint is not None:
             return
-        if run.order.input.startswith(_BATCH) and self.rng.random() < _QUICK:
+        if run.order.saves:
+            run.takes = 2 + 1000 * msgspec.json.decode(run.order.input, type=Turn).takes_ms
+            run.breaks = self.rng.random() < _BREAKS
+        elif run.order.input.startswith(_BATCH) and self.rng.random() < _QUICK:
             run.takes, run.effects = 1 + self.rng.randbelow(SECOND // 30), (ONCE,)
         else:
             run.takes, run.effects = SECOND // 5 + self.rng.randbelow(3 * SECOND), (ONCE,)
@@ -128,6 +142,8 @@ class Seeded:
         return self.rng.randbelow(SECOND // 10)
 
     def outcome(self, run: Run) -> RunEnded:
+        if run.work is not None:
+            return RunEnded(run=run.order.run, value=msgspec.json.encode(run.work.history))
         return RunEnded(run=run.order.run, value=answer_to(run.order.task) if run.sane else b'"nonsense"')
 
 
@@ -136,6 +152,7 @@ class Site(NamedTuple):
 
     host: str
     disk: SimulatedDisk
+    workspaces: Workspaces
     now: Callable[[], int]
     later: Callable[[int, Callable[[], None]], None]
     tell: Callable[[msgspec.Struct], None]
@@ -163,14 +180,19 @@ class Workers:
             case ReportAgents():
                 for pool in self._pools:
                     for agent in pool.agents():
-                        self._ready(load, agent)
+                        if agent in site.workspaces.last:
+                            site.later(_RECOVERY, partial(self._recover, agent))
+                        else:
+                            self._ready(load, agent)
             case RunTask(agent=agent, run=name, epoch=epoch) if epoch < self._epochs.get(agent, 0):
                 site.tell(RunEnded(run=name, error=f"agent {agent} has moved on", lost=True))
             case RunTask(agent=agent, epoch=epoch, checkpoint=checkpoint):
                 self._epochs[agent] = epoch
                 run = self._runs[agent] = Run(site.host, order)
                 self._behaviour.plan(run)
-                if checkpoint is None:
+                if checkpoint is None and order.saves:
+                    self._after(_DISK, run, partial(self._open, run))
+                elif checkpoint is None:
                     self._work(run)
                 else:
                     run.takes = 0
@@ -180,7 +202,7 @@ class Workers:
                     self._answered(run, order)
             case StopRun(run=name):
                 for run in self._of(name):
-                    self._end(run, RunEnded(run=name, error="stopped"))
+                    self._stop(run)
             case CopyRun(run=name):
                 site.later(_COPY, lambda: self._copy(name, final=False))
             case FreezeRun(run=name):
@@ -192,6 +214,7 @@ class Workers:
                         self._after(load, run, partial(self._work, run))
             case DropRun(run=name):
                 for run in self._of(name):
+                    site.workspaces.last.pop(run.order.agent, None)
                     self._end(run, pause=load)
             case LimitRun(run=name, max_tokens=max_tokens, quota=quota):
                 for run in self._of(name):
@@ -217,12 +240,17 @@ class Workers:
     def _of(self, name: str) -> list[Run]:
         return [run for run in self._runs.values() if run.order.run == name]
 
+    def _movable(self, name: str) -> list[Run]:
+        return [run for run in self._of(name) if not run.stops]
+
     # work
 
     def _work(self, run: Run) -> None:
         """Begin to work, or go on."""
         name, half, tell = run.order.run, run.takes // 2, self._site.tell
         run.began, run.works = self._site.now(), True
+        if run.work is not None:
+            self._step(run, run.work, saves=False)
         if run.breaks:
             ended = RunEnded(run=name, error="it ended with exit status 1", lost=True)
             gone = AgentGone(agent=run.order.agent, reason="it ended")
@@ -233,7 +261,20 @@ class Workers:
         if run.effects:
             self._after(half - run.done, run, partial(tell, EffectAsked(run=name, key=run.effects[0])))
         else:
-            self._after(run.takes - run.done, run, lambda: self._end(run, self._behaviour.outcome(run)))
+            self._after(run.takes - run.done, run, partial(self._answer, run))
+
+    def _answer(self, run: Run) -> None:
+        if run.work is not None:
+            run.work.add(run.order.task)
+        self._end(run, self._behaviour.outcome(run))
+
+    def _stop(self, run: Run) -> None:
+        stopped = RunEnded(run=run.order.run, error="stopped")
+        if run.work is None:
+            self._end(run, stopped)
+        elif not run.stops:
+            run.life, run.works, run.stops = run.life + 1, False, True
+            self._after(self._behaviour.last_step(), run, partial(self._end, run, stopped))
 
     def _answered(self, run: Run, answer: AnswerEffect) -> None:
         if run.works and answer.key in run.effects[:1]:
@@ -247,7 +288,10 @@ class Workers:
         del self._runs[run.order.agent]
         run.ended = self._site.now()
         for report in reports:
-            self._site.tell(report)
+            if run.work is not None and isinstance(report, RunEnded):
+                self._site.tell(self._site.workspaces.close(run.work, report, self.shelf))
+            else:
+                self._site.tell(report)
         self._ready(pause, run.order.agent)
 
     def _ready(self, delay: int, agent: str) -> None:
@@ -263,6 +307,33 @@ class Workers:
 
         self._site.later(delay, due)
 
+    # coding agents
+
+    def _open(self, run: Run) -> None:
+        try:
+            run.work = self._site.workspaces.open(run.order, self.shelf) if run.order.saves else None
+        except ZenmeshError as error:
+            self._end(run, RunEnded(run=run.order.run, error=str(error), lost=True))
+        else:
+            self._work(run)
+
+    def _step(self, run: Run, work: Work, *, saves: bool) -> None:
+        site = self._site
+        work.add(step_at(site.host, site.now()))
+        self._after(_STEP, run, partial(self._step, run, work, saves=run.order.saves_meanwhile))
+        if saves:
+            with suppress(ZenmeshError):
+                files, state = site.workspaces.pack(work, self.shelf)
+                site.tell(RunSaved(run=work.run, files=files, state=state))
+
+    def _recover(self, agent: str) -> None:
+        """Report the run that the agent had last. The node may not have written down its end."""
+        workspaces = self._site.workspaces
+        work = workspaces.last[agent]
+        lost = RunEnded(run=work.run, error="its node ended", lost=True)
+        self._site.tell(work.ended or workspaces.close(work, lost, self.shelf))
+        self._ready(self._behaviour.load, agent)
+
     # directories
 
     def _carry_out(self, order: msgspec.Struct) -> None:
@@ -275,13 +346,13 @@ class Workers:
         for run in self._of(name):
             if run.order.checkpoint is not None and not run.takes:  # it moves on before it has begun
                 self._restore(run, run.order.checkpoint)
-        for run in self._of(name):
+        for run in self._movable(name):
             run.done = run.done_at(self._site.now())
             run.life, run.works, run.frozen, run.breaks = run.life + 1, False, True, False
         self._copy(name, final=True)
 
     def _copy(self, name: str, *, final: bool) -> None:
-        found, tell = self._of(name), self._site.tell
+        found, tell = self._movable(name), self._site.tell
         if not found:
             tell(RunCopied(run=name, error="the run has ended", final=final))
             return
@@ -301,4 +372,4 @@ class Workers:
         else:
             run.takes, run.done, run.effects = msgspec.json.decode(files["plan"])
             run.sane = files["seal"] == _seal(run.order.task, files["plan"])
-            self._work(run)
+            self._open(run)

@@ -25,11 +25,12 @@ from chaos.actions import (
     Silence,
     Start,
     Trick,
+    Turn,
     Twin,
     Write,
 )
 from chaos.canaries.durability import Overtaking, Scribbling, Trusting
-from chaos.canaries.lending import Amnesic, Careless, Faithful, Generous
+from chaos.canaries.lending import Amnesic, Backdating, Careless, Faithful, Generous
 from chaos.canaries.liveness import Sleeping
 from chaos.canaries.memory import Hoarding
 from chaos.canaries.moving import Ancient, Eager, Mixing, Rash
@@ -97,6 +98,13 @@ AWAY: tuple[AnyAction, ...] = (  # s3 comes late, and takes all of a long log fr
     Link(at_ms=5_000, sources=("s1", "s2"), targets=("s3",), for_ms=20_000, bytes_per_s=20_000),
     Start(at_ms=6_000, host="s3"),
 )
+OUTLIVED: tuple[AnyAction, ...] = (  # a long turn goes on at s3, and then its first lender comes back
+    Crash(at_ms=0, host="s3"),
+    Turn(at_ms=4_000, host="s1", takes_ms=50_000),
+    Crash(at_ms=8_000, host="s2"),
+    Start(at_ms=8_000, host="s3"),
+    Start(at_ms=45_000, host="s2"),
+)
 KILLED: tuple[AnyAction, ...] = (Crash(at_ms=59_000, host="s1"),)
 
 
@@ -112,6 +120,7 @@ class Canary:
     plot: tuple[AnyAction, ...] = ()  # what happens besides what the seed draws, to the queen of s1 and her backup
     core: tuple[str, ...] | None = None  # who is healed, if not whom the seed draws
     agents: bool | None = None  # whether swarms lend agents, if not as the seed draws it
+    coders: tuple[str, ...] = ()  # who has coding agents, if not whom the seed draws
     scattered: bool = False  # some hosts cannot be dialled, and addresses change
     plain: bool = False  # all are members from the start, nobody has a backup, and every queen approves
 
@@ -125,6 +134,7 @@ class Canary:
             return None
         actions = sorted([*drawn.actions, *self.plot], key=lambda action: action.at_ms)
         planted = replace(drawn, canary=self.name, actions=tuple(actions), core=self.core)
+        planted = replace(planted, coders=self.coders, private=()) if self.coders else planted
         return replace(planted, late=(), policy=Policy.APPROVE) if self.plain else planted
 
 
@@ -265,6 +275,15 @@ CANARIES: dict[str, Canary] = {
             rules=Eager,
             agents=True,
             plot=MOVED,
+            plain=True,
+        ),
+        Canary(
+            name="late-checkpoint-wins",
+            what="the checkpoint of a lender that was given up replaces a newer one",
+            rules=Backdating,
+            agents=False,
+            coders=("s2", "s3"),
+            plot=OUTLIVED,
             plain=True,
         ),
         Canary(

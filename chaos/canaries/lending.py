@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from chaos.planting import plant
 from chaos.rules import Rules
+from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Attempt, Task
+from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.lender.lending import Lending
+from mesh.protocol.work.messages import TaskResult
+from wire.time import Instant
 
 if TYPE_CHECKING:
     from chaos.host import Running
@@ -51,6 +57,18 @@ class Faithful(Rules):
     def booted(self, process: Running) -> None:
         borrowing: Any = process.node.services.find(Borrowing)
         borrowing._lose = lambda *lost: None
+
+
+class Backdating(Rules):
+    """The checkpoint that comes last counts, also that of a lender that was given up."""
+
+    def booted(self, process: Running) -> None:
+        def finish(tasks: Tasks, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+            task.keep_work(result)
+            tasks._store.save(task, now)
+            Tasks.finish(tasks, task, stay, result, now, out)
+
+        plant(process.node.services.find(Tasks).finish, finish)
 
 
 def _replace(process: Running, service: Any, known: Any, other: Any) -> None:

@@ -36,6 +36,7 @@ from chaos.checkers.bound import Bound
 from chaos.checkers.bounds import Bounds
 from chaos.checkers.certified import Certified
 from chaos.checkers.convergence import Convergence, converged
+from chaos.checkers.conversations import Continued
 from chaos.checkers.convicted import Convicted
 from chaos.checkers.decided import Decided
 from chaos.checkers.demands import Demands
@@ -86,6 +87,7 @@ ALL: tuple[type[Checker], ...] = (
     Moved,
     Authorized,
     Demands,
+    Continued,
     Finished,
     Prompt,
     Succession,

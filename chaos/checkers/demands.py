@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from chaos.actions import Batch, Task
+from chaos.actions import Batch, Task, Turn
 from chaos.checkers.base import Checker
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from chaos.host import Host, Running
     from chaos.world import World
 
-_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch)
+_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Turn)
 
 
 def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:

@@ -65,11 +65,17 @@ def honest(host: Host) -> bool:
     return host.honest and not host.rotten
 
 
-def lenders_of(world: World, host: Host, core: Sequence[Host]) -> list[Host]:
-    """The hosts of the core whose agents `host` may use: the queens may have decided that it borrows none."""
+def lenders_of(world: World, host: Host, task: Task, core: Sequence[Host]) -> list[Host]:
+    """The hosts of the core whose agents `host` may use for a task: the queens may have decided that it borrows none.
+
+    A conversation needs its lender if the history stays there, and a hostile lender need not let it go.
+    """
     assert host.process is not None, "it runs"
     borrows = host.process.node.context.chain.standing.policy_of(host.home.swarm).max_agents != 0
-    lenders = [one for one in core if one.name in world.scenario.agents and world.speaks(one)]
+    having = world.scenario.agents if task.type == POOL.type else world.scenario.coders
+    lenders = [one for one in core if one.name in having and world.speaks(one)]
+    if task.keeper and (not task.has_history or any(one.byzantine for one in world.instances(PeerId(task.keeper)))):
+        lenders = [one for one in lenders if one.peer == task.keeper]
     return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
 
 
@@ -86,7 +92,7 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
         for host in core
         if host.process is not None and honest(host) and world.speaks(host)
         for task in host.process.node.services.find(TaskStore).all_active()
-        if any(allowed(world, task.input, host, lender) for lender in lenders_of(world, host, core))
+        if any(allowed(world, task.input, host, lender) for lender in lenders_of(world, host, task, core))
     ]
 
 
@@ -127,6 +133,7 @@ class Finished(Checker):
                 yield f"{host.name} has forgotten task {task[:8]}, which it had accepted"
             elif (
                 (done := known[task]).state is TaskState.DONE
+                and done.type == POOL.type
                 and done.value != answer_to(task)
                 and _trusted(world, done)
             ):

@@ -4,30 +4,41 @@
     agents.takes = 3 * SECOND                       # each task
     agents.runs                                     # every run that began
 
-All hosts share one chunk store, and every directory counts as present.
+All hosts share one chunk store, and every directory but `NOWHERE` counts as present.
 """
 
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Callable
 
 import msgspec
 
+from chaos.coding import Workspaces
 from chaos.disk import SimulatedDisk
 from chaos.shelf import Shelf
 from chaos.workers import Run, Site, Workers
 from mesh.protocol.agent_io import Pool, RunEnded, RunTask
+from mesh.protocol.chunk_io import MissingFound
 from mesh.protocol.events import Notice
 from tests.support.small_swarms import Town
 from tests.support.small_world import Host
 from wire.rng import Rng
 from wire.time import SECOND
 
+NOWHERE = b"nowhere".ljust(32)
+
 
 class _SharedShelf(Shelf):
+    size = 0  # that each directory seems to have
+
     def missing(self, root: bytes) -> list[bytes]:
-        return []
+        return [root] if root == NOWHERE else []
+
+    def carry_out(self, order: msgspec.Struct) -> msgspec.Struct | None:
+        answer = super().carry_out(order)
+        return msgspec.structs.replace(answer, size=self.size) if isinstance(answer, MissingFound) else answer
 
 
 class SimulatedAgents:
@@ -45,8 +56,9 @@ class SimulatedAgents:
         self.ends: Callable[[Run], dict] = lambda run: {}  # more fields of RunEnded
         self.dies = False  # a run that fails took its agent with it
         self.effects: tuple[str, ...] = ()  # each run asks for these before it ends
+        self.workspaces: dict[str, Workspaces] = defaultdict(Workspaces)  # by host
         self._disk = SimulatedDisk(rng=Rng(0))
-        self._shelf = _SharedShelf(self._disk)
+        self.shelf = _SharedShelf(self._disk)
         self._workers: dict[object, Workers] = {}  # by machine
         town.world.instruct = self.take
 
@@ -79,7 +91,7 @@ class SimulatedAgents:
             later(0, lambda: world.deliver(host, Notice(body=body)))
 
         if machine not in self._workers:
-            site = Site(host.name, self._disk, lambda: world.now, later, tell)
+            site = Site(host.name, self._disk, self.workspaces[host.name], lambda: world.now, later, tell)
             self._workers[machine] = Workers(site, self.pools.get(host.name, ()), self)
-            self._workers[machine].shelf = self._shelf
+            self._workers[machine].shelf = self.shelf
         return self._workers[machine]

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from chaos.actions import (
     AnyAction,
     Batch,
+    Cancel,
     Cheat,
     Clock,
     Clog,
@@ -25,6 +26,7 @@ from chaos.actions import (
     Lie,
     Link,
     Move,
+    MoveConversations,
     Pause,
     Propose,
     Remove,
@@ -33,6 +35,7 @@ from chaos.actions import (
     Start,
     Stop,
     Task,
+    Turn,
     Twin,
     Vote,
     Write,
@@ -101,7 +104,8 @@ def test_every_fault_of_a_disk_is_drawn() -> None:
 
 def test_every_action_is_drawn() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
-    assert drawn == {*FAULTS.values(), Start, Write, Remove, Task, Batch, Move, Propose, Vote, Leave, Deceive, Cheat}
+    work = {Task, Batch, Move, Turn, Cancel, MoveConversations}
+    assert drawn == {*FAULTS.values(), Start, Write, Remove, *work, Propose, Vote, Leave, Deceive, Cheat}
 
 
 def test_kinds_have_weights() -> None:

@@ -1,0 +1,88 @@
+"""A9: no acknowledged turn of a conversation is lost, and no checkpoint is replaced by an older one.
+
+A turn is acknowledged once its borrower has written it down as done. Nothing is promised of a conversation that was
+at a host that lies, or whose disk was lost or rotted.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from chaos.checkers.base import Checker
+from chaos.checkers.lending import honest
+from chaos.coding import CODER, EDITS, HISTORY, Lines, host_of
+from mesh.protocol.effects import Persist, RecordKind
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.lender.conversations import Conversation
+from mesh.protocol.work.lender.unfinished import Turn
+from mesh.protocol.work.messages import Checkpoint
+from wire import cbor
+from wire.ids import PeerId
+
+if TYPE_CHECKING:
+    from chaos.host import Running
+    from chaos.world import World
+
+
+class Continued(Checker):
+    """Reads every record of a turn, and what its checkpoints hold."""
+
+    name = "continued"
+
+    def __init__(self) -> None:
+        self._tasks: dict[str, Task] = {}  # as they were last written
+        self._done: dict[str, list[str]] = defaultdict(list)  # by conversation: its acknowledged turns
+        self._parties: dict[str, set[PeerId]] = defaultdict(set)  # by conversation
+
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+        if not world.scenario.coders:
+            return
+        match record.kind:
+            case RecordKind.CONVERSATION:
+                self._parties[cbor.decode_as(record.body, Conversation).id].add(process.host.peer)
+            case RecordKind.TURN:
+                self._parties[cbor.decode_as(record.body, Turn).conversation.id].add(process.host.peer)
+            case RecordKind.TASK if (task := cbor.decode_as(record.body, Task)).type == CODER.type:
+                parties = self._parties[task.conversation or task.id]
+                parties |= {process.host.peer, *(PeerId(stay.lender) for stay in task.attempts)}
+                if all(honest(host) for peer in parties for host in world.instances(peer)):
+                    yield from (f"turn {task.id[:8]} {what}" for what in self._judge(world, task))
+                self._tasks[task.id] = task
+
+    def _judge(self, world: World, task: Task) -> Iterator[str]:
+        before, done = self._tasks.get(task.id), self._done[task.conversation or task.id]
+        saved = _parts(world, task.checkpoint)
+        if task.state is TaskState.DONE:
+            done += [] if task.id in done else [task.id]
+            saved["answer"] = tuple(msgspec.json.decode(task.value or b"[]"))
+            saved.setdefault(EDITS, ())
+        elif before is not None and _is_older(saved, _parts(world, before.checkpoint)):
+            yield "has an older checkpoint than before"
+        if task.attempt == 1 and (before is None or not before.attempt) and task.continues in self._tasks:
+            last = _parts(world, self._tasks[task.continues].checkpoint)
+            if _is_older(_parts(world, task.began_with), last):
+                yield f"begins without the newest checkpoint of turn {task.continues[:8]}"
+        earlier = [turn for turn in done if turn == task.id or self._tasks[turn].number < task.number]
+        for part, lines in saved.items():
+            if missing := [turn for turn in earlier if turn not in lines]:
+                yield f"lacks the acknowledged turn {missing[0][:8]} in its {part}"
+        if private := [line for line in saved.get(HISTORY, ()) if host_of(line) in world.scenario.private]:
+            yield f"has brought the private history of {host_of(private[0])} to its borrower"
+
+
+def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:
+    """The lines of each directory that a checkpoint names."""
+    roots = {} if checkpoint is None else {EDITS: checkpoint.changes, HISTORY: checkpoint.state}
+    packed = [host.workspaces.packed for host in world.hosts.values()]
+    return {part: next((one[root] for one in packed if root in one), ()) for part, root in roots.items() if root}
+
+
+def _is_older(new: dict[str, Lines], old: dict[str, Lines]) -> bool:
+    """Return True if `new` lacks work that `old` has. Only a history may be absent: it can stay at its lender."""
+    new = {EDITS: (), **new}
+    return any(new[part][: len(lines)] != lines for part, lines in old.items() if part in new)

@@ -1,0 +1,69 @@
+"""Users who talk to coding agents: they send turns, cancel them, and move conversations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from chaos.actions import Action, Cancel, MoveConversations, Turn
+from chaos.coding import CODER
+from chaos.host import Host
+from chaos.ways import MILLISECOND
+from chaos.world import World
+from mesh.protocol.archive_io import Search
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import MoveAgent, TaskStop, TaskSubmit
+
+_LOOK_MS, _PATIENCE_MS = 200, 10_000  # of a user who waits for the last turn
+_TURNS = 1_000  # of one host that are searched
+
+
+def _last_turn(host: Host, conversation: str) -> Task | None:
+    if host.process is None:
+        return None
+    turns = host.process.node.services.find(TaskStore).search(Search(type=CODER.type), _TURNS)
+    return next((turn for turn in turns if turn.key.rpartition("/")[0] == conversation), None)
+
+
+def _turn(world: World, action: Turn) -> None:
+    host = world.hosts.get(action.host)
+    if host is None:
+        return
+    last = _last_turn(host, action.conversation)
+    if last is None or last.ended:
+        submit = TaskSubmit(
+            type=CODER.type,
+            input=msgspec.json.encode(action),
+            key=f"{action.conversation}/{action.at_ms}",
+            continues=None if last is None else last.id,
+            want_files=True,
+            priority=action.priority,
+            swarms=action.targets,
+            budget=action.budget,
+        )
+        world.ask(host, submit)
+    elif world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.later(_LOOK_MS * MILLISECOND, partial(_turn, world, action))
+
+
+def _cancel(world: World, action: Cancel) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None and (last := _last_turn(host, action.conversation)) is not None:
+        world.ask(host, TaskStop(task=last.id))
+
+
+def _move(world: World, action: MoveConversations) -> None:
+    if (host := world.hosts.get(action.host)) is not None:
+        for agent in CODER.agents():
+            world.ask(host, MoveAgent(agent=agent))
+
+
+CONVERSING: dict[type[Action], Callable[[World, Any], None]] = {
+    Turn: _turn,
+    Cancel: _cancel,
+    MoveConversations: _move,
+}
