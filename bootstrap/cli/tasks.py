@@ -127,12 +127,12 @@ def wait(
     task: shared.TaskArgument,
     out: shared.OutOption = None,
     apply: shared.ApplyOption = False,
-    branch: shared.BranchOption = None,
     raw: shared.RawOption = False,
     quiet: shared.QuietOption = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    branch: shared.BranchOption = None,
 ) -> int:
     """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
     delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)

@@ -23,6 +23,7 @@ def test_history_goes_out_and_a_branch_comes_back_over_two_turns(tmp_path: Path)
         cli = Machine(Home(alpha.directory))
         script = "git rev-parse HEAD; echo 1 >> a; git commit -qam one; git rev-parse HEAD"
         submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--branch", "fix"
+        assert "bytes of git data" in cli(*submit, "--history", "--dry-run").err
         first = cli.json(*submit, "--history", "--text", script)
         assert first["result"].startswith(head)
         script = "git rev-parse HEAD~ HEAD; echo 2 >> a; git commit -qam two"
