@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 
 import acp
@@ -25,13 +26,16 @@ class Commands:
         self._names = names
         self._announced.set()
 
-    async def escaped(self, prompt: str) -> str:
-        """Agents take a leading slash for a command, and drop a prompt such as "/health answers 500"."""
-        if not prompt.lstrip().startswith("/"):
-            return prompt
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._announced.wait(), ANNOUNCE_S)
-        return prompt if prompt.split()[0][1:] in self._names else f"The request:\n{prompt}"
+    async def message(self, prompt: str, notes: Sequence[str]) -> str:
+        """Join the node's notes and the prompt. Only a command may stand first with its slash: agents would take
+        "/health answers 500" for one too, and drop it."""
+        if prompt.lstrip().startswith("/"):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._announced.wait(), ANNOUNCE_S)
+            if prompt.split()[0][1:] in self._names:
+                return "\n\n".join([prompt, *notes])
+            notes = notes or ["The request:"]
+        return "\n\n".join([*notes, prompt])
 
 
 async def new_session(connection: ClientSideConnection, can: schema.SessionCapabilities, work: str) -> str:

@@ -153,7 +153,7 @@ async def take_turn(
             record.session = await _open_session(connection, can, record, work)
             if agent.mode:
                 await connection.set_session_mode(session_id=record.session, mode_id=agent.mode)
-        text = "\n\n".join([*notes, *_notes(agent, record, task if repeats else None), prompt])
+        text = await transcript.commands.message(prompt, [*notes, *_notes(agent, record, task if repeats else None)])
         record.unfinished = record.last = task
         _save(record, home)
         before = running_commands()
@@ -203,7 +203,7 @@ async def _open_session(
 async def _prompt(connection: ClientSideConnection, transcript: Transcript, session: str, text: str) -> str:
     """Return the reason why the turn stopped."""
     transcript.live = True
-    blocks = [schema.TextContentBlock(type="text", text=await transcript.commands.escaped(text))]
+    blocks = [schema.TextContentBlock(type="text", text=text)]
     answer = asyncio.ensure_future(connection.prompt(session_id=session, prompt=[*blocks]))
     try:
         return (await asyncio.shield(answer)).stop_reason

@@ -65,6 +65,11 @@ def test_a_leading_slash_stays_only_before_a_command_of_the_agent(adapter, tmp_p
     assert (got.endswith(prompt), got.startswith("/")) == (True, is_command)
 
 
+def test_a_command_stands_before_the_notes_of_the_node(adapter, tmp_path):
+    place = {"dir": str(tmp_path), "state": str(tmp_path)}
+    assert adapter.order(op="task", id="one", input="/review", notes=["A note."], **place) == "/review\n\nA note."
+
+
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
     assert adapter.order(op="cancel", task="wait") == "error: it was stopped"
