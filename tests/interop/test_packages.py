@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import npm, pypi
-from tests.support.coding import KEY, last_task, lend, repository, submit, typed
+from tests.support.coding import KEY, git, last_task, lend, repository, submit, typed
 from tests.support.indexes import Index
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
@@ -89,3 +89,33 @@ def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, inde
     tools = str([request.body.get("tools") for request in model.requests])
     assert "run_in_background" not in tools
     typed(alice, "lend", preset, "--stop")
+
+
+def test_a_set_up_downloads_once_for_each_borrower(swarms, index, tmp_path):
+    alice, bob = swarms
+    settings = """
+        setup = "python3 -m venv .venv && .venv/bin/pip install -q -r requirements.txt && npm install --silent"
+        check = ".venv/bin/greet && node_modules/.bin/wave"
+    """
+    files = {
+        ".zenmesh.toml": settings,
+        ".gitignore": ".venv/\nnode_modules/\npackage-lock.json\n",
+        "requirements.txt": "greet\n",
+        "package.json": '{"dependencies": {"wave": "1.0.0"}}',
+    }
+    shop = repository(tmp_path / "shop", files)
+
+    def downloads(home, script, branch):
+        before = index.downloads.total()
+        task = submit(home, script, "--type", "shell", "--to", "alice", "--repo", shop, "--branch", branch)
+        assert (task["state"], task["check"]["output"]) == ("DONE", "greet 1.0\nwave 1.0.0"), task
+        return index.downloads.total() - before
+
+    commit = "test ! -e .venv/mark && touch .venv/mark new && git add -A && git commit -qm 'Add a file'"
+    assert [downloads(bob, commit, "one"), downloads(bob, commit, "two"), downloads(alice, commit, "own")] == [
+        2,
+        0,
+        2,
+    ]
+    assert git(shop, "show", "--format=%s", "--name-only", "two").split("\n\n") == ["Add a file", "new\n"]
+    git(shop, "fsck", "--strict")
