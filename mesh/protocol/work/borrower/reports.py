@@ -270,12 +270,22 @@ class Reports(Service):
             return
         if moved.agent and not self._is_current(permit.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=permit.run), now, out)
+            if permit.run == task.run and moved.epoch > task.epoch and self._tasks.awaits_checkpoint(task, now):
+                self._expect_checkpoint(task, peer, moved, now)
         elif moved.agent and moved.epoch > task.epoch:
             task.epoch = moved.epoch
             self._tasks.follow(task, peer, moved.agent, now, out)
         elif not moved.agent and task.ended and task.keeper and moved.epoch > task.epoch:
             task.epoch = moved.epoch
             self._move_conversation(task, peer, now)
+
+    def _expect_checkpoint(self, task: Task, peer: PeerId, moved: TaskMoved, now: Instant) -> None:
+        """A run moved before its cancel reached it. So its work comes from the new lender."""
+        context, task.epoch = self._context, moved.epoch
+        if task.admits(context.swarm_of(peer)):
+            task.arrive(peer, context.name_of_peer(peer), moved.agent, task.ended_ms)
+            task.leave(task.error or task.state.lower(), task.ended_ms)
+            self._store.save(task, now)
 
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
         """The next turn starts from the newest one, which may wait already, or have failed without a run."""

@@ -427,6 +427,7 @@ class Runs(Service):
     def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
         if (counted := self._parts.metering.book(notice, now, out)) is not None:
             self._parts.history.used(counted, notice, now, out)
+            self._unfinished.count(counted.name, counted.usage)
         if (run := self._roster.runs.get(notice.run)) is not None:
             self._tell_progress(run, now, out)
 
@@ -458,7 +459,7 @@ class Runs(Service):
     def _conclude_turn(self, turn: Turn, ended: RunEnded, now: Instant, out: Outbox) -> None:
         """Send the work of a run that has no lease any more. If it got as far as an answer, that counts."""
         borrower, run = turn.conversation.borrower, turn.conversation.run
-        result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True)
+        result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
             result = replace(result, value=ended.value, error=ended.error, lost=False, check=ended.check)
             result = replace(result, files=ended.files, output_files=ended.output_files)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Roster, run_name
 from mesh.protocol.work.messages import TaskMoved
@@ -34,6 +35,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
     why: str = RESTARTED  # it stops
     expired: bool = False  # its time is over, so another attempt would be useless
     over: bool = False
+    usage: Usage = NO_USAGE  # so far; it is not written down as it grows
 
     @property
     def name(self) -> str:
@@ -69,6 +71,11 @@ class Unfinished:
         """Write a turn down, before its agent gets it."""
         self._turns[turn.name] = turn
         out.persist(RecordKind.TURN, cbor.encode_struct(turn))
+
+    def count(self, name: str, usage: Usage) -> None:
+        """Note what a run has spent. Its last request may end after its lease."""
+        if name in self._turns:
+            self._turns[name] = replace(self._turns[name], usage=usage)
 
     def stop(self, name: str, why: str, *, expired: bool) -> None:
         """The run has lost its lease."""

@@ -16,8 +16,9 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import Drain, GetLeases, MoveAgent, RequestAgents, TaskStop, TaskSubmit, TaskWait
 from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.messages import Checkpoint, LeaseRenew, TaskOrder, TaskProgress, TaskResult
+from mesh.protocol.work.migration.source import Moves
 from mesh.protocol.work.transfers import Transfers
-from tests.support.borrower import name_of, refused
+from tests.support.borrower import batch, name_of, refused
 from tests.support.lenders import Row, Tap, ask, ended, forge, lenders, pool, restart, shown, start_at, submit, tell
 from tests.support.simulated_agents import NOWHERE, SimulatedAgents
 from tests.support.small_swarms import Town
@@ -88,6 +89,36 @@ def test_a_cancelled_turn_delivers_its_work() -> None:
     town.world.run(SECOND)
     clients = [client for node in town.nodes() for client in node.services.find(Transfers)._clients.values()]
     assert [client.offered for client in clients if client.offered] == []
+
+
+def test_the_last_request_of_a_cancelled_turn_is_counted() -> None:
+    town, agents, task = in_a_turn()
+    agents.last_step = lambda: SECOND
+    ask(town, "alpha", TaskStop(task=task["id"]))
+    town.world.run(SECOND // 4)
+    tell(town, "beta", RunUsage(run=agents.runs[0].order.run, input_tokens=7, output_tokens=3))
+    town.world.run(SECOND)
+    assert shown(town, task)["usage"] == {"input_tokens": 7, "output_tokens": 3}
+
+
+def test_a_turn_that_moves_as_it_is_cancelled_delivers_its_work() -> None:
+    town, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
+    ask(town, "beta", MoveAgent(agent="indexer-1"))
+    moves = town.node("beta").services.find(Moves)
+    town.world.run_until(lambda: moves.all()[0].handoff is not None)
+    assert ask(town, "alpha", TaskStop(task=task["id"]))["swarm"] == "beta"
+    turn = ended(town, submit(town, continues=task["id"]))
+    assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
+    assert_goes_on(agents)
+
+
+def test_a_task_of_a_batch_goes_on_from_its_checkpoint_and_has_no_conversation() -> None:
+    town, agents = lenders(beta=coder())
+    (task,) = ask(town, "alpha", batch(1))["tasks"]
+    town.world.run(3 * SECOND)
+    restart(town, "beta")
+    assert (ended(town, task)["conversation"], kept_at(town, "beta")) == (None, [])
+    assert_goes_on(agents)
 
 
 def test_no_checkpoint_is_due_of_a_plain_program() -> None:
