@@ -281,6 +281,7 @@ CANARIES: dict[str, Canary] = {
             name="late-checkpoint-wins",
             what="the checkpoint of a lender that was given up replaces a newer one",
             rules=Backdating,
+            govern=True,
             agents=False,
             coders=("s2", "s3"),
             plot=OUTLIVED,

@@ -1,0 +1,57 @@
+"""A conversation of a scenario outlives its lender and a liar, and the checker sees each way to spoil it."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.actions import Cancel, Cheat, Crash, Trick, Turn
+from chaos.coding import Workspaces
+from chaos.runner import run
+from chaos.scenario import Scenario
+from mesh.protocol.work.borrower import submission
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.lender import runs
+from wire.time import SECOND
+
+TALK = Scenario(
+    seed=1,
+    swarms=4,
+    coders=("s2", "s3"),
+    core=("s1", "s3"),
+    faults_s=22,
+    actions=(
+        Cheat(at_ms=0, host="s4", trick=Trick.FALSE_CHECKPOINTS, for_ms=22_000),
+        Turn(at_ms=4_000, host="s1", targets=("s2",), takes_ms=500),
+        Turn(at_ms=5_000, host="s1", targets=("s2",), takes_ms=5_000),
+        Cancel(at_ms=5_800, host="s1"),
+        Turn(at_ms=5_801, host="s1", targets=("s2",), takes_ms=500),
+        Crash(at_ms=10_000, host="s2"),
+        Turn(at_ms=10_100, host="s1", targets=("s2", "s3"), takes_ms=500),
+    ),
+)
+
+
+def test_a_conversation_holds() -> None:
+    assert run(TALK).violation is None
+
+
+def test_a_turn_that_starts_without_its_history_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    honest = Workspaces.open
+    monkeypatch.setattr(Workspaces, "open", lambda own, order, shelf: honest(own, replace(order, state=None), shelf))
+    whole_turns = tuple(action for action in TALK.actions if action.at_ms not in range(5_000, 6_000))
+    assert "lacks the acknowledged turn" in str(run(replace(TALK, actions=whole_turns)).violation)
+
+
+def test_a_turn_that_lacks_the_work_of_the_cancelled_one_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Tasks, "checkpoint_came", lambda tasks, task, now, out: tasks._store.save(task, now))
+    monkeypatch.setattr(submission, "CHECKPOINT_WITHIN", SECOND)
+    assert "without the newest checkpoint" in str(run(TALK).violation)
+
+
+def test_a_private_history_at_the_borrower_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    honest = runs._with_checkpoint
+    monkeypatch.setattr(
+        runs, "_with_checkpoint", lambda one, turn, end: honest(one, replace(turn, private=False), end)
+    )
+    assert "private history of s2" in str(run(replace(TALK, private=("s2",))).violation)
