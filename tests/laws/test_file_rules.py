@@ -67,7 +67,7 @@ class World:
         turn, copy = self._turns[-1], self._here / "copy"
         patch = files.diff(*turn, self._store, ignore)
         files.remove(copy)
-        sh(self._here, "cp -a repo copy")
+        sh(self._here, "cp -a repo copy; rm -rf copy/.zenmesh-apply")  # a killed apply may have left that
         comparable, self._untouched = self._untouched, False
         killed = self._draw.random() < 0.4 and self._kill_apply(turn)
         try:
