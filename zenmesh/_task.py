@@ -257,7 +257,7 @@ class Task:
         if info["files"] is not None:
             for line in self.logs().splitlines():
                 if line.endswith(": left out"):  # the lender could not send this file back
-                    self._warn_once(f"at {info['swarm']}: {printable(line)}")
+                    self._warn_once(f"at {info['swarm']}: {printable(line.removeprefix('[zenmesh] '))}")
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
             raise UsageError(f"task {short} is still {info['state'].lower()}, and has saved no work yet: wait for it")

@@ -190,8 +190,8 @@ class EventView:
 
 
 def is_note(event: TaskEvent) -> bool:
-    """Return True for a line of the lender's node, such as that a check has failed."""
-    return event["kind"] == "stderr" and event["text"].startswith(_NOTE)
+    """Return True for a line of the lender's node. Files that it left out are named later, with the changes."""
+    return event["kind"] == "stderr" and event["text"].startswith(_NOTE) and not event["text"].endswith(": left out")
 
 
 def _output(event: TaskEvent | None, most: int) -> list[tuple[str, str]]:

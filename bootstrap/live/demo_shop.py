@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-CHECK = "python3 test_cart.py"
+CHECK = "python3 -B test_cart.py"
 FILES = {
-    ".gitignore": "__pycache__/\n",
     "cart.py": """\
 def total(prices, percent_off):
     return max(prices) * (100 - percent_off) // 100
