@@ -26,6 +26,7 @@ MODULES = (
     "lending",
     "task_queues",
     "repositories",
+    "workspaces",
     "applying",
     "moves",
     "coding",
