@@ -51,4 +51,13 @@ class Billing:
             pace = min(TOKENS_PER_SECOND, usage.output_tokens / max(took_s, 0.001))
             self._pace.tokens_per_s = max(self._pace.tokens_per_s, pace)
         price = self._prices.of(upstream.model, {**upstream.tier, **meter.tier})
-        return priced(usage, price, meter.cached_for_an_hour) if usage.total else NO_USAGE
+        advice = sum((priced(part, self._prices.of(model) or price) for model, part in meter.advice), NO_USAGE)
+        own = _possible(usage - advice)
+        return advice + priced(own, price, meter.cached_for_an_hour, meter.media) if usage.total else NO_USAGE
+
+
+def _possible(usage: Usage) -> Usage:
+    """The table refuses more cached tokens than input, and a server's numbers need not add up."""
+    from_cache = min(usage.cache_read_tokens, usage.input_tokens)
+    to_cache = min(usage.cache_write_tokens, usage.input_tokens - from_cache)
+    return replace(usage, cache_read_tokens=from_cache, cache_write_tokens=to_cache)

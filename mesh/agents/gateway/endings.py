@@ -14,7 +14,7 @@ _PARTS = (  # the fields that lead to the above; arguments of tools and echoes o
     *("message", "content", "content_block", "delta", "choices"),
     *("response", "output", "item", "incomplete_details", "candidates", "parts", "promptFeedback"),
 )
-_CUT = {"max_tokens", "length", "max_output_tokens", "model_context_window_exceeded"}
+_CUT = {"max_tokens", "length", "max_output_tokens", "model_context_window_exceeded", "model_length"}
 _BLOCKED = {
     "refusal",
     "content_filter",
@@ -24,8 +24,12 @@ _BLOCKED = {
     "blocklist",
     "prohibited_content",
     "spii",
+    "sensitive",
 }
-_BROKEN = {"error", "other", "malformed_function_call", "unexpected_tool_call", "too_many_tool_calls"}
+_BROKEN = {
+    *("error", "other", "malformed_function_call", "malformed_response", "unexpected_tool_call"),
+    *("too_many_tool_calls", "abort", "aborted", "network_error", "insufficient_system_resource"),
+}
 
 
 class Ending:

@@ -39,6 +39,7 @@ MAX_REQUESTS = 8  # under way for one run; more wait
 MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # that are reported for one run
 USUAL_IMAGE = 1600  # tokens
+USED_UP = Trouble(reason="what this task may spend is used up", limit=True)
 
 _ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
 _HEADERS = (b"content-type", b"retry-after", b"retry-after-ms", b"x-should-retry")  # others name the account
@@ -85,17 +86,19 @@ class Inference:
             if self.progress.final:
                 raise Refused(self.progress.final.reason)
             if upstream.most_tokens and (trouble := self._lacks_price(upstream.model)):
-                asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
-                self.progress.failed(asked, trouble)
-                if asked.is_work:
-                    self.progress.give_up(trouble)
-                raise Refused(trouble.reason)
+                raise self._refusal(upstream, trouble)
             async with connection.while_awaited():
                 if not await self._budget.reserve(most := self._billing.most(upstream)):
-                    reason = "what this task may spend is used up"
-                    self.progress.give_up(Trouble(reason=reason, limit=True))
-                    raise Refused(reason)
+                    raise self._refusal(upstream, USED_UP)
                 await self._forward(upstream, most, connection)
+
+    def _refusal(self, upstream: Upstream, trouble: Trouble) -> Refused:
+        """No retry mends `trouble`. It ends the run, unless the request was a helper: the work may be done."""
+        asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
+        self.progress.failed(asked, trouble)
+        if asked.is_work:
+            self.progress.give_up(trouble)
+        return Refused(trouble.reason)
 
     def _lacks_price(self, model: str) -> Trouble | None:
         """A limit in dollars cannot hold a model without a price."""
@@ -148,8 +151,9 @@ class Inference:
                 self.waits.end(None if self.progress.final else failure)
             meter.finish()
             used = self._billing.cost(upstream, meter, trio.current_time() - began, cut=cut) if billed else NO_USAGE
-            if used.total and (model := upstream.model[:MAX_NAME]) not in self.models:
-                self.models = [*self.models, model][:MAX_MODELS]
+            if used.total:
+                names = (name[:MAX_NAME] for name in (upstream.model, *dict(meter.advice)))
+                self.models = [*dict.fromkeys((*self.models, *names))][:MAX_MODELS]
             self._budget.settle(reserved, used)
         await connection.end()
 

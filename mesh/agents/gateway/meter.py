@@ -7,9 +7,10 @@
     Gemini            promptTokenCount + toolUsePromptTokenCount    candidatesTokenCount + thoughtsTokenCount
 
 The tokens that were read from the cache or written to it are counted apart, too: they have their own prices.
+Some servers, such as xAI's, have the reasoning only in `total_tokens`. So the output is at least the rest of that.
 
-In a stream all counts are cumulative. Where a count is missing, because the answer was cut or the server reports
-none, it is estimated from the length of the text.
+In a stream all counts are cumulative, so the last one holds. Where a count is missing, because the answer was cut or
+the server reports none, it is estimated from the length of the text.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ _OUTPUT = (("output_tokens",), ("completion_tokens",), ("candidatesTokenCount", 
 _CACHE_READ = ("cache_read_input_tokens", "cached_tokens", "prompt_cache_hit_tokens", "cachedContentTokenCount")
 _CACHE_WRITE = ("cache_creation_input_tokens", "cache_write_tokens")
 _DETAILS = ("cache_creation", "input_tokens_details", "prompt_tokens_details")
+_MEDIA = ("image", "audio")  # as output, they cost up to ten times as much as text
+_REPEATS = re.compile(r"response\.(.+\.done|completed|incomplete|failed)")  # events with the text of earlier ones
 _EVENT_END = re.compile(rb"\r?\n\r?\n")
 _TEXT = re.compile(
     rb'"(?:text|content|delta|thinking|reasoning(?:_content)?|partial_json|arguments)": ?"((?:[^"\\]++|\\.)*+)'
@@ -49,6 +52,8 @@ class Meter:
         self.error: dict[str, Any] = {}
         self.ending = Ending()
         self.tier: dict[str, str] = {}  # that served the request, if the answer says so
+        self.advice: list[tuple[str, Usage]] = []  # the part of the usage that other models had, by their names
+        self.media: dict[str, int] = {}  # the part of the output that is not text, by its kind
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
         self._unread = bytearray()
@@ -92,6 +97,8 @@ class Meter:
         if self.error and not (self.has_counts or self._text_bytes):
             return NO_USAGE
         read, written = self._sum(_INPUT) or _estimate(self._prompt_bytes), self._sum(_OUTPUT)
+        if self.has_counts:
+            written = max(written, self._sum((("total_tokens",),)) - read)
         written += _estimate(self._uncounted_bytes if written else self._text_bytes)
         from_cache, to_cache = (
             max(self._counts.get(name, 0) for name in names) for names in (_CACHE_READ, _CACHE_WRITE)
@@ -113,19 +120,22 @@ class Meter:
         return b"" if self._hide_usage and only_usage else event
 
     def _read(self, data: bytes) -> object:
-        text_bytes = sum(map(len, _TEXT.findall(data)))
-        self._text_bytes += text_bytes
-        self._uncounted_bytes += text_bytes
         try:
             value = msgspec.json.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-            return None
+            value = None
+        if not (self._text_bytes and _REPEATS.fullmatch(str(as_object(value).get("type")))):
+            text_bytes = sum(map(len, _TEXT.findall(data)))
+            self._text_bytes += text_bytes
+            self._uncounted_bytes += text_bytes
         for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too
             self.ending.read(event)
             answer = as_object(event.get("message")) or as_object(event.get("response")) or event
-            usage = as_object(answer.get("usage") or answer.get("usageMetadata"))
+            of_choices = (choice.get("usage") for choice in _objects(answer.get("choices")))  # Moonshot's place
+            usage = as_object(answer.get("usage") or answer.get("usageMetadata") or next(of_choices, None))
             for counts in (usage, *(as_object(usage[name]) for name in _DETAILS if name in usage)):
                 self._count(counts)
+            self._count_dearer_parts(usage)
             self.tier |= tier_in(answer) | tier_in(usage)
             if answer.get("error") or event.get("type") == "error":
                 self.error = as_object(answer.get("error")) or {"message": answer.get("error"), **event}
@@ -133,17 +143,40 @@ class Meter:
 
     def _count(self, usage: dict[str, Any]) -> None:
         # Anthropic bills all `iterations`, and leaves those that compact the history out of the totals.
-        steps = [as_object(step) for step in usage["iterations"]] if type(usage.get("iterations")) is list else []
+        steps = _objects(usage.get("iterations"))
         for name, count in usage.items():
             if type(count) is int:
-                in_steps = sum(step[name] for step in steps if type(step.get(name)) is int)
-                self._counts[name] = max(self._counts.get(name, 0), count, in_steps)
+                # Some servers begin with the whole prompt as fresh input, and take the cache out of it at the end.
+                earlier = 0 if name == "input_tokens" and count > 0 else self._counts.get(name, 0)
+                self._counts[name] = max(earlier, count, sum(_tokens(step, name) for step in steps))
                 self._uncounted_bytes = 0
+
+    def _count_dearer_parts(self, usage: dict[str, Any]) -> None:
+        if steps := [step for step in _objects(usage.get("iterations")) if step.get("type") == "advisor_message"]:
+            self.advice = [(str(step.get("model")), _usage_of(step)) for step in steps]
+        of_chat, of_gemini = usage.get("completion_tokens_details"), _objects(usage.get("candidatesTokensDetails"))
+        for kind in _MEDIA:
+            count = sum(_tokens(part, "tokenCount") for part in of_gemini if part.get("modality") == kind.upper())
+            if count := count or _tokens(as_object(of_chat), f"{kind}_tokens"):
+                self.media[kind] = count
 
 
 def as_object(value: object) -> dict[str, Any]:
     """`value` if it is a JSON object, else an empty one."""
     return value if isinstance(value, dict) else {}
+
+
+def _objects(value: object) -> list[dict[str, Any]]:
+    return list(map(as_object, value)) if isinstance(value, list) else []
+
+
+def _tokens(counts: dict[str, Any], name: str) -> int:
+    return max(0, count) if type(count := counts.get(name)) is int else 0
+
+
+def _usage_of(step: dict[str, Any]) -> Usage:
+    fresh, to_cache, from_cache = (_tokens(step, name) for name in _INPUT[0])
+    return Usage(fresh + to_cache + from_cache, _tokens(step, "output_tokens"), from_cache, to_cache)
 
 
 def _estimate(size: int) -> int:

@@ -23,6 +23,8 @@ MAX_NAME = 200  # characters of a model's name
 # Only these sell their models, so an unknown server that has one is a proxy. Others' may run at home for nothing.
 _CLOSED_VENDORS = ("anthropic", "openai", "google")
 _OPEN_MODELS = re.compile(r"gpt-oss|gemma")
+# These choose a context window at Anthropic and a route at OpenRouter, or are Google's long form of a name.
+_AFFIXES = re.compile(r"^models/|\[1m\]$|(:(nitro|floor|exacto|online|thinking|extended))+$")
 
 Price = table.ModelPrice
 
@@ -33,7 +35,7 @@ class Prices:
     def __init__(self, url: str, named: Iterable[str] = ()) -> None:
         self._seller = next((one.id for one in get_snapshot().providers if re.match(one.api_pattern, url)), "")
         self._named = {
-            one.model: Price(
+            one.model.removesuffix("[1m]"): Price(
                 input_mtok=one.input,
                 output_mtok=one.output,
                 cache_read_mtok=one.cache_read,
@@ -44,22 +46,28 @@ class Prices:
 
     def of(self, model: str, tier: Mapping[str, str] | None = None) -> Price | None:
         """The price of a model today, or None if it is unknown."""
-        if (named := self._named.get(model, self._named.get(ANY_MODEL))) is not None:
-            return named
-        listed = _listed(self._seller, model.lower()) if len(model) <= MAX_NAME else None
+        names = (model, _AFFIXES.sub("", model)) if len(model) <= MAX_NAME else ()
+        if named := [self._named[name] for name in (*names, ANY_MODEL) if name in self._named]:
+            return named[0]
+        listed = next(filter(None, (_listed(self._seller, name.lower()) for name in names)), None)
         return None if listed is None else listed.get_prices(datetime.now(UTC), dict(tier or {}))
 
 
-def priced(usage: Usage, price: Price | None, cached_for_an_hour: int = 0) -> Usage:
-    """Add the cost to the usage of a single request: a long prompt has its own rates."""
+def priced(
+    usage: Usage, price: Price | None, cached_for_an_hour: int = 0, media: Mapping[str, int] | None = None
+) -> Usage:
+    """Add the cost to the usage of a single request: a long prompt has its own rates, and so have `media`."""
     if price is None:
         return usage
+    images = min((media or {}).get("image", 0), usage.output_tokens)
     tokens = table.Usage(
         input_tokens=usage.input_tokens,
         output_tokens=usage.output_tokens,
         cache_read_tokens=usage.cache_read_tokens,
         cache_write_tokens=usage.cache_write_tokens,
         cache_write_1h_tokens=min(cached_for_an_hour, usage.cache_write_tokens),
+        output_image_tokens=images,
+        output_audio_tokens=min((media or {}).get("audio", 0), usage.output_tokens - images),
     )
     cost = math.ceil(price.calc_price(tokens)["total_price"] * USD)
     return replace(usage, priced_tokens=min(MAX_TOKENS, usage.total), micro_usd=min(MAX_TOKENS, cost))

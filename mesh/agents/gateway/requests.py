@@ -19,7 +19,7 @@ from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.messages import Access
 from mesh.agents.gateway.reservations import Size, longest_answer, size_of
-from mesh.agents.gateway.tiers import remove_dearer_tiers, tier_in
+from mesh.agents.gateway.tiers import dearer_tier_in, remove_dearer_tiers
 
 MAX_VALUES = 1_000_000  # in one body; decoded, each takes about 100 bytes
 
@@ -35,6 +35,11 @@ _ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "co
 _STORED = ("fileid", "fileids", "vectorstoreids", "filesearchstorenames", "containerid", "skillid")  # at any depth
 _UPLOADED = re.compile(r"(^|/v1\w*/)files/")  # the address of a file that Gemini stores
 _UNCOUNTED = ("background", "models", "fallbacks")
+# Proxies such as LiteLLM and OpenRouter build another request from these, after the gateway has checked this one.
+_OF_A_PROXY = re.compile(
+    r"extra(body|headers|query)|headers|api(key|base)|baseurl|userconfig|modellist|customllmprovider|preset"
+    r"|litellm.*|.+fallbacks"
+)
 _VENDOR_TOOLS = ("mcpservers", "websearchoptions", "searchparameters", "plugins")
 _CHOICES = ("n", "ncmpl", "bestof", "candidatecount")
 _LINKS = ("url", "imageurl", "fileurl", "videourl", "audiourl", "fileuri")
@@ -77,7 +82,7 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     if access.preset and access.models and model not in access.models:
         model, path = access.models[0], _with_model(access.models[0], route, body)
     _check_model(model, access)
-    answer = longest_answer(path, _check_options(body, access))
+    answer = longest_answer(path, body, _check_options(body, access))
     _check_content(body, access)
     if not access.premium_tiers:
         remove_dearer_tiers(body)
@@ -101,7 +106,7 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
         body=encoded,
         most_tokens=0 if counting else size.prompt + size.answer,
         size=size,
-        tier=tier_in(body),
+        tier=dearer_tier_in(body),
         hide_usage=hide_usage,
         model=str(model or ""),
         offers_tools=_offers_tools(body),
@@ -184,7 +189,7 @@ def _check_options(body: Json, access: Access) -> Json:
     """Check the fields at the top of a request. Return them with Gemini's options, by their plain names."""
     forbidden = (*_ACCOUNT, *_UNCOUNTED, *(() if access.vendor_tools else _VENDOR_TOOLS))
     for name, value in body.items():
-        if _plain(name) in forbidden and (value or value == {}):
+        if (_plain(name) in forbidden or _OF_A_PROXY.fullmatch(_plain(name))) and (value or value == {}):
             raise Refused(f"the lender does not allow the field {name}")
     fields = _fields(body)
     options = [*fields.items(), *_fields(fields.get("generationconfig")).items()]
@@ -217,6 +222,8 @@ def _check_content(body: Json, access: Access) -> None:
 def _check_model(model: object, access: Access) -> None:
     if access.models and model not in access.models:
         raise Refused("this model is not lent; use " + " or ".join(access.models))
+    if not (access.models or access.vendor_tools) and "online" in str(model).split(":")[1:]:  # OpenRouter's search
+        raise Refused(_NO_VENDOR_TOOLS)
 
 
 def _names_stored(fields: Json) -> bool:

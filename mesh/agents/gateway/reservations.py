@@ -49,8 +49,14 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
     return Size(length, images, unseen, answer)
 
 
-def longest_answer(path: str, options: Mapping[str, Any]) -> int:
-    """The most tokens of the answer. A server may ignore a limit that its API lacks, so that can only raise it."""
-    named = {name: value for name in _LIMITS if type(value := options.get(name)) is int and value > 0}
-    heeded = "maxtokens" if path.endswith(("/messages", "/completions")) else "maxoutputtokens"
-    return max([*named.values(), 0 if heeded in named else LONGEST_ANSWER])
+def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any]) -> int:
+    """The most tokens of the answer. `options` has the fields of `body` and Gemini's options, by their plain names.
+
+    A server may ignore a limit in another place or spelling than that of its API, so such a one can only raise it.
+    """
+    if path.endswith("Content"):
+        heeded = config.get("maxOutputTokens") if isinstance(config := body.get("generationConfig"), dict) else None
+    else:
+        heeded = body.get("max_tokens" if path.endswith(("/messages", "/completions")) else "max_output_tokens")
+    named = [value for name in _LIMITS if type(value := options.get(name)) is int]
+    return max([*named, heeded if type(heeded) is int and heeded > 0 else LONGEST_ANSWER])

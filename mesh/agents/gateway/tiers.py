@@ -11,17 +11,25 @@ from typing import Any
 
 _CHOICES = {"servicetier": "service_tier", "speed": "speed", "inferencegeo": "inference_geo"}
 _NOT_DEARER = ("default", "standard", "standard_only", "flex", "global")
+_ROUTING = "provider"  # OpenRouter has several sellers of one model, each with its own price
 
 
 def remove_dearer_tiers(body: dict[str, Any]) -> None:
     """Remove the fields of a request that may raise its price."""
     for name in [name for name, value in body.items() if _choice(name) and value not in _NOT_DEARER]:
         del body[name]
+    body.pop(_ROUTING, None)
+
+
+def dearer_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
+    """The tier that a request may be billed at. A server may ignore a cheaper one, so only its answer grants that."""
+    return {choice: value for choice, value in tier_in(body).items() if value not in _NOT_DEARER}
 
 
 def tier_in(fields: Mapping[str, Any]) -> dict[str, str]:
     """The tier that a request asks for or an answer reports, as the table of prices names it."""
-    return {choice: value for name, value in fields.items() if (choice := _choice(name)) and type(value) is str}
+    named = ((_choice(name), value) for name, value in fields.items())
+    return {choice: value.lower() for choice, value in named if choice and type(value) is str}
 
 
 def _choice(name: str) -> str | None:

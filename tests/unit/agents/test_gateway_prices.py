@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import socket
 import subprocess
 import sys
@@ -29,6 +30,7 @@ ASK = {"model": "mine", "max_tokens": 64_000, "messages": [{"role": "user", "con
 RATES = {  # dollars for a million tokens: fresh input, cache reads, cache writes, output
     "mine": ("3", "0.5", "4", "7"),
     "claude-haiku-4-5": ("1", "0.1", "1.25", "5"),
+    "claude-opus-5-5": ("4", "0.2", "5", "20"),
     "gpt-4o": ("2.5", "1.25", "2.5", "10"),
     "gemini-3.1-pro-preview": ("2", "0.2", "2", "12"),
     "gemini-3.1-pro-preview, long": ("4", "0.4", "4", "18"),
@@ -71,6 +73,11 @@ GEMINI = {
         ("claude-haiku-4-5", {"usage": ANTHROPIC}, (1000, 20_000, 400, 60)),
         ("gpt-4o", {"usage": RESPONSES}, (1000, 20_000, 0, 60)),
         ("gpt-4o", {"usage": CHAT}, (1000, 20_000, 0, 60)),
+        ("gpt-4o", {"usage": CHAT | {"total_tokens": 21_060}}, (1000, 20_000, 0, 60)),
+        ("gpt-4o", {"usage": CHAT | {"total_tokens": 21_560}}, (1000, 20_000, 0, 560)),  # reasoning, as xAI has it
+        ("gpt-4o", {"choices": [{"usage": CHAT}]}, (1000, 20_000, 0, 60)),
+        ("mine", [{"message": {"usage": {"input_tokens": 21_400}}}, {"usage": ANTHROPIC}], (1000, 20_000, 400, 60)),
+        ("mine", [{"message": {"usage": ANTHROPIC}}, {"usage": {"input_tokens": 0}}], (1000, 20_000, 400, 60)),
         ("gemini-3.1-pro-preview", {"usageMetadata": GEMINI}, (1000, 20_000, 0, 60)),
         (
             "gemini-3.1-pro-preview, long",
@@ -95,6 +102,42 @@ def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
     assert cost_of("gpt-6-sol", {"usage": RESPONSES, "service_tier": "default"}, tier=fast) == usual
 
 
+def test_an_advisor_has_the_price_of_its_own_model():
+    advice = {"type": "advisor_message", "model": "claude-opus-5-5", "input_tokens": 21_000, "output_tokens": 700}
+    used = cost_of("claude-haiku-4-5", {"usage": ANTHROPIC | {"iterations": [ANTHROPIC, advice]}})
+    own, advised = (
+        micro_usd_of("claude-haiku-4-5", 1000, 20_000, 400, 60),
+        micro_usd_of(advice["model"], 21_000, 0, 0, 700),
+    )
+    assert (used.total, used.unpriced_tokens, used.micro_usd) == (43_160, 0, own + advised)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        {"usageMetadata": GEMINI | {"candidatesTokensDetails": [{"modality": "IMAGE", "tokenCount": 10}]}},
+        {"usage": CHAT | {"completion_tokens_details": {"image_tokens": 10}}},
+    ],
+)
+def test_an_image_in_an_answer_costs_more_than_text(answer):
+    as_text = cost_of("gemini-3-pro-image-preview", {"usage": CHAT})
+    assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == as_text.micro_usd + 10 * (120 - 12)
+
+
+def test_counts_that_do_not_add_up_still_have_a_price():
+    chance = random.Random(1)
+
+    def counts(*names):
+        return {name: chance.choice([-1, 0, 1, 500, 10**18, "7"]) for name in names if chance.random() < 0.7}
+
+    for _ in range(200):
+        usage = counts(*ANTHROPIC, "total_tokens", "ephemeral_1h_input_tokens")
+        usage["iterations"] = [counts(*ANTHROPIC) | {"type": "advisor_message", "model": "claude-opus-5-5"}]
+        usage["completion_tokens_details"] = counts("image_tokens", "audio_tokens")
+        model = chance.choice(["claude-haiku-4-5", "gemini-3-pro-image-preview", "gpt-audio"])
+        assert cost_of(model, {"usage": usage}).micro_usd > 0
+
+
 @pytest.mark.parametrize(
     ("url", "model", "known"),
     [
@@ -104,11 +147,15 @@ def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
         ("http://localhost:4000", "anthropic/claude-haiku-4-5", True),
         ("https://api.openai.com", "claude-haiku-4-5", False),
         ("https://api.openai.com", "", False),
+        ("https://api.anthropic.com", "claude-haiku-4-5[1m]", True),
+        ("https://openrouter.ai/api/v1", "anthropic/claude-opus-4.6:nitro", True),
+        ("https://generativelanguage.googleapis.com/v1beta/openai", "models/gemini-2.5-pro", True),
     ],
 )
 def test_a_price_is_that_of_the_server_that_sells_the_model(url, model, known):
     assert (Prices(url).of(model) is not None) == known
     assert Prices(url, ["*=0,0"]).of(model) is not None
+    assert Prices(url, ["mine[1m]=1,2"]).of("mine") is not None
 
 
 def test_every_model_of_the_three_vendors_can_be_priced():

@@ -64,6 +64,7 @@ def test_only_the_lenders_models_are_lent():
         {"messages": [{"tool": {"type": "tool_definition", "definition": {"type": "web_fetch_20250910"}}}]},
         {"mcp_servers": [{"name": "x"}]},
         {"web_search_options": {}},
+        {"model": "small:online"},
         {"messages": [{"content": [{"type": "image", "source": {"type": "url", "url": LINK}}]}]},
         {"input": [{"content": [{"type": "input_file", "file_url": LINK}]}]},
         {"contents": [{"parts": [{"file_data": {"file_uri": LINK}}]}]},
@@ -114,6 +115,29 @@ def test_no_request_escapes_its_reservation(body):
         checked(body)
 
 
+@pytest.mark.parametrize(
+    "field", ["extra_body", "extra_headers", "api_key", "api_base", "context_window_fallbacks", "litellm_params"]
+)
+def test_no_request_has_a_proxy_send_another(field):
+    with pytest.raises(Refused, match=field):
+        checked({"model": "small", field: {"model": "big"}}, models=("small",))
+
+
+@pytest.mark.parametrize(
+    ("body", "answer"),
+    [
+        ({"max_tokens": 9}, 9),
+        ({"maxTokens": 9}, 128_000),
+        ({"generationConfig": {"max_tokens": 9}}, 128_000),
+        ({"max_tokens": 50_000, "generationConfig": {"max_tokens": 9}}, 50_000),
+    ],
+)
+def test_a_limit_that_the_server_may_ignore_lowers_no_reservation(body, answer):
+    assert checked(body, "/v1/chat/completions").size.answer == answer
+    of_gemini = checked({"generationConfig": {"maxOutputTokens": 9}}, "/v1/models/a:generateContent", api="gemini")
+    assert of_gemini.size.answer == 9
+
+
 PICTURE = "A" * 3_000_000
 
 
@@ -138,12 +162,24 @@ def test_a_reservation_follows_the_request(body, least, most):
 
 
 @pytest.mark.parametrize(
-    "tier", [{"service_tier": "priority"}, {"serviceTier": "PRIORITY"}, {"speed": "fast"}, {"inference_geo": "us"}]
+    "tier",
+    [
+        {"service_tier": "priority"},
+        {"serviceTier": "PRIORITY"},
+        {"speed": "fast"},
+        {"inference_geo": "us"},
+        {"provider": {"only": ["dear"]}},
+    ],
 )
 def test_only_the_lender_allows_a_dearer_tier(tier):
     assert json.loads(checked(tier).body) == {"store": False}
     assert json.loads(checked(tier, premium_tiers=True).body) == {"store": False, **tier}
     assert b"flex" in checked({"service_tier": "flex"}).body
+
+
+def test_a_request_alone_gets_no_discount():
+    assert checked({"service_tier": "flex"}).tier == {}
+    assert checked({"serviceTier": "PRIORITY"}, premium_tiers=True).tier == {"service_tier": "priority"}
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"a": "\xff"}', b'{"a":' * 99_999, b"[" * 1_000_001], ids=len)
@@ -200,3 +236,11 @@ def test_an_answer_without_usage_is_estimated():
     meter.finish()
     assert meter.tokens() == (100, 10)
     assert meter.tokens(cut_after_s=30.5) == (100, 3000)
+
+
+def test_text_that_a_stream_repeats_is_estimated_once():
+    meter = Meter(300)
+    meter.streamed = True
+    for kind in ("output_text.delta", "output_text.done", "content_part.done", "output_item.done"):
+        meter.feed(b"data: %s\n\n" % json.dumps({"type": f"response.{kind}", "text": "x" * 30}).encode())
+    assert meter.tokens() == (100, 10)

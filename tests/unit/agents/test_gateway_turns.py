@@ -37,7 +37,7 @@ def open_turn(server):
     with ExitStack() as stack:
         fields = {"model_url": server.url, "mode": Mode.ACP, "preset": "opencode", "models": ("small",)}
         gateway_of = cache(lambda api: stack.enter_context(gateway(model_api=api, **fields)))
-        yield lambda api="openai": gateway_of(api)()
+        yield lambda api="openai", **limits: gateway_of(api)(**limits)
 
 
 def failure(status, **error):
@@ -81,6 +81,7 @@ def test_only_a_whole_answer_ends_a_turn(open_turn, model, api, path, streamed):
         ),
         ({"candidates": [{"finishReason": "MALFORMED_FUNCTION_CALL"}]}, "could not finish"),
         ({"choices": [{"delta": {"content": "The first half"}}]}, "broke off"),
+        ({"choices": [{"delta": {"content": "The first half"}, "finish_reason": "abort"}]}, "could not finish"),
         ({"type": "response.failed", "response": {"error": {"message": TOO_LONG}}}, TOO_LONG),
     ],
 )
@@ -103,6 +104,15 @@ def test_a_helper_that_fails_never_ends_good_work(open_turn, model, answer):
     model.queue.extend([*[answer] * 10, Say("done"), answer])
     statuses = [run.http.post(CHAT, json=body).status_code for body in (*[HELPER] * 10, WORK, HELPER)]
     assert (statuses[10], run.close(), run.ended_by) == (200, None, [])
+
+
+@pytest.mark.parametrize(("answer", "done"), [(Say("done"), True), (Call("bash", {}), False)])
+def test_a_helper_beyond_the_limit_ends_only_unfinished_work(open_turn, model, answer, done):
+    run = open_turn(max_tokens=1)
+    model.queue.append(answer)
+    assert [run.http.post(CHAT, json=body).status_code for body in (WORK, HELPER)] == [200, 400]
+    trouble = run.close()
+    assert trouble is None if done else trouble.limit
 
 
 def test_a_sub_agent_that_gets_no_answer_does_not_spoil_the_turn(open_turn, model):
