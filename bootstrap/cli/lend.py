@@ -188,6 +188,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "context": f"{pool.context_window:,} tokens" if pool.context_window else None,
             "headers": ", ".join(header.partition(":")[0] for header in pool.model_headers) or None,
             "key": (pool.key_file or pool.key_env or "none") if pool.model_api else None,
+            "prices": pool.prices or None,
             "quota": quota_text(pool) if pool.model_api else None,
             "sandbox": f"closed, {network}" if wants_closed(pool) else "open",
             "limits": ", ".join(f"{most:,} {what}" for what, most in limits.items() if most) or "none",

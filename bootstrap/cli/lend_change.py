@@ -107,7 +107,7 @@ def remove_pool(home: Home, type_: str) -> Lent:
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """A key and headers stay only while their server does: they must never reach another vendor by accident."""
+    """A key, headers and prices stay only while their server does: at another, they leak or void the quota."""
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
     changed = {name for name in given if given[name] != old.get(name)}
@@ -117,7 +117,7 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     if changed & {"model_api", "model_url", *_KEY}:
         dropped |= {*_KEY} - given.keys()
     if changed & {"model_api", "model_url"}:
-        dropped |= {"model_headers"} - given.keys()
+        dropped |= {"model_headers", "prices"} - given.keys()
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
     if "readable" in given and "preset" not in changed:
         table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))

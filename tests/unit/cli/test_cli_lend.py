@@ -229,6 +229,8 @@ def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
     assert (refused.code, "--price mine=INPUT,OUTPUT" in refused.err) == (2, True)
     lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
     assert quota_of(home) == (3, 0, 0)
+    moved = command("lend", "a", "--model-url", "http://127.0.0.1:2")  # the price was that of the other server
+    assert (moved.code, "no price is known" in moved.err) == (2, True)
 
 
 @pytest.mark.parametrize(

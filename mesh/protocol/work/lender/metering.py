@@ -48,6 +48,8 @@ class Metering:
         """Start to count. Return the quota of the run's borrower."""
         quota = self._availability.quota(run.borrower, run.loan.agent.pool, now)
         self._meters[run.name] = _Meter(run, quota)
+        if quota is not None:  # a run that opens the gateway again must not bring back the day before
+            self.share(now, out)
         return quota
 
     def book(self, report: RunUsage, now: Instant, out: Outbox) -> Run | None:

@@ -8,6 +8,7 @@ Meanwhile this service relays between agent and borrower: progress, live output,
 from __future__ import annotations
 
 import math
+import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -72,6 +73,8 @@ RECENT = 200  # runs that `agents` lists
 MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
 OFFERED_CHECKPOINTS = 3  # of one run: the borrower may still fetch an older one
 LEASE_ENDED = "the lease for this task has ended"
+
+_TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
 
 
 class Runs(Service):
@@ -286,6 +289,7 @@ class Runs(Service):
     def _stop(self, asked: LentStop, now: Instant, out: Outbox) -> Outcome:
         runs = [run for run in self._roster.runs.values() if run.order.task.startswith(asked.task)]
         runs = [run for run in runs if asked.swarm in (None, self._context.name_of_peer(run.borrower))]
+        runs = [run for run in runs if run.order.task == asked.task] or runs
         if not runs:
             return Failure(
                 kind=FailureKind.USAGE, message=f"no task {asked.task} works here now: see `zenmesh lent list`"
@@ -347,6 +351,8 @@ class Runs(Service):
         """Check again what was checked for the lease: a borrower may hold one for hours."""
         peer, pool = loan.borrower, loan.agent.pool
         later = partial(TaskResult, order.run, None, lost=True, trouble=True)
+        if not _TASK_ID.fullmatch(order.task):
+            return TaskResult(order.run, None, "the id of a task may have only letters, digits, '_', '.' and '-'")
         if stopped := self._stopped.get((peer, order.task)):
             return TaskResult(order.run, None, stopped)
         if not self._parts.entitlement.may_keep(loan):

@@ -7,10 +7,13 @@ import pytest
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.commands import Failure
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.work.commands import RequestAgents
 from mesh.protocol.work.lender import history
 from mesh.protocol.work.lender.history import LentList, LentStop
-from tests.support.lenders import ask, ended, lenders, pass_days, pool, restart, shown, submit, tell
+from mesh.protocol.work.messages import TaskOrder
+from tests.support.lenders import ask, ended, forge, lenders, pass_days, pool, restart, shown, submit, tell
 from wire.time import SECOND
+from wire.types import MessageType
 
 METERED = pool(model_api="anthropic", count=3)
 
@@ -96,3 +99,13 @@ def test_only_one_named_task_is_stopped(fields, why):
     refused = town.world.ask(town["beta"], LentStop(**fields), SECOND)
     assert isinstance(refused, Failure)
     assert why in refused.message
+
+
+def test_no_id_that_a_borrower_chooses_keeps_its_task_from_being_stopped():
+    town, agents = lenders(beta=METERED)
+    leases = ask(town, "alpha", RequestAgents(type="indexer", count=3))["leases"]
+    for number, (lease, task) in enumerate(zip(leases, ("a", "ab", "\0c"), strict=True)):
+        order = TaskOrder(bytes.fromhex(lease["lease"]), f"run{number}", task, task, b"null", 60)
+        forge(town, "alpha", "beta", MessageType.TASK, order)
+    assert [run.order.task for run in agents.runs] == ["a", "ab"]
+    assert ask(town, "beta", LentStop(task="a"))["task"] == "a"

@@ -14,7 +14,7 @@ from mesh.protocol.agent_io import (
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.spending import Limits, micro_usd
 from mesh.protocol.work.commands import Drain, TaskStop
-from mesh.protocol.work.usage import GetUsage
+from mesh.protocol.work.usage import DAY_MS, GetUsage
 from tests.support.lenders import (
     ask,
     ended,
@@ -99,6 +99,17 @@ def test_a_used_up_quota_outlives_a_restart_and_ends_with_the_day() -> None:
     assert submit(town, "gamma")["state"] == "RUNNING"
     pass_days(town, 1)
     assert ended(town, task)["state"] == "DONE"
+
+
+def test_all_runs_of_a_borrower_begin_a_new_day_together() -> None:
+    town, agents = lenders(beta=replace(METERED, max_duration_s=7200))
+    pass_days(town, 1 - (town.node("beta").context.wall_ms(town.world.now) % DAY_MS + 5000) / DAY_MS)
+    agents.takes = 60 * SECOND
+    submit(town)
+    spend(town, agents.runs[0], 999)
+    town.world.run(10 * SECOND)
+    submit(town)
+    assert [run.order.quota.spent.total for run in agents.runs] == [0, 0]
 
 
 def test_what_a_cancelled_run_spends_while_it_stops_counts() -> None:
