@@ -65,6 +65,8 @@ class About(msgspec.Struct):
     made: list[bytes] = []  # the paths that it created, and that git does not ignore
     pages: list[bytes] = []  # of the manifest of the last turn's files
     newest_ns: int = 0  # the latest modification time of any of them, by the borrower's clock
+    changed: list[bytes] = []  # the files that the last turn changed
+    state: bytes | None = None  # the root of the history that it left
 
 
 @dataclass(eq=False)
@@ -97,9 +99,6 @@ class KeptWorkspaces:
         self._quotas = {pool.type: (pool.keep_mib - pool.keep_mib // HISTORY_SHARE) << 20 for pool in pools}
         self._changed.set()
 
-    def has(self, key: Key) -> bool:
-        return key in self._entries
-
     def keep(self, key: Key, directory: Path, about: About) -> None:
         """Take away a directory with `task` and `home`. This is quick."""
         with suppress(OSError, ZenmeshError):
@@ -114,11 +113,12 @@ class KeptWorkspaces:
                 return msgspec.msgpack.decode((target / "about").read_bytes(), type=About)
         return None
 
-    async def keep_copy(self, key: Key, directory: Path, about: About) -> None:
-        """As `keep`, for a directory that its task still needs. No process may work on it."""
-        if (copy := await self._copy(directory)) is not None:
+    async def keep_copy(self, key: Key, directory: Path, about: About) -> bool:
+        """As `keep`, for a directory that its task still needs. No process may work on it. Return True if it fits."""
+        if (copy := await self._copy(directory, self._quota(key))) is not None:
             self.keep(key, copy, about)
             self._spares_due.add(key)
+        return copy is not None
 
     async def take_copy(self, key: Key, target: Path) -> About | None:
         """As `take`, but the entry stays for the next task."""
@@ -159,18 +159,20 @@ class KeptWorkspaces:
         async with entry.copying:
             if key.spare in self._entries or self._entries.get(key) is not entry:
                 return
-            copy = await self._copy(self._path(key))
+            copy = await self._copy(self._path(key), self._quota(key))
             with suppress(OSError, ZenmeshError):
                 if copy is not None and self._entries.get(key) is entry:  # else a part may have been removed
                     self._put(key.spare, copy)
                 elif copy is not None:
                     self._trash.take(copy)
 
-    async def _copy(self, source: Path) -> Path | None:
+    async def _copy(self, source: Path, quota: int) -> Path | None:
         """`cp` keeps modes, times, hard links and holes, follows no link, and shares blocks where the disk can."""
         copy = self._directory / ".partial" / os.urandom(8).hex()
         try:
             copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if await in_thread(_size_of, source) >= min(quota, self._free() // 2):  # a full disk ends all tasks
+                return None
             await trio.run_process(["cp", "-a", "--", source, copy], capture_stderr=True)
         except (OSError, subprocess.CalledProcessError) as error:
             _LOGGER.warning("the result of a set-up cannot be copied: %s", error)
@@ -191,17 +193,25 @@ class KeptWorkspaces:
     def _evict(self) -> None:
         """Keep the newest entries that fit. Together they take no more than the disk has left. Spares come last."""
         taken = sum(entry.size or 0 for entry in self._entries.values())
-        room = (taken + shutil.disk_usage(self._directory).free) // 2 if self._entries else 0
+        room = (taken + self._free()) // 2
         kept: dict[str, list[int]] = {}
         for key, entry in sorted(self._entries.items(), key=lambda row: (row[0].name.endswith(_SPARE), -row[1].used)):
             sizes, size = kept.setdefault(key.owner, []), entry.size or 0
-            quota = self._quotas.get(key.owner.rpartition(".")[0], 0)
+            quota = self._quota(key)
             fits = quota and sum(sizes) + size <= quota and size <= room and len(sizes) < MAX_ENTRIES
             if fits and entry.used > time.time() - CONVERSATION_S:
                 sizes.append(size)
                 room -= size
             else:
                 self._drop(key)
+
+    def _quota(self, key: Key) -> int:
+        return self._quotas.get(key.owner.rpartition(".")[0], 0)
+
+    def _free(self) -> int:
+        with suppress(OSError):  # the lender may have removed the directory
+            return shutil.disk_usage(self._directory).free
+        return 0
 
     def _drop(self, key: Key) -> None:
         if self._entries.pop(key, None) is not None:

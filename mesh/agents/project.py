@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from fnmatch import fnmatchcase
-from hashlib import file_digest
+from pathlib import Path
 
-from mesh.agents.kept_workspaces import About
+from mesh.agents import setup_files
+from mesh.agents.kept_workspaces import Key
 from mesh.agents.live import LiveOutput
 from mesh.agents.log import plain
 from mesh.agents.place import Place
@@ -24,18 +23,10 @@ from mesh.protocol.agent_io import MAX_CHECK_OUTPUT, Check, Project, RunTask
 from mesh.protocol.task_events import Awaited
 from wire.manifest import read_root
 from zenmesh._manifest import shown
-from zenmesh.files.disk import READ, names_in, opened, parent_of
+from zenmesh.files.disk import names_in, opened
 from zenmesh.files.errors import some
 from zenmesh.files.lending import paths_in
 from zenmesh.files.paths import parents
-
-# What names the dependencies of a project, unless `setup_files` does.
-LOCK_FILES = (
-    "*.lock", "*-lock.json", "*-lock.yaml", "*.lockb", "*.lockfile", "*.lock.json", "npm-shrinkwrap.json",
-    "package.json", "pyproject.toml", "setup.py", "setup.cfg", "requirements*.txt", "requirements/*.txt",
-    "pylock*.toml", "environment.y*ml", "Cargo.toml", "go.mod", "go.sum", "Gemfile", "composer.json", "pom.xml",
-    "*.gradle", "*.gradle.kts", "*.versions.toml", "*.csproj",
-)  # fmt: skip
 
 Step = Callable[[tuple[str, ...], Show], Awaitable[Ended]]  # runs a command within the limits of its run
 
@@ -54,23 +45,25 @@ class ProjectSteps:
         name = await self.name_of_setup()
         if name in ("", files.about.setup):
             return None
+        if unmatched := await in_thread(setup_files.unmatched, self.commands, space.baseline.stamps):
+            self.told.append(f"setup_files names {some(unmatched)}, which matches no file that was sent")
         key = files.key("setup", name)
         if not files.is_warm and (about := await kept.take_copy(key, space.kept)):
-            files.about = about
-            await in_thread(files.add_kept)
+            await in_thread(files.add_result, about)
             self.told.append(f"the result of `{self.commands.setup}` is reused from an earlier task")
             return None
         before = set(await in_thread(paths_in, space.task, space.baseline))
+        temporary = await in_thread(_names, space.tmp)
         files.about.setup = ""
         outcome = await self._run("setup", self.commands.setup)
+        await in_thread(self._clear_tmp, temporary)
         ignored = await in_thread(self._ignore_new_files, before)
         if outcome.exit_status:
             return outcome
         files.about.setup = name
-        if not (files.is_warm or files.goes_on or self._has_unapplied_work()):
-            await in_thread(lambda: files.set_aside(ignored, self._home()))
-            await kept.keep_copy(key, space.kept, About(name, files.about.made))
-            await in_thread(files.add_kept)
+        is_untouched = not (files.is_warm or files.goes_on or self._has_unapplied_work())
+        if is_untouched and (why := await self._save(key, ignored)):
+            self.told.append(f"the set-up will run again for the next task: {why}")
         return None
 
     async def check(self) -> Check:
@@ -83,22 +76,29 @@ class ProjectSteps:
 
     def _name_of_setup(self) -> str:
         space, pool = self._place.workspace, self._place.pool
-        patterns = self.commands.setup_files or LOCK_FILES
-        contents = []
-        with opened(space.task) as top:
-            for path in sorted(path for path in space.baseline.stamps if _matches(os.fsdecode(path), patterns)):
-                with suppress(OSError), parent_of(top, path) as (parent, name), opened(name, parent, READ) as handle:
-                    with open(handle, "rb", closefd=False) as file:
-                        contents.append((path, file_digest(file, "sha256").digest()))
+        contents = setup_files.digests(space.task, setup_files.chosen(self.commands, space.baseline.stamps))
         origin = read_root(self._place.host.chunks.get(self._order.files or b"")).origin
         return self._files.key(self.commands.setup, origin, contents, pool.tools, pool.readable, pool.indexes).name
 
     def _has_unapplied_work(self) -> bool:
         return bool(read_root(self._place.host.chunks.get(self._order.files or b"")).local.entries)
 
-    def _home(self) -> list[bytes]:
-        with opened(self._place.workspace.state) as home:
-            return names_in(home)
+    async def _save(self, key: Key, ignored: list[bytes]) -> str:
+        """Keep the result for later tasks. Return why not, if that cannot be."""
+        files, space = self._files, self._place.workspace
+        edited = await in_thread(files.edited)
+        if needed := sorted(set(edited).difference(setup_files.chosen(Project(), edited))):  # lock files aside
+            return f"it edits {some(list(map(shown, needed)))}, and only new files are saved"
+        await in_thread(lambda: files.set_aside(ignored, _names(space.state)))
+        saved = await self._place.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
+        await in_thread(files.add_kept)
+        return "" if saved else "its lender has no room for the result, or cannot read it"
+
+    def _clear_tmp(self, before: list[bytes]) -> None:
+        """The first task must not have what later ones lack."""
+        tmp = self._place.workspace.tmp
+        for name in set(_names(tmp)).difference(before):
+            self._place.host.trash.take(tmp / os.fsdecode(name))
 
     def _ignore_new_files(self, before: set[bytes]) -> list[bytes]:
         """Have git ignore all that the set-up created, and return every ignored path."""
@@ -110,7 +110,6 @@ class ProjectSteps:
         with_files = {one for path, is_file in new.items() if is_file for one in (path, *parents(path))}
         if visible := [shown(path) for path in made if path in with_files]:
             self.told.append(f"the set-up made {some(visible)}, which git does not ignore: it will not come back")
-        self._files.about.made += made
         space.ignore(made)
         return made + ignored
 
@@ -123,7 +122,7 @@ class ProjectSteps:
             self._live.write("stderr", part)
 
         with self._live.waiting(what, command):
-            ended = await self._step(("sh", "-c", command), show)
+            ended = await self._step(("sh", "-e", "-c", command), show)
             self._place.log.flush()
             self._live.flush()
         output = "\n".join([*map(plain, bytes(tail).splitlines()), *filter(None, [ended.failure])])
@@ -139,12 +138,6 @@ def failure(what: str, command: str, outcome: Check) -> str:
     )
 
 
-def _matches(path: str, patterns: tuple[str, ...]) -> bool:
-    """A pattern matches a whole path, or its end. A directory stands for all files in it."""
-    name = path.rpartition("/")[2]
-    for pattern in (one.removeprefix("./").strip("/") for one in patterns):
-        if "/" not in pattern and fnmatchcase(name, pattern):
-            return True
-        if ("/" in pattern and fnmatchcase(path, pattern)) or path.startswith(f"{pattern}/"):
-            return True
-    return False
+def _names(directory: Path) -> list[bytes]:
+    with opened(directory) as handle:
+        return names_in(handle)

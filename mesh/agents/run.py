@@ -22,22 +22,21 @@ from mesh.agents.gateway.control import Trouble
 from mesh.agents.gateway.refused import with_refused
 from mesh.agents.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.live import LiveOutput
-from mesh.agents.place import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, Place
+from mesh.agents.mid_turn import save_meanwhile
+from mesh.agents.place import MAX_ERROR, MAX_VALUE, STOP_S, Place
 from mesh.agents.processes import Ended, Process
 from mesh.agents.program import TASK_SOCKET
 from mesh.agents.project import ProjectSteps, failure
-from mesh.agents.run_files import NEW_WORKSPACE, RunFiles
+from mesh.agents.run_files import RunFiles
 from mesh.agents.threads import in_thread
-from mesh.protocol.agent_io import Check, Mode, RunEnded, RunSaved, RunTask, RunUsage
+from mesh.protocol.agent_io import Check, Mode, RunEnded, RunTask, RunUsage
 from mesh.protocol.spending import NO_USAGE, Quota
 from wire.errors import ZenmeshError
 from zenmesh import files
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # and so many times as long as the last one took
-SAVE_TRIES = 4
 MEND_IT = "Mend the cause, and do not weaken the check. Then answer the whole request again."
-SAVE_S = 15.0  # between two checkpoints in the middle of a turn, at least
 
 
 class Run:
@@ -180,7 +179,9 @@ class Run:
             if self.socket is not None:
                 nursery.start_soon(self.socket.serve)
             if self.order.saves_meanwhile:
-                nursery.start_soon(self._save_meanwhile)
+                nursery.start_soon(
+                    save_meanwhile, self.order.run, self._files, self._pack_changes, self._place.report
+                )
             yield
 
     @asynccontextmanager
@@ -278,7 +279,7 @@ class Run:
         if order.saves:
             await in_thread(recovery.note, space.side, ended)
         if packed and not self.aborted:
-            await self._files.keep(workspace=bool(order.conversation) or (order.saves and ended.value is None))
+            await self._files.keep(ended, workspace=bool(order.conversation) or (order.saves and ended.value is None))
         return ended
 
     async def _pack_changes(self, tell: Callable[[str], None]) -> bytes:
@@ -286,34 +287,17 @@ class Run:
             await self._git.collect()
         return await in_thread(self._files.pack_changes, tell)
 
-    async def _save_meanwhile(self) -> None:
-        """Report checkpoints while the agent works, for the case that this machine never comes back.
-
-        A history counts only if two copies in a row are equal. Then it is what a kill at one moment would leave.
-        """
-        took, last = 0.0, None
-        while True:
-            await trio.sleep(max(SAVE_S, MEASURE_SHARE * took))
-            began = trio.current_time()
-            with suppress(ZenmeshError, OSError):
-                states = [await in_thread(self._files.pack_state, LOGGER.debug) for _ in range(2)]
-                while states[-1] != states[-2] and len(states) < SAVE_TRIES:
-                    states.append(await in_thread(self._files.pack_state, LOGGER.debug))
-                if (state := states[-1]) is not None and state == states[-2]:
-                    saved = RunSaved(run=self.order.run, files=await self._pack_changes(LOGGER.debug), state=state)
-                    if saved != last:
-                        self._place.report(last := saved)
-            took = trio.current_time() - began
-
     # the project's commands
 
     async def _set_up(self) -> None:
         """A set-up that fails ends a new task. Later the agent may have broken it, and may mend it."""
         commands, was_warm = self._project.commands, self._files.is_warm
-        if self._files.goes_on and self.order.repo and not was_warm:
-            self.tell_agent(NEW_WORKSPACE)
+        if self.order.repo and (news := self._files.news):
+            self.tell_agent(news)
         failed = await self._project.set_up()
         self.note(self._project.told)
+        if self.reason:
+            return
         if failed is not None and not (self._files.goes_on and self._place.pool.mode is Mode.ACP):
             self.fail(f"its set-up `{commands.setup}` failed with exit status {failed.exit_status}{_last(failed)}")
         elif failed is not None:
@@ -356,7 +340,8 @@ class Run:
 
     async def _step(self, command: tuple[str, ...], show: steps.Show) -> Ended:
         async with steps.started(self._place, command) as process, self._limited(process, process.terminate):
-            return await steps.follow(process, show)
+            ended = await steps.follow(process, show)
+        return Ended(ended.status, self.reason or ended.failure)  # some programs exit with 0 when they are stopped
 
     # the gateway
 

@@ -22,16 +22,22 @@ from mesh.agents.program import keeps_process
 from mesh.agents.sandbox import wants_closed
 from mesh.agents.threads import in_thread
 from mesh.agents.workspace import Tell
-from mesh.protocol.agent_io import Mode, RunTask
+from mesh.protocol.agent_io import Mode, RunEnded, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh._manifest import FILES, hashes_of, read_page, read_root
+from zenmesh.files.blobs import Blob
 from zenmesh.files.disk import opened, walk
 from zenmesh.files.moving import move_into, move_out
+from zenmesh.files.store import Contents, Entries
 
 NEW_WORKSPACE = (
     "This workspace is new. Your edits are here, but files that git ignores, such as installed packages and build "
     "output, are gone."
+)
+OTHER_WORKSPACE = (
+    "This workspace was left by another turn. Your edits are here, but files that git ignores, such as installed "
+    "packages and build output, may be missing or out of date."
 )
 
 
@@ -60,6 +66,13 @@ class RunFiles:
         """Whether an agent has worked on this conversation before."""
         return self._order.state is not None or self._order.changes is not None
 
+    @property
+    def news(self) -> str:
+        """What an agent that goes on must know of its workspace. Empty if that is as the agent left it."""
+        if not self.is_warm:
+            return NEW_WORKSPACE if self.goes_on else ""
+        return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE
+
     def key(self, *name: object) -> Key:
         """The key of something that is kept for this borrower."""
         return Key.of(self._order.borrower, self._place.pool.type, self._place.pool.preset, *name)
@@ -86,7 +99,7 @@ class RunFiles:
         about = self._place.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
         if about is not None:
             self.about, self.is_warm = about, True
-            await in_thread(lambda: space.touch(self._edited_since()))
+            await in_thread(lambda: space.touch([*self._edited_since(), *self.about.changed]))
         if order.changes is not None:
             await in_thread(space.apply, order.changes)
         if about is not None:
@@ -109,6 +122,12 @@ class RunFiles:
                 found.enter = found.path in (b".local", b".local/share") and found.is_directory
                 if is_installed(found.path) or (found.path in (b".local", b".local/share") and not found.enter):
                     self._place.host.trash.take(self._space.state / os.fsdecode(found.path))
+
+    def add_result(self, about: About) -> None:
+        """Take the saved result of a set-up from `kept`. This blocks."""
+        self.about = about
+        self._space.touch(self._edited_since())
+        self.add_kept()
 
     def add_kept(self) -> None:
         """Move the contents of `kept` to their places. What the borrower sent comes first. This blocks."""
@@ -144,6 +163,22 @@ class RunFiles:
         self._ignored = ignored
         return root
 
+    def edited(self) -> list[bytes]:
+        """Return the files that are no longer as they were sent. This blocks."""
+        changes, contents = self.pack_changes(lambda _: None), Contents(self._store)
+        sent = Entries(self._order.files or b"", self._store)
+        return [*map(os.fsencode, files.deleted(changes, self._store))] + [
+            entry.path
+            for entry in files.entries_of(changes, self._store)
+            if Blob.stored(entry, contents) != Blob.stored(sent.get(entry.path), contents)
+        ]
+
+    def describe(self) -> About:
+        """Bring `about` up to date with this run's files. This blocks."""
+        self._edited_since()
+        self.about.made = sorted(self._space.baseline.made)
+        return self.about
+
     def pack_state(self, tell: Tell) -> bytes | None:
         """Return the root of `state` without its packages, or None if that leaves nothing. This blocks."""
         installed: list[bytes] = []
@@ -164,7 +199,7 @@ class RunFiles:
         move_out(self._space.task, ignored, self._space.kept / "task")
         move_out(self._space.state, installed, self._space.kept / "home")
 
-    async def keep(self, *, workspace: bool) -> None:
+    async def keep(self, ended: RunEnded, *, workspace: bool) -> None:
         """Keep the workspace for the next turn, and the unchanged files for any next task. All was packed."""
         if (
             workspace
@@ -172,13 +207,19 @@ class RunFiles:
             and (self._order.saves or self._ignored or self._installed or self.about.setup)
         ):
             with suppress(OSError, ZenmeshError):
-                if self._ignored and not self.about.pages:
-                    await in_thread(self._edited_since)
+                self.about.state = ended.state
+                if self._ignored:
+                    await in_thread(self._note_sources, ended.files)
                 await in_thread(self.set_aside, self._ignored, self._installed)
                 self._place.host.workspaces.keep(self._workspace, self._space.kept, self.about)
         tree, self._tree = self._tree, None
         if tree is not None:
             await self._place.shared.trees.keep(self._space, *tree)
+
+    def _note_sources(self, changes: bytes | None) -> None:
+        """Note what the ignored files may be built from. The next turn may leave these changes out."""
+        entries = () if changes is None else files.entries_of(changes, self._store)
+        self.describe().changed = [entry.path for entry in entries if entry.kind in FILES]
 
     @property
     def _workspace(self) -> Key:

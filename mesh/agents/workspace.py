@@ -25,8 +25,6 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from mesh.agents import trees
 from mesh.agents.interrupted import Interrupted, move_contents
 from mesh.agents.recovery import RUNNING
@@ -220,10 +218,13 @@ class Workspace:
         return size
 
     def touch(self, paths: Iterable[bytes]) -> None:
-        """Give files that were just sent the present time, without making them changes."""
+        """Give those files that are still as they were sent the present time, without making them changes."""
+        stamps = self.baseline.stamps
         for path in paths:
-            os.utime(file := self.task / os.fsdecode(path), follow_symlinks=False)
-            self.baseline.stamps[path] = stamp(file.lstat())
+            file = self.task / os.fsdecode(path)
+            if path in stamps and _is(stat.S_ISREG, file) and stamp(file.lstat()) == stamps[path]:
+                os.utime(file, follow_symlinks=False)
+                stamps[path] = stamp(file.lstat())
 
     def apply(self, changes: bytes) -> None:
         """Make the changes of an earlier attempt in `task`. They count as changes of this one too."""
@@ -237,15 +238,13 @@ class Workspace:
 
     def ignore(self, paths: list[bytes]) -> None:
         """Have these paths of a repository count as ignored, for the node and for the agent's git."""
-        checkout = self.baseline.checkout
-        if checkout is None or not paths:
+        paths = [path for path in paths if path not in self.baseline.stamps and path not in self.baseline.made]
+        if self.baseline.checkout is None or not paths:
             return
-        top, *lower = checkout.ignores or (b"",)
-        top += b"".join(rule_for(checkout.prefix + path) for path in paths)
-        self.baseline.checkout = replace(checkout, ignores=(top, *lower))
+        self.baseline.made.update(paths)
         with suppress(OSError), opened(self.task) as task, parent_of(task, b".git/info/exclude") as (info, name):
             with opened(name, info, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK) as handle:
-                write_pieces(handle, map(rule_for, paths))
+                write_pieces(handle, [b"\n", *map(rule_for, paths)])
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
         """Return the root and size of all that the run needs to go on elsewhere."""

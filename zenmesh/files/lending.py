@@ -37,12 +37,13 @@ class Baseline(msgspec.Struct):
     stamps: dict[bytes, int] = {}
     checkout: Checkout | None = None  # set for a repository
     root: bytes = b""  # of that repository
+    made: set[bytes] = set()  # paths that count as ignored, whatever the rules say
 
     def dump(self, directory: Path) -> bytes:
         """Return the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
         now = self._stamps_in(directory)
         stamps = {path: int(now.get(path) == old) for path, old in self.stamps.items()}
-        return msgspec.msgpack.encode(Baseline(stamps, self.checkout, self.root))
+        return msgspec.msgpack.encode(Baseline(stamps, self.checkout, self.root, self.made))
 
     @staticmethod
     def load(data: bytes, directory: Path) -> Baseline:
@@ -55,7 +56,7 @@ class Baseline(msgspec.Struct):
             raise DirectoryError("the checkpoint's list of the task's files has a path that is too long")
         now = saved._stamps_in(directory)
         stamps = {path: now.get(path, _CHANGED) if same else _CHANGED for path, same in saved.stamps.items()}
-        return Baseline(stamps, saved.checkout, saved.root)
+        return Baseline(stamps, saved.checkout, saved.root, saved.made)
 
     def _stamps_in(self, directory: Path) -> dict[bytes, int]:
         stamps = {}
@@ -163,10 +164,13 @@ def _candidates(
     ignores, directories = Ignores(baseline.checkout), {b"": False}
     ignores.enter(b"", _gitignore(top))
 
+    def is_ignored(path: bytes, is_directory: bool) -> bool:
+        return path in baseline.made or ignores.match(path, is_directory)
+
     def in_ignored_directory(path: bytes) -> bool:
         for parent in reversed(list(takewhile(lambda one: one not in ignores.submodules, parents(path)))):
             if parent not in directories:
-                directories[parent] = ignores.match(parent, True)
+                directories[parent] = is_ignored(parent, True)
             if directories[parent]:
                 return True
         return False
@@ -174,7 +178,7 @@ def _candidates(
     def stays(found: Found) -> bool:
         if in_git(found.name) or (found.inner is not None and is_worktree(found.inner)):
             return True
-        if in_ignored_directory(found.path) or ignores.match(found.path, found.is_directory):
+        if in_ignored_directory(found.path) or is_ignored(found.path, found.is_directory):
             ignored(found.path)
             return True
         return False

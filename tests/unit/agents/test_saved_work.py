@@ -7,9 +7,9 @@ import sys
 import msgspec
 import pytest
 
-from mesh.agents import run as runs
-from mesh.agents.run_files import NEW_WORKSPACE
-from mesh.protocol.agent_io import AgentReady, Mode, Pool, Project, RunEnded, RunSaved
+from mesh.agents import mid_turn
+from mesh.agents.run_files import NEW_WORKSPACE, OTHER_WORKSPACE
+from mesh.protocol.agent_io import AgentReady, DropRun, Mode, Pool, Project, RunEnded, RunSaved
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import repository
@@ -77,7 +77,7 @@ async def test_the_work_of_a_node_that_ended_is_reported_at_its_next_start(tmp_p
 
 
 async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(tmp_path, monkeypatch):
-    monkeypatch.setattr(runs, "SAVE_S", 0.01)
+    monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
         await begun(desk, tmp_path, saves_meanwhile=True)
         saved = await desk.heard(RunSaved)
@@ -108,3 +108,22 @@ async def test_an_agent_hears_of_a_set_up_that_fails_in_a_later_turn(tmp_path):
         project = Project(setup="echo '``` broken lock file'; false")
         told = await desk.result("test-1", "again", **order(desk, tmp_path, state=first.state, project=project))
     assert "````\n``` broken lock file\n````" in told
+
+
+async def test_an_agent_is_told_if_its_workspace_is_not_that_of_its_last_turn(tmp_path):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        first = await desk.work("test-1", "one", **order(desk, tmp_path))
+        second = await desk.work("test-1", "two", **order(desk, tmp_path, state=first.state))
+        told = await desk.result("test-1", "three", **order(desk, tmp_path, state=first.state))
+    assert (b"workspace" in second.value, OTHER_WORKSPACE in told) == (False, True)
+
+
+async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path):
+    project = Project(setup="mkdir env; touch env/python")
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        moved = await desk.freeze(run := await begun(desk, tmp_path, project=project))
+        desk.order(DropRun(run=run))
+        first = await desk.work("test-1", "go on", **order(desk, tmp_path, project=project, checkpoint=moved))
+        fields = order(desk, tmp_path, project=project, state=first.state)
+        second = await desk.work("test-1", "$ cp env/python seen", **fields)
+        assert [entry.path for entry in files.entries_of(second.files, desk.chunks)] == [b"seen"]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from mesh.agents import setup_files
 from mesh.protocol.agent_io import Project
 from tests.support.agents import bubblewrap, eventually, shell, working
 from zenmesh import files
@@ -165,3 +166,79 @@ async def test_a_state_from_elsewhere_brings_no_programs_to_a_pool_that_runs_no_
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
         root = files.snapshot(state, desk.chunks, print)
         assert await desk.printed("cat $STATE/saved", state=root, borrower="bob") == "the state"
+
+
+@pytest.mark.parametrize(
+    ("project", "found"),
+    [
+        (Project(setup="npm ci"), ["patches/a.patch", "uv.lock", "web/requirements/dev.txt"]),
+        (
+            Project(setup="sh './bin/setup' && make deps", setup_files=("**/uv.lock",)),
+            ["Makefile", "bin/setup", "uv.lock"],
+        ),
+        (Project(setup="true", setup_files=("./web/", "src/**/*.c")), ["src/a.c", "web/requirements/dev.txt"]),
+    ],
+)
+def test_a_set_up_depends_on_its_patterns_and_on_the_files_that_it_names(project, found):
+    paths = b"Makefile bin/setup patches/a.patch src/a.c uv.lock web/requirements/dev.txt".split()
+    assert [path.decode() for path in setup_files.chosen(project, paths)] == found
+    assert setup_files.unmatched(Project(setup_files=("uv.lock", "vu.lock")), paths) == ["vu.lock"]
+
+
+@pytest.mark.parametrize(
+    ("more", "pool", "is_reused"),
+    [
+        ("touch src/a.c; echo 2 > deps.lock", POOL, True),
+        ("echo edited > src/a.c", POOL, False),
+        ("rm src/a.c", POOL, False),
+        ("head -c 1200000 /dev/urandom > deps/big", replace(POOL, keep_mib=1), False),
+    ],
+)
+async def test_a_result_that_cannot_be_saved_whole_is_not_reused(tmp_path, more, pool, is_reused):
+    project = Project(setup=f"{INSTALL.setup}; touch /tmp/left; {more}")
+    script = "test ! -e /tmp/left && cat deps/id"
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
+        first, second = [await desk.script(script, **turn(desk, tmp_path, id_, project=project)) for id_ in "12"]
+    assert (first.error, first.value == second.value) == ("", is_reused)
+    assert ("will run again for the next task" in first.log) != is_reused
+
+
+async def test_a_line_that_fails_ends_a_command(tmp_path):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        ended = await desk.script("true", **turn(desk, tmp_path, project=Project(check="false\necho tested")))
+    assert (ended.check.exit_status, ended.check.output) == (1, "")
+
+
+async def test_a_set_up_that_was_stopped_is_not_saved_whatever_its_status(tmp_path):
+    project = Project(setup="trap 'exit 0' TERM; touch begun; tail -f /dev/null & wait")
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        run = await desk.start("test-1", input=b"true", raw=True, **turn(desk, tmp_path, "", project=project))
+        await eventually((tmp_path / "agents/test-1/task/begun").exists)
+        desk.stop(run)
+        assert ((await desk.ended(run)).error, kept(tmp_path)) == ("it was stopped", [])
+
+
+async def test_thousands_of_files_of_a_set_up_are_no_change_whatever_the_rules(tmp_path):
+    fields = {"project": Project(setup="cd src; seq -f %g.py 3000 | xargs touch"), "more": {".gitignore": "!*.py\n"}}
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        assert changed(desk, await desk.script("touch new", **turn(desk, tmp_path, **fields))) == ["new"]
+
+
+async def test_output_that_was_built_from_other_sources_is_older_than_these(tmp_path):
+    build, look = "touch -d '1 minute ago' src/a.o", "find src -type f -newer src/a.o"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        await desk.printed(f"echo left out >> src/a.c; {build}", **turn(desk, tmp_path))
+        assert await desk.printed(look, **turn(desk, tmp_path)) == "src/a.c"
+        project = Project(setup=build)
+        assert await desk.printed(look, **turn(desk, tmp_path, "2", project=project)) == ""
+        edited = turn(desk, tmp_path, "3", project=project, more={"src/a.c": "an edit during the set-up\n"})
+        ended = await desk.script(look, **edited)
+        assert (ended.value, changed(desk, ended)) == (b'"src/a.c"', [])
+
+
+async def test_the_lender_may_remove_all_workspaces_by_hand(tmp_path):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+        await desk.printed("touch src/a.o", **turn(desk, tmp_path))
+        files.remove(tmp_path / "agents/.private/workspaces")
+        desk.agents.change([POOL], desk.agents.sandbox)
+        assert await desk.printed("ls src", **turn(desk, tmp_path)) == "a.c"

@@ -1,0 +1,45 @@
+"""Checkpoints while a coding agent works, for the case that its machine never comes back."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from mesh.agents.place import LOGGER, Report
+from mesh.agents.run_files import RunFiles
+from mesh.agents.threads import in_thread
+from mesh.agents.workspace import Tell
+from mesh.protocol.agent_io import RunSaved
+from wire.errors import ZenmeshError
+
+SAVE_S = 15.0  # between two checkpoints, at least
+SAVE_SHARE = 10  # and so many times as long as the last one took
+SAVE_TRIES = 4
+
+
+async def save_meanwhile(
+    run: str, files: RunFiles, pack_changes: Callable[[Tell], Awaitable[bytes]], report: Report
+) -> None:
+    """Report each checkpoint that differs from the one before, until cancelled."""
+    took, last = 0.0, None
+    while True:
+        await trio.sleep(max(SAVE_S, SAVE_SHARE * took))
+        began = trio.current_time()
+        with suppress(ZenmeshError, OSError):
+            if (state := await _still_history(files)) is not None:
+                saved = RunSaved(run=run, files=await pack_changes(LOGGER.debug), state=state)
+                if saved != last:
+                    report(last := saved)
+        took = trio.current_time() - began
+
+
+async def _still_history(files: RunFiles) -> bytes | None:
+    """A history counts only if two copies in a row are equal. Then it is what a kill at one moment would leave."""
+    last = await in_thread(files.pack_state, LOGGER.debug)
+    for _ in range(SAVE_TRIES - 1):
+        if (state := await in_thread(files.pack_state, LOGGER.debug)) == last:
+            return state
+        last = state
+    return None
