@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-import re
 import stat
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh._manifest import KIB, shown
+from zenmesh._manifest import shown
 from zenmesh.files import git, origins
 from zenmesh.files.disk import READ, Found, opened, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
@@ -18,6 +17,7 @@ from zenmesh.files.packer import Packer
 from zenmesh.files.packing import RelocatingReader
 from zenmesh.files.paths import IGNORE_FILE, STAGING, in_git, parents
 from zenmesh.files.rules import EXCLUDED, Rules, outermost
+from zenmesh.files.secret_files import looks_secret
 from zenmesh.files.stat_cache import pack_repository
 from zenmesh.files.store import Chunks, deleted, size_of
 from zenmesh.files.survey import Survey
@@ -25,9 +25,6 @@ from zenmesh.files.unpacking import check_out, unpack
 
 _ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
 _STAYS = "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it"
-_ENV = re.compile(rb"\.env(rc|\.(?!example|sample|template|dist).*)?|.+\.env")
-_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY|PuTTY-User-Key-File|AGE-SECRET-KEY-")
-_KEY_SIZES = range(64, 16 * KIB)
 
 Filter = Callable[[Found], bool]
 
@@ -166,12 +163,13 @@ class _WholeDirectory:
 
 
 def _looks_secret(found: Found) -> bool:
-    if _ENV.fullmatch(found.name):
-        return True
-    if stat.S_ISREG(found.status.st_mode) and found.status.st_size in _KEY_SIZES:
+    def read() -> bytes:
         with suppress(OSError), opened(found.name, found.parent, READ) as handle:
-            return _KEY.search(os.read(handle, _KEY_SIZES.stop)) is not None
-    return False
+            return os.read(handle, size)
+        return b""
+
+    size = found.status.st_size if stat.S_ISREG(found.status.st_mode) else 0
+    return looks_secret(found.path, size, read)
 
 
 def _about_secrets(paths: Collection[bytes]) -> Iterator[str]:

@@ -14,9 +14,11 @@ from zenmesh.files.conversation import Conversation
 from zenmesh.files.errors import Report
 from zenmesh.files.paths import parents
 from zenmesh.files.rules import under
+from zenmesh.files.secret_files import looks_secret
 
 _SUBMODULE = b"160000"
 _EVEN_IGNORED = ("*",)
+_SECRET = "looks like a private key or an .env file: left out of the branch, until you `git add` it"
 
 Changes = dict[bytes, Blob | None]  # None deletes
 
@@ -38,6 +40,9 @@ class BranchFiles:
         new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]
         # She has sent these with --include, and has not staged them.
         self._private = {path for path in git.ignored_among(conversation.place, new) if not is_dirty(path)}
+        for path in self._unstaged_secrets([path for path in new if path not in self._private]):
+            self._private.add(path)
+            self._leave_out(path, _SECRET)
         paths = *filter(is_dirty, tracked.keys() - self._submodules), *new
         self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
 
@@ -65,6 +70,12 @@ class BranchFiles:
         paths = sorted({*edits, *self._tree.older, *self.hers, *differing}.difference(committed))
         others = {path: final(path) for path in paths if final(path) or self._was_sent(path)}
         return self._taken({path: final(path) for path in committed}, _EVEN_IGNORED) | self._taken(others, include)
+
+    def _unstaged_secrets(self, new: Iterable[bytes]) -> list[bytes]:
+        """A branch gets pushed, so it must not have a secret that only lay in her working tree."""
+        found = {path for path in new if (blob := self._tree.base(path)) and looks_secret(path, blob.size, blob.read)}
+        staged = git.names(git.run(self._conversation.place, "ls-files", "-z").stdout) if found else ()
+        return sorted(found.difference(staged))
 
     def _taken(self, changes: Changes, include: Sequence[str]) -> Changes:
         """Return the changes that a commit may have, and name the others."""

@@ -112,6 +112,18 @@ def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
     assert talk.at_home("git show fix~:dist/x fix:dist/x") == "x\nx\n1\n"
 
 
+@pytest.mark.parametrize("history", [False, True])
+def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
+    write(talk.home, {"lib/prod.env": "A=1\n", "id": "-----BEGIN PRIVATE KEY-----\n" + "x" * 64, "new": "n\n"})
+    talk.turn("echo 1 | tee -a a id; git add -A; git commit -qm all; echo B=2 >> lib/prod.env", history=history)
+    talk.branch()
+    assert sorted(talk.at_home("git log --format= --name-only main..fix").split()) == ["a", "new"]
+    assert talk.heard("lib/prod.env looks like a private key or an .env file: left out of the branch")
+    talk.at_home("git add lib/prod.env")
+    talk.branch()
+    assert talk.at_home("git show fix:lib/prod.env") == "A=1\nB=2\n"
+
+
 def test_no_changes_make_no_branch(talk):
     talk.at_home("echo mine >> b")
     talk.turn("true")
