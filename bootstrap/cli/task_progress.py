@@ -113,7 +113,7 @@ def follow(task: Task, quiet: bool, silent_s: float) -> str:
         changed(task.info)
         live = has_live_output(task) and not quiet and not task.info["ended_ms"]
         for event in task.typed_events(on_change=changed) if live else ():
-            if terminal or event["kind"] not in _QUIET or is_note(event):
+            if _is_shown(event, terminal):
                 rows = view.take(event)
                 if event["kind"] == "text":
                     last_words = [*last_words[-1000:], event["text"]]
@@ -125,6 +125,12 @@ def follow(task: Task, quiet: bool, silent_s: float) -> str:
         show(view.close())
         task.wait(on_change=changed)
     return "\n".join(last_words)
+
+
+def _is_shown(event: TaskEvent, terminal: bool) -> bool:
+    if is_note(event):
+        return not event["text"].endswith(": left out")  # such files are named when the changes are read
+    return terminal or event["kind"] not in _QUIET
 
 
 def show_events(events: Iterable[TaskEvent]) -> bool:

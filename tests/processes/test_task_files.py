@@ -110,7 +110,8 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
     assert listed.split() == [str(len(LINES)), "a.txt", "4", "notes.md"]
     said = run("submit", "--type", "shell", "--repo", ".", "--text", "touch new.md", "--wait").stderr
     assert "it changed no files" in said
-    assert "new files that git ignores (new.md)" in said
+    assert said.count("new files that git ignores") == 1
+    assert "at alice: new files that git ignores (new.md)" in said
     task = zenmesh.Client(homes["bob"].directory).submit("shell", text="echo theirs >> a.txt", repo=top)
     task.wait()
     write(top, {"a.txt": LINES + "mine\n"})

@@ -19,9 +19,12 @@ _FEW = 100  # among more files, as in `node_modules`, the same name means nothin
 
 def summary(paths: Sequence[bytes]) -> str:
     """Return one sentence about the outermost ignored paths. A name such as `__pycache__` is given once."""
+    # A cache such as `.pytest_cache` has a `.gitignore` that matches all its entries, and not the directory.
+    caches = {os.path.dirname(path) for path in paths if path.endswith(b"/.gitignore")}
+    paths = list(dict.fromkeys(above if (above := os.path.dirname(path)) in caches else path for path in paths))
     by_name: dict[bytes, bytes] = {}
     for path in sorted(paths, key=lambda path: path.count(b"/")):
-        by_name.setdefault(os.path.basename(path), path)
+        by_name.setdefault(os.path.basename(path), path + b"/..." * (path in caches))
     named = [shown(path) for path in islice(by_name.values(), _IN_SUMMARY)]
     more = f" and {len(paths) - len(named):,} more" if len(paths) > len(named) else ""
     return f"new files that git ignores ({', '.join(named)}{more}): left out"

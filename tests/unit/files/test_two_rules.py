@@ -136,6 +136,11 @@ def test_the_lender_names_ignored_files_and_what_moved_there(loan):
     ]
 
 
+def test_a_directory_that_ignores_all_its_entries_is_named_once(loan):
+    loan.turn("mkdir -p cache/v; echo '*' > cache/.gitignore; touch cache/README cache/v/x")
+    assert loan.told == ["new files that git ignores (cache/...): left out"]
+
+
 def test_ignore_rules_end_at_a_submodule(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": ""})
     sh(loan.directory, "git submodule -q add -f ../module .venv/module; git commit -qm module")
