@@ -49,8 +49,12 @@ def show_failure(task: Result, with_output: bool) -> None:
     if with_output and task.get("output"):
         with redirect_stdout(sys.stderr):
             show_text(task["output"])
+    if (check := task.get("check")) and check["status"] == "failed" and check["output"].strip():
+        warn("the output of its check ends with:")
+        with redirect_stdout(sys.stderr):
+            show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
     what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
-    hint = f"; `zenmesh task logs {short}` shows what the agent wrote" if task["agent"] else ""
+    hint = f"; `zenmesh task logs {short}` shows its log" if task["agent"] else ""
     warn(f"task {short} {what}{hint}")
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
         warn(f"its changes are kept, and not applied: see `zenmesh task diff {short}`")
@@ -98,9 +102,13 @@ def _check(check: Result | None) -> list[str] | None:
     if check is None:
         return None
     status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
-    after = f", after {check['rounds']} failed" if check["rounds"] else ""
+    after = f", in run {check['rounds'] + 1}" if check["rounds"] else ""
     first = f"`{check['command']}` {status.get(check['status'], 'has not run')}{after}"
-    return [first, *check["output"].expandtabs().splitlines()[-CHECK_LINES:]]
+    return [first, *_output_of(check)]
+
+
+def _output_of(check: Result) -> list[str]:
+    return str(check["output"]).expandtabs().strip("\n").splitlines()[-CHECK_LINES:]
 
 
 def tokens(task: Result) -> str | None:

@@ -299,7 +299,8 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -
     elif done:
         _show_next_steps(task, extra.get("applied"), extra.get("branch"))
     else:
-        task_text.show_failure(task.info, with_output=not delivery.raw)
+        shown = delivery.raw or _on_screen(task.info.get("output"), last_words)
+        task_text.show_failure(task.info, with_output=not shown)
     return 0 if done else int(FailureKind.REJECTED)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bootstrap.cli.task_events import EventView, plain_row, styled_row
+from bootstrap.cli.task_text import show_failure
 
 
 def event(kind, text="", **fields):
@@ -72,3 +73,11 @@ def test_no_text_steers_the_terminal_or_is_read_as_markup():
     texts = [styled_row(row) for one in events for row in view.take(one)]
     assert sum("[link=http://x]" in text.plain for text in texts) == 8
     assert all(text.plain.isprintable() and "link" not in repr(text.spans) for text in texts)
+
+
+def test_a_task_that_fails_its_check_shows_the_end_of_the_output_as_text(capsys):
+    check = {"status": "failed", "output": "early\n" * 30 + "expected 3\033[2J\n    at a.js:9\n"}
+    show_failure({"id": "3f2a9c1d", "state": "FAILED", "error": "red", "agent": "coder-1", "check": check}, True)
+    said = capsys.readouterr().err
+    assert "    expected 3?[2J\n        at a.js:9\nzenmesh: task 3f2a9c1d failed: red" in said
+    assert said.count("early") == 18
