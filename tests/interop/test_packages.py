@@ -82,7 +82,7 @@ def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, inde
         ran = typed(bob, "task", "submit", "--type", preset, "--repo", shop, "--text", prompt, "--wait")
     assert "wave 1.0.0 and greet 1.0" in ran.out, ran
     assert last_task(bob)["warnings"] == [  # the agent itself has asked for no other host
-        "its lender says: the task was refused packages.test (`zenmesh agents` shows the allowed hosts); "
+        "its lender says: the task may not reach packages.test (`zenmesh agents` shows the allowed hosts); "
         "background commands ended with the turn: `sleep 777`"
     ]
     assert not [path for path in index.requests if "opencode" in path]

@@ -134,7 +134,7 @@ def test_a_refused_host_is_named_to_both_and_the_lenders_command_allows_it(swarm
         urls = f"{first.pypi}greet/ {by_name}greet/ http://packages.test/"
         task = submit(bob, urls, "--type", "fetch", "--wait")
         assert first.requests == second.requests == ["/simple/greet/"]
-    assert "the task was refused packages.test (" in task["warnings"][0]
+    assert "the task may not reach packages.test (" in task["warnings"][0]
     hosts = [first.host, by_name.split("/")[2]]
     assert f"{' '.join(hosts)}  sh" in bob.cli_text("agents")
 

@@ -34,7 +34,7 @@ class RefusedHosts:
 
 def with_refused(warning: str, hosts: Sequence[str]) -> str:
     """Add the hosts that a task was refused to a warning for its borrower."""
-    refusal = f"the task was refused {', '.join(hosts)} (`zenmesh agents` shows the allowed hosts)" if hosts else ""
+    refusal = f"the task may not reach {', '.join(hosts)} (`zenmesh agents` shows the allowed hosts)" if hosts else ""
     return "; ".join(filter(None, (refusal, warning)))
 
 
