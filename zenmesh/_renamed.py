@@ -328,6 +328,9 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.protocol.work.borrower.borrowing": {
         f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")
     },
+    "mesh.protocol.work.usage": {
+        "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
+    },
     "zenmesh.files.patch": {
         **{f"Patch.{name}": attrgetter(f"conversation.sent.{name}") for name in ("base", "base_paths", "checkout")},
         "Patch.describe": lambda patch: lambda steps: _load("zenmesh.files.patch.describe")(steps, patch.renames),

@@ -18,6 +18,7 @@ SECTIONS = {
     "Run a node step by step": ("init", "federation", "join", "run", "discover", "peers", "leave"),
     "Maintain and repair": ("doctor", "home", "backup", "renew", "recover", "takeover"),
 }
+_COMMON = frozenset({"--home", "--credentials", "--json", "--help"})  # listed after the options of the command
 
 
 class Group(TyperGroup):
@@ -65,6 +66,7 @@ class Command(TyperCommand):
         """The arguments, then the options, a sentence each."""
         params = self.get_params(ctx)
         arguments = [(_spelled(one), _sentence(one)) for one in params if one.param_type_name == "argument"]
+        params = sorted(params, key=lambda one: not _COMMON.isdisjoint(one.opts))
         options = [one.get_help_record(ctx) for one in params if one.param_type_name == "option"]
         for title, rows in (("Arguments", arguments), ("Options", [row for row in options if row is not None])):
             if rows:

@@ -42,17 +42,11 @@ def lend(
     model: Annotated[Texts, _option("--model NAME", "Allow only this model. Repeatable, the default first.")] = None,
     model_url: Annotated[Text, _option("--model-url URL", "Another model server, such as Ollama or vLLM.")] = None,
     model_api: Annotated[Text, _option("--model-api API", "The server's API: anthropic, openai or gemini.")] = None,
-    model_header: Annotated[
-        Texts, _option("--model-header HEADER", 'A header for the server, as "name: value". Repeatable.')
-    ] = None,
-    context_window: Annotated[Number, _option("--context-window N", "Tokens that your server's model reads.")] = None,
     tokens_per_day: Annotated[
         Number, _option("--tokens-per-day N", "A limit in tokens for each borrower. 0 means no limit.")
     ] = None,
     knows: Annotated[Text, _option("--knows DIR", "A git repository that it and its borrowers may read.")] = None,
     allow_host: Annotated[Texts, _option("--allow-host HOST", "A host that it may reach. Repeatable.")] = None,
-    index: Annotated[Texts, _option("--index KIND=URL", "Your own index for pypi, npm or go. Repeatable.")] = None,
-    tool: Annotated[Texts, _option("--tool NAME", "A program of your shell, such as cargo. Repeatable.")] = None,
     vendor_tools: Annotated[
         Switch, _option("--vendor-tools/--no-vendor-tools", "Allow the vendor's tools, such as web search.")
     ] = None,
@@ -66,16 +60,10 @@ def lend(
     max_duration: Annotated[Text, _option("--max-duration DURATION", "The limit for a task. Default: 2h.")] = None,
     memory_mib: Annotated[Number, _option("--memory-mib N", "Of each agent. Default if closed: 4096.")] = None,
     disk_mib: Annotated[Number, _option("--disk-mib N", "Of each agent. Default if closed: 10240.")] = None,
-    keep_mib: Annotated[
-        Number, _option("--keep-mib N", "Disk for each borrower's workspaces. Default: 20480.")
-    ] = None,
     max_processes: Annotated[Number, _option("--max-processes N", "Of each agent. Default if closed: 512.")] = None,
     standby: Annotated[Number, _option("--standby N", "Spare processes that wait loaded (mode lines).")] = None,
     cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
     tag: Annotated[Texts, _option("--tag WORD", "A word that borrowers see. Repeatable.")] = None,
-    try_: Annotated[
-        Switch, _option("--try/--no-try", "First try the model with one tiny turn. Default: ask on a terminal.")
-    ] = None,
     stop: Annotated[bool, _option("--stop", "Remove the agents of this type. Running tasks finish.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -87,6 +75,18 @@ def lend(
     ] = None,
     premium_tiers: Annotated[
         Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster and dearer tiers.")
+    ] = None,
+    model_header: Annotated[
+        Texts, _option("--model-header HEADER", 'A header for the server, as "name: value". Repeatable.')
+    ] = None,
+    context_window: Annotated[Number, _option("--context-window N", "Tokens that your server's model reads.")] = None,
+    index: Annotated[Texts, _option("--index KIND=URL", "Your own index for pypi, npm or go. Repeatable.")] = None,
+    tool: Annotated[Texts, _option("--tool NAME", "A program of your shell, such as cargo. Repeatable.")] = None,
+    keep_mib: Annotated[
+        Number, _option("--keep-mib N", "Disk for each borrower's workspaces. Default: 20480.")
+    ] = None,
+    try_: Annotated[
+        Switch, _option("--try/--no-try", "First try the model with one tiny turn. Default: ask on a terminal.")
     ] = None,
 ) -> None:
     """Lend a coding agent or any other program.

@@ -65,17 +65,19 @@ def honest(host: Host) -> bool:
     return host.honest and not host.rotten
 
 
-def lenders_of(world: World, host: Host, task: Task, core: Sequence[Host]) -> list[Host]:
+def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None = None) -> list[Host]:
     """The hosts of the core whose agents `host` may use for a task: the queens may have decided that it borrows none.
 
     A conversation needs its lender if the history stays there, and a hostile lender need not let it go.
     """
     assert host.process is not None, "it runs"
     borrows = host.process.node.context.chain.standing.policy_of(host.home.swarm).max_agents != 0
-    having = world.scenario.agents if task.type == POOL.type else world.scenario.coders
+    having = world.scenario.agents if task is None or task.type == POOL.type else world.scenario.coders
     lenders = [one for one in core if one.name in having and world.speaks(one)]
-    if task.keeper and (not task.has_history or any(one.byzantine for one in world.instances(PeerId(task.keeper)))):
-        lenders = [one for one in lenders if one.peer == task.keeper]
+    if task is not None and task.keeper:
+        hostile = any(one.byzantine for one in world.instances(PeerId(task.keeper)))
+        if hostile or not task.has_history:
+            lenders = [one for one in lenders if one.peer == task.keeper]
     return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
 
 
@@ -92,7 +94,7 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
         for host in core
         if host.process is not None and honest(host) and world.speaks(host)
         for task in host.process.node.services.find(TaskStore).all_active()
-        if any(allowed(world, task.input, host, lender) for lender in lenders_of(world, host, task, core))
+        if any(allowed(world, task.input, host, lender) for lender in lenders_of(world, host, core, task))
     ]
 
 

@@ -17,16 +17,16 @@ import threading
 from contextlib import suppress
 
 
-def main(ports: str, path: str, *command: str) -> None:
+def main(port: str, path: str, *command: str) -> None:
     """The ports listen before the agent starts. The bridge is not the agent's child, and ends with the sandbox."""
-    port, *hosts = ports.split(",")
-    listeners = {socket.create_server(("127.0.0.1", int(port))): ""}
+    own, *hosts = port.split(",")
+    listeners = {socket.create_server(("127.0.0.1", int(own))): ""}
     for host in hosts:
-        name, _, port = host.rpartition(":")
+        name, _, number = host.rpartition(":")
         for address in ("127.0.0.1", "::1") if name.lower() == "localhost" else (name.strip("[]"),):
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             with suppress(OSError):  # the machine has no IPv6, or two entries name one address
-                listeners[socket.create_server((address, int(port)), family=family)] = host
+                listeners[socket.create_server((address, int(number)), family=family)] = host
     if os.fork() == 0:
         if os.fork() == 0:
             _serve(listeners, path)

@@ -85,7 +85,7 @@ class Ledger(Service):
         """Book tokens that this node spent at `lender`."""
         self._book(self._account(False, lender, type_, now), lender, more, Limits(), out)
 
-    def spent_today(self, borrower: PeerId, type_: str, now: Instant) -> Usage:
+    def usage_today(self, borrower: PeerId, type_: str, now: Instant) -> Usage:
         """What all nodes of the borrower's swarm spent on one pool today."""
         row = self._rows.get(self._account(True, borrower, type_, now))
         return NO_USAGE if row is None else row.usage

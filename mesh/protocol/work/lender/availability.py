@@ -75,7 +75,7 @@ class Availability:
         """The borrower's limits for today, and what it has spent. None for a pool without a model."""
         if not pool.model_api:
             return None
-        day, spent = self._context.wall_ms(now) // DAY_MS, self._ledger.spent_today(peer, pool.type, now)
+        day, spent = self._context.wall_ms(now) // DAY_MS, self._ledger.usage_today(peer, pool.type, now)
         if peer == self._context.me.peer:
             return Quota("", day, Limits(), spent)
         limits = Limits(pool.tokens_per_day or None, micro_usd(pool.usd_per_day) or None, pool.unpriced_quota or None)
