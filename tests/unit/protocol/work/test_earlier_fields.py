@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
+import json
+import os
+import subprocess
+import sys
+
 import msgspec
 import pytest
-from msgspec import inspect
 
 from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.spending import Usage
 from mesh.protocol.work import messages
-from mesh.protocol.work.migration import messages as moves
+from tests.support import earlier, message_layouts
 from wire import cbor
 
-# How many fields each struct had in df3967e, which 5b0be0d accepts too. The others have not changed since 5b0be0d.
-FIELDS = {
-    "Usage": 2, "Offer": 8, "LeaseRequest": 8, "LeaseRefusal": 7, "TaskOrder": 18, "TaskProgress": 4,
-    "TaskResult": 16, "MoveRequest": 14, "MoveHandoff": 5,
-}  # fmt: skip
 
-
-@pytest.mark.parametrize("name", FIELDS)
-def test_a_struct_that_grows_says_how_many_fields_it_had(name):
-    struct = Usage if name == "Usage" else getattr(messages, name, None) or getattr(moves, name)
-    assert getattr(struct, "EARLIER_FIELDS", len(inspect.type_info(struct).fields)) == FIELDS[name]
+@pytest.mark.history
+def test_each_message_goes_to_df3967e_with_its_own_fields_and_bounds(tmp_path):
+    """A struct that grows must say in EARLIER_FIELDS how many fields it had."""
+    source = earlier.unpack(tmp_path, earlier.BEFORE_CHECKPOINTS)
+    command = [sys.executable, "-P", message_layouts.__file__]
+    before = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(source)}))
+    today = message_layouts.layouts()
+    assert "resumes_ms" in str(before["84 AGENT_OFFERS"]), "it describes the structs inside of a body"
+    for name, layout in before.items():
+        assert json.dumps(today[name]) == json.dumps(layout), name
 
 
 def test_the_fullest_result_stays_within_the_24_items_of_5b0be0d():
