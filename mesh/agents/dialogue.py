@@ -67,6 +67,7 @@ class _Line(msgspec.Struct):
     text: Any = ""
     message: Any = ""
     warning: Any = ""
+    command: Any = ""  # of the adapter alone
     retry_after_s: Any = 0
     granted: Any = None  # of the node's answer alone
 
@@ -345,6 +346,7 @@ class Dialogue:
         elif len(value) <= MAX_VALUE and not is_json(value):  # no node decodes a larger one
             run.fail("its result has a number that is out of range")
         else:
+            run.is_command = bool(said.command)
             run.end(RunEnded(run=run.order.run, value=value, warning=_text(said.warning or "")[:NOTE_CHARS]))
 
     def _on_error(self, said: _Line) -> None:

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from mesh.agents import recovery, steps
 from mesh.agents.calls import TaskSocket
 from mesh.agents.gateway.control import Trouble
+from mesh.agents.gateway.messages import NOT_ASKED
 from mesh.agents.gateway.refused import with_refused
 from mesh.agents.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.live import LiveOutput
@@ -54,6 +55,7 @@ class Run:
         self.deadline = trio.current_time() + order.duration_s
         self.notes: list[str] = []  # for a coding agent, before its prompt
         self.feedback = ""  # for a coding agent, in place of its prompt
+        self.is_command = False  # its prompt is a command of a coding agent, which may need no model
         self.live = LiveOutput(order.run, place.report)
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
@@ -205,7 +207,7 @@ class Run:
         gateway = self._place.shared.gateway
         if gateway is not None and (trouble := await gateway.close(self.order.run)):
             if trouble.of_task:
-                self._unanswered = trouble.reason
+                self._unanswered = "" if self.is_command and trouble == NOT_ASKED else trouble.reason
             else:
                 self._on_trouble(trouble)
         self.live.flush()

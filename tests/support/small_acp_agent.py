@@ -2,7 +2,7 @@
 
 The last word of a prompt can change that: `wait` works until it is cancelled, `crash` exits, `refuse` refuses.
 It runs each line of a prompt that begins with `$ ` in a shell.
-If it has a model, it asks that once in each turn, and ignores the answer.
+If it has a model, it asks that once in each turn that is no command, and ignores the answer.
 """
 
 import json
@@ -33,7 +33,7 @@ def ask_model(url):
 
 
 def prompt(text):
-    if url := os.environ.get("ZENMESH_MODEL_URL"):
+    if (url := os.environ.get("ZENMESH_MODEL_URL")) and not text.startswith("/"):
         ask_model(url)
     with HISTORY.open("a") as history:
         history.write(f"{text}\n")

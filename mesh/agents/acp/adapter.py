@@ -81,7 +81,8 @@ async def _work(agent: Agent, order: dict[str, Any]) -> None:
     except Exception as error:  # a task without an answer would wait for its time limit
         _say("error", task=task, message=str(error) if isinstance(error, TurnFailed) else repr(error))
     else:
-        _say("result", task=task, value=answer, **({"warning": transcript.warning} if transcript.warning else {}))
+        more = {"warning": transcript.warning, "command": transcript.commands.used}
+        _say("result", task=task, value=answer, **{name: value for name, value in more.items() if value})
 
 
 def _prompt_of(value: object) -> str:

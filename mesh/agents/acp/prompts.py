@@ -18,6 +18,7 @@ class Commands:
     """The slash commands that an agent has announced."""
 
     def __init__(self) -> None:
+        self.used = ""  # the one that the prompt begins with
         self._names: set[str] = set()
         self._announced = asyncio.Event()
 
@@ -33,6 +34,7 @@ class Commands:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._announced.wait(), ANNOUNCE_S)
             if prompt.split()[0][1:] in self._names:
+                self.used = prompt.split()[0]
                 return "\n\n".join([prompt, *notes])
             notes = notes or ["The request:"]
         return "\n\n".join([*notes, prompt])

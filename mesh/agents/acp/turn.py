@@ -169,7 +169,7 @@ async def take_turn(
         raise TurnFailed(_UNFINISHED.get(reason, reason))
     if transcript.failed:
         raise TurnFailed(f"the agent failed: {transcript.answer}")
-    return transcript.answer
+    return transcript.answer or (f"{transcript.commands.used} is done." if transcript.commands.used else "")
 
 
 def _notes(agent: Agent, record: _Record, task: str | None) -> list[str]:

@@ -31,6 +31,9 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
         return self.told + (f". To mend it: {self.remedy}" if self.remedy else "")
 
 
+NOT_ASKED = Trouble(reason="the agent ended its turn without an answer from its model", of_task=True)
+
+
 class Access(msgspec.Struct, frozen=True, kw_only=True):
     """What a run may reach. It has no model if `api` is empty, and may use every model if `models` is."""
 

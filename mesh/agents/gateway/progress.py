@@ -13,14 +13,12 @@ from dataclasses import dataclass
 
 from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.failures import CUT
-from mesh.agents.gateway.messages import Access, Trouble
+from mesh.agents.gateway.messages import NOT_ASKED, Access, Trouble
 
 MAX_FAILURES = 5  # of the lender's server, one after the other, before the run ends
 MAX_REFUSALS = 8  # of a coding agent's work; Claude Code takes a few to learn what a server accepts
 MAX_HELPER_FAILURES = 50  # without any progress of the work
 PATIENCE_S = 30  # the run also ends if the server asks for a longer pause
-
-NOT_ASKED = Trouble(reason="the agent ended its turn without an answer from its model", of_task=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -127,3 +128,9 @@ async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path
         fields = order(desk, tmp_path, project=project, state=first.state)
         second = await desk.work("test-1", "$ cp env/python seen", **fields)
         assert [entry.path for entry in files.entries_of(second.files, desk.chunks)] == [b"seen"]
+
+
+async def test_a_command_of_the_agent_needs_no_model(tmp_path):
+    pool = replace(POOL, model_api="openai", model_url="http://127.0.0.1:9", models=("unused",))
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
+        assert await desk.result("test-1", "/review") == "/review"
