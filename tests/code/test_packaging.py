@@ -34,9 +34,10 @@ def declared(*extras: str) -> set[str]:
 
 
 def on_demand() -> set[str]:
-    """Names of what a make target or a benchmark installs into an environment of its own, pinned there."""
-    text = "".join((ROOT / file).read_text() for file in ("Makefile", "benchmarks/task_queues.py"))
-    return {normal(name) for name in re.findall(r"([a-z][a-z0-9-]*)==[0-9.]+", text)}
+    """Names of what a make target, a benchmark or a test installs into an environment of its own, pinned there."""
+    files = ("Makefile", "benchmarks/task_queues.py", "tests/support/small_model/__init__.py")
+    text = "".join((ROOT / file).read_text() for file in files)
+    return {normal(name) for name in re.findall(r"([a-z][a-z0-9_-]*)==[0-9.]+", text)}
 
 
 def entries(lock: str) -> Iterator[str]:

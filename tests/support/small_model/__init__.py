@@ -56,7 +56,9 @@ def _is_ready(url: str) -> bool:
 def _weights() -> Path:
     file = CACHE / "SmolLM2-135M-Instruct.gguf"
     if not file.exists():
-        python = pypi.installed("gguf", "gguf==0.19.0", "huggingface_hub==2.8.0", "safetensors==0.8.0")
+        python = pypi.installed(
+            "gguf", "gguf==0.19.0", "huggingface_hub==2.8.0", "numpy==2.4.6", "safetensors==0.8.0"
+        )
         begun = file.with_suffix(f".{os.getpid()}")
         subprocess.run([python, _HERE / "convert.py", begun], check=True, timeout=INSTALL_S)
         begun.replace(file)
