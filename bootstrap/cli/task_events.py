@@ -189,6 +189,24 @@ class EventView:
             yield ("  ⎿ " if self._styled and not number else "    ", "dim"), (text[:WIDTH], style)
 
 
+class LastWords:
+    """The lines of the agent's latest answer. A tool call or a check lies between two answers."""
+
+    def __init__(self) -> None:
+        self.lines: deque[str] = deque(maxlen=1000)
+        self._has_ended = False
+
+    def take(self, event: TaskEvent) -> None:
+        """Take the next event."""
+        if event["kind"] == "text":
+            if self._has_ended:
+                self.lines.clear()
+            self.lines.append(event["text"])
+            self._has_ended = False
+        elif event["kind"] in ("tool", "tool_start") or event.get("what") == "check":
+            self._has_ended = True
+
+
 def is_note(event: TaskEvent) -> bool:
     """Return True for a line of the lender's node. Files that it left out are named later, with the changes."""
     return event["kind"] == "stderr" and event["text"].startswith(_NOTE) and not event["text"].endswith(": left out")

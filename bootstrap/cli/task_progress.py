@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Self
 
 from bootstrap.cli.asking import Result, warn
 from bootstrap.cli.console import clean, on_terminal, rich_console
-from bootstrap.cli.task_events import EventView, Row, is_note, plain_row, styled_row
+from bootstrap.cli.task_events import EventView, LastWords, Row, is_note, plain_row, styled_row
 from zenmesh import Event, Task
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def follow(task: Task, quiet: bool, silent_s: float) -> str:
     Without a terminal, a task that still waits after `silent_s` says why, each reason once.
     """
     began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
-    last_words: list[str] = []
+    last_words = LastWords()
     view = EventView(styled=terminal, live=terminal)
 
     def changed(row: Result) -> None:
@@ -114,17 +114,13 @@ def follow(task: Task, quiet: bool, silent_s: float) -> str:
         live = has_live_output(task) and not quiet and not task.info["ended_ms"]
         for event in task.typed_events(on_change=changed) if live else ():
             if _is_shown(event, terminal):
-                rows = view.take(event)
-                if event["kind"] == "text":
-                    last_words = [*last_words[-1000:], event["text"]]
-                elif event["kind"] in ("tool", "tool_start"):
-                    last_words = []
-                show(rows)
+                last_words.take(event)
+                show(view.take(event))
             if terminal:
                 changed(task.info)
         show(view.close())
         task.wait(on_change=changed)
-    return "\n".join(last_words)
+    return "\n".join(last_words.lines)
 
 
 def _is_shown(event: TaskEvent, terminal: bool) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bootstrap.cli.task_events import EventView, plain_row, styled_row
+from bootstrap.cli.task_events import EventView, LastWords, plain_row, styled_row
 from bootstrap.cli.task_text import show_failure
 
 
@@ -81,3 +81,10 @@ def test_a_task_that_fails_its_check_shows_the_end_of_the_output_as_text(capsys)
     said = capsys.readouterr().err
     assert "    expected 3?[2J\n        at a.js:9\nzenmesh: task 3f2a9c1d failed: red" in said
     assert said.count("early") == 18
+
+
+def test_the_last_words_are_the_answer_after_the_last_failed_check():
+    words, check = LastWords(), event("wait", "make test", what="check", over=False)
+    for one in (event("text", "Done."), check, event("text", "Now"), event("text", "it is."), check):
+        words.take(one)
+    assert list(words.lines) == ["Now", "it is."]
