@@ -139,8 +139,9 @@ def pack_changes(
             packer.add(Entry(path, Kind.DELETED))
         for path in staying:
             ignored(path)
+        if by_rules := [path for path in staying if path not in baseline.made]:
+            tell(summary(by_rules))
         if staying:
-            tell(summary(staying))
             for old, new in moved_into(staying, gone, top, baseline.root, store):
                 report(old, f"is deleted, and may have moved to {shown(new)}, which git ignores: left out")
         return packer.finish(git=commits)

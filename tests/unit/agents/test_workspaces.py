@@ -121,6 +121,7 @@ async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(t
         ends = [await desk.script(script, **turn(desk, tmp_path, id_, project=project)) for id_ in "112"]
         assert [(one.value, changed(desk, one)) for one in ends] == [(b'"?? new"', ["new"])] * 3
         assert "the set-up made my env, which git does not ignore" in ends[0].log
+        assert not any("that git ignores" in one.log for one in ends)
 
 
 async def test_a_set_up_that_fails_ends_the_task_and_is_not_kept(tmp_path):
