@@ -21,6 +21,8 @@ def move_out(source: Path, paths: Iterable[bytes], target: Path) -> None:
     with opened(source) as old, opened(target) as new:
         for path in paths:
             with suppress(OSError), parent_of(old, path) as (here, name), parent_of(new, path, []) as (there, _):
+                if not (mode := os.fstat(here).st_mode) & stat.S_IWUSR:
+                    os.fchmod(here, stat.S_IMODE(mode) | stat.S_IWUSR)
                 _rename(name, here, there)
 
 

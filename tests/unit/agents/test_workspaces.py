@@ -43,11 +43,11 @@ def kept(tmp_path):
 
 
 async def test_the_next_turn_has_ignored_files_and_installs_and_nobody_else_has(tmp_path):
-    leave = "mkdir -p deps/x $XDG_CACHE_HOME; touch deps/x/lib src/a.o $XDG_CACHE_HOME/wheel; chmod 500 deps/x deps"
+    leave = "mkdir -p deps/x $XDG_CACHE_HOME; touch deps/x/lib src/a.o $XDG_CACHE_HOME/wheel; chmod 500 deps/x */"
     look = "echo $(find deps src $ZENMESH_STATE -type f | sort)"
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
         first = await desk.script(leave, **turn(desk, tmp_path))
-        assert (changed(desk, first), first.state) == ([], None)
+        assert (changed(desk, first), first.state) == (["src"], None)
         assert await desk.printed(look, **turn(desk, tmp_path, borrower="carol")) == "src/a.c"
         assert await desk.printed(look, **turn(desk, tmp_path, "another")) == "src/a.c"
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
