@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import sys
 import pytest
 
 import zenmesh
+from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write
 from wire.types import MIB
@@ -108,6 +110,7 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
 
     listed = run("submit", "--repo", ".", "--include", "*.md", "--exclude", ".*", "--dry-run").stdout
     assert listed.split() == [str(len(LINES)), "a.txt", "4", "notes.md"]
+    conforms(json.loads(run("submit", "--repo", ".", "--dry-run", "--json").stdout), "task-submit")
     said = run("submit", "--type", "shell", "--repo", ".", "--text", "touch new.md", "--wait").stderr
     assert "it changed no files" in said
     assert said.count("new files that git ignores") == 1
@@ -116,6 +119,8 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
     task.wait()
     write(top, {"a.txt": LINES + "mine\n"})
     assert "With --conflicts" in run("apply", task.id, code=1).stderr
-    assert run("apply", task.id, "--conflicts", code=1).stdout == "conflict  a.txt\n"
-    assert run("apply", "--undo").stdout == "modified  a.txt\n"
+    for options, status in (([task.id, "--conflicts"], "conflict"), (["--undo"], "modified")):
+        printed = json.loads(run("apply", *options, "--json", code=int(status == "conflict")).stdout)
+        conforms(printed, "task-apply")
+        assert printed["changes"] == [{"path": "a.txt", "status": status, "old_path": None}]
     assert (top / "a.txt").read_text() == LINES + "mine\n"

@@ -50,7 +50,7 @@ class Change(TypedDict):
     """A file that the agent changed."""
 
     path: str
-    status: Literal["added", "modified", "deleted", "renamed"]
+    status: Literal["added", "modified", "deleted", "renamed", "conflict"]
     old_path: str | None
 
 
@@ -60,6 +60,28 @@ class Changes(TypedDict):
     id: str
     changes: list[Change]
     diff: NotRequired[str]
+
+
+class Undone(TypedDict):
+    """What `--undo` changed, if it was given no id."""
+
+    id: None
+    changes: list[Change]
+
+
+class SentFile(TypedDict):
+    """A file or link that a task would send."""
+
+    path: str
+    bytes: int
+
+
+class Preview(TypedDict):
+    """With --dry-run: what a task would send. `git_bytes` counts the commits, and the history if that is sent."""
+
+    files: list[SentFile]
+    bytes: int
+    git_bytes: int
 
 
 class Commit(TypedDict):
@@ -99,10 +121,11 @@ class Batch(TypedDict):
 
 
 COMMANDS: dict[str, tuple[type, ...]] = {
-    **dict.fromkeys(("task submit", "task wait"), (Delivered,)),
+    "task submit": (Delivered, Preview),
+    "task wait": (Delivered,),
     **dict.fromkeys(("task show", "task cancel"), (results.TaskInfo,)),
     "task diff": (Changes,),
-    "task apply": (Changes, Branched),
+    "task apply": (Changes, Branched, Undone),
     "task map": (Batch,),
     "task rm": (results.Removed,),
     "task list": (results.TaskList,),
