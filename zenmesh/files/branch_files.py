@@ -15,10 +15,12 @@ from zenmesh.files.errors import Report
 from zenmesh.files.paths import parents
 from zenmesh.files.rules import under
 from zenmesh.files.secret_files import looks_secret
+from zenmesh.files.working_tree import working_tree
 
 _SUBMODULE = b"160000"
 _EVEN_IGNORED = ("*",)
 _SECRET = "looks like a private key or an .env file: left out of the branch, until you `git add` it"
+_IN_THE_WAY = "is in the place of a file that the agent must not change"
 
 Changes = dict[bytes, Blob | None]  # None deletes
 
@@ -81,6 +83,7 @@ class BranchFiles:
         """Return the changes that a commit may have, and name the others."""
         new = {path: blob for path, blob in changes.items() if not self._is_hers(path, blob)}
         refused = Admission(self._conversation, include).refusals(new)
+        refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
         for path, blob in new.items():
             if why := refused.get(path) or self._why_not(path, blob):
                 refused[path] = why
@@ -97,8 +100,16 @@ class BranchFiles:
         if path in self._tracked and not self._was_sent(path):
             return "was not sent"
         if blob is not None and not all(map(self._may_be_deleted, self._in_the_way(path))):
-            return "is in the place of a file that the agent must not change"
+            return _IN_THE_WAY
         return why_git_refuses(path, blob)
+
+    def _over_private_files(self, paths: Iterable[bytes]) -> list[bytes]:
+        """Return the paths that need the place of an ignored file. A checkout or merge would delete it unasked."""
+        with working_tree(self._conversation.place) as disk:
+            others = {path: [*filter(disk.get, parents(path)), *disk.below(path)] for path in paths}
+        in_the_way = {other for found in others.values() for other in found}
+        private = self._private.union(self._conversation.rules.refused(in_the_way))
+        return [path for path, found in others.items() if not private.isdisjoint(found)]
 
     def _in_the_way(self, path: bytes) -> list[bytes]:
         """Return her files that git would drop to make room for `path`."""
