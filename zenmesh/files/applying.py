@@ -97,12 +97,22 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
             _settle(dict.fromkeys(merge.conflicts, "you changed it after the apply"), conflicts, report, "undone")
             origins.note_applied(last.applied.sent, last.applied.result, place, applied=False)
             if merge.writes:
+                _note_rules(last.applied.sent, place)
                 # The next run after a kill must write the same, and not merge again.
                 rest = {path: Edit(blob, tree.get(path), blob) for path, blob in merge.writes.items()}
                 _write(tree, merge.writes, Journal(last.applied, rest, {}), tell, first=False)
             file.unlink()
             steps = {path: (tree.get(path), blob) for path, blob in merge.writes.items()}
             return describe(steps, last.renames, merge.conflicts)
+
+
+def _note_rules(sent: bytes, place: Path) -> None:
+    """Keep today's rules in force. The user may have relied on an ignore rule that the undo takes back."""
+    if _top_of(place) is not None:
+        today, origin = Survey(place, repo=True).rules, origins.recall(sent)
+        if origin is not None and origin.rules is not None and origin.rules.git:
+            origin.rules = origin.rules.joined(today)
+            origins.remember(sent, origin)
 
 
 def _settle(causes: Mapping[bytes, str], accepted: bool, report: Report, verb: str = "applied") -> None:

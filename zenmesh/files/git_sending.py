@@ -112,10 +112,10 @@ class _NextTurn:
         self._private = rules.refused([path for path in self._paths if old.base(path) and not new.sent(path)])
 
     def private_in_history(self, head: str) -> list[bytes]:
-        """Return the files that she has committed since the last turn, and that the conversation must not send."""
+        """Return the files that the conversation must not send, of the commits that it has not sent yet."""
         before = self._old.record
-        known = [before.head, *(before.history.refs.values() if before.history else ())] if before else []
-        refused = self._rules.refused(paths_in_history(self._place, head, filter(None, known))) if known else {}
+        known = [before.head, *before.history.refs.values()] if before and before.history else []
+        refused = self._rules.refused(paths_in_history(self._place, head, known))
         with opened(self._place) as top:
             tree = WorkingTree(self._place, top)
             return [path for path in refused if not self._new.sent(path) or tree.get(path) != self._new.sent(path)]

@@ -162,6 +162,18 @@ def test_a_commit_does_not_push_out_a_file_that_was_not_sent(talk, script, exclu
     assert talk.at_home("git diff --name-only main fix") == "a\n"
 
 
+@pytest.mark.parametrize(
+    ("hers", "script"),
+    [("dist/x", "echo > dist"), (".env", "mkdir .env; echo > .env/x"), ("lib/.env", "rm -r lib; echo > lib")],
+)
+def test_a_merge_of_the_branch_deletes_no_ignored_file(talk, hers, script):
+    write(talk.home, {hers: "secret"})
+    talk.turn(f"{script}; echo 1 >> a; git add -Af; git commit -qm all")
+    assert talk.branch() == ["all"]
+    assert talk.at_home(f"git merge -q fix; cat {hers}") == "secret"
+    assert talk.heard("is in the place of a file")
+
+
 def test_a_branch_of_somebody_else_is_never_moved(talk):
     talk.turn(TWO_COMMITS)
     talk.branch()
@@ -420,13 +432,16 @@ def test_history_refuses_an_exclusion_that_it_would_defeat(talk):
     talk.send(history=True, exclude=["*.log"])
 
 
-def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk):
+@pytest.mark.parametrize("from_the_start", [True, False])
+def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk, from_the_start):
     talk.at_home("echo secret > .env")
-    talk.turn("echo > .gitignore", history=True)
+    talk.turn("echo > .gitignore", history=from_the_start)
     talk.apply()
     talk.at_home("git add -A; git commit -qm taken")
+    if not from_the_start:
+        talk.turn("true")
     with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has left out"):
-        talk.send()
+        talk.send(history=not from_the_start)
 
 
 def test_a_partial_clone_is_refused_and_fetches_nothing(talk):

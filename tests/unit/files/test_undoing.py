@@ -31,6 +31,19 @@ def test_undo_takes_all_back_and_keeps_later_edits(loan):
         undo(loan)
 
 
+@pytest.mark.parametrize("conversation", ["same", "new"])
+def test_a_file_stays_at_home_when_an_undo_takes_its_rule_back(loan, conversation):
+    loan.turn("echo token >> .gitignore")
+    loan.apply()
+    write(loan.directory, {"token": "made-up"})
+    undo(loan)
+    if conversation == "same":
+        sh(loan.directory, "git add -A")
+    else:
+        loan.sent = b""
+    assert "token" not in loan.turn("ls")
+
+
 def test_undo_goes_back_one_apply_at_a_time(loan):
     for word in ("one", "two"):
         loan.turn(f"echo {word} >> app.py")
