@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
+from contextlib import suppress
+from hashlib import sha1
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
-from zenmesh._manifest import Entry, Listing, encode, hashes_of, read_page, read_root, shown
+from zenmesh._manifest import Entry, Listing, ManifestError, encode, hashes_of, read_page, read_root, shown
 from zenmesh.files import git, origins
 from zenmesh.files.base_tree import BaseTree
+from zenmesh.files.blobs import Blob
 from zenmesh.files.commits import (
     BASE,
     MODES,
@@ -25,12 +28,10 @@ from zenmesh.files.commits import (
     write_files,
 )
 from zenmesh.files.conversation import Conversation, place_of
-from zenmesh.files.disk import opened
 from zenmesh.files.errors import DirectoryError, Tell, explained, some
 from zenmesh.files.history import check_history, hidden_files, pack_history, paths_in_history
 from zenmesh.files.rules import Rules
 from zenmesh.files.store import Chunks, Entries
-from zenmesh.files.working_tree import WorkingTree
 
 Files = dict[str, Iterable[bytes]]
 
@@ -90,7 +91,7 @@ def add_git(
 
 def _check_rules(place: Path, head: str, rules: Rules, turn: _NextTurn | None) -> None:
     """Raise DirectoryError if the history has a file that rule 1 keeps at home."""
-    paths = paths_in_history(place, head) if rules.exclude or any(rules.ignore_files) else []
+    paths = paths_in_history(place, head) if rules.exclude or any(rules.ignore_files) else {}
     if named := [shown(path) for path in filter(rules.exclusion(), paths)]:
         advice = "start a conversation without --history, or without the exclusion"
         raise DirectoryError(f"--history would send {some(named)}, which you exclude: {advice}")
@@ -115,10 +116,15 @@ class _NextTurn:
         """Return the files that the conversation must not send, of the commits that it has not sent yet."""
         before = self._old.record
         known = [before.head, *before.history.refs.values()] if before and before.history else []
-        refused = self._rules.refused(paths_in_history(self._place, head, known))
-        with opened(self._place) as top:
-            tree = WorkingTree(self._place, top)
-            return [path for path in refused if not self._new.sent(path) or tree.get(path) != self._new.sent(path)]
+        paths = paths_in_history(self._place, head, known)
+        # The agent's own versions are no secret: she may have merged a file that it committed under an ignore rule.
+        unseen = {path: paths[path] - {_git_id(self._new.sent(path))} for path in self._rules.refused(paths)}
+        with suppress(ManifestError):  # `carry` says what is wrong
+            data = self._old.latest(self._result)
+            for version in (one for commit in (data.work() or Work()).commits for one in commit.changes):
+                if unseen.get(version.path):
+                    unseen[version.path].discard(_git_id(data.blob(version)))
+        return [path for path, ids in unseen.items() if ids]
 
     def carry(self, record: Sent, files: Files, tell: Tell) -> Sent:
         """Add the agent's work to `files`, and return `record` with the base."""
@@ -218,6 +224,15 @@ def _differing(one: bytes, other: bytes, store: Chunks) -> set[bytes]:
         return {entry for name in names for entry in read_page(store.get(name))}
 
     return {entry.path for entry in entries(pages[0] - pages[1]) ^ entries(pages[1] - pages[0])}
+
+
+def _git_id(blob: Blob | None) -> bytes:
+    if blob is None:
+        return b""
+    digest = sha1(b"blob %d\0" % blob.size, usedforsecurity=False)
+    for piece in blob.pieces():
+        digest.update(piece)
+    return digest.hexdigest().encode()
 
 
 def _names(paths: Iterable[bytes]) -> tuple[str, ...]:

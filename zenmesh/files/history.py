@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from collections import defaultdict
 from collections.abc import Container, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from zenmesh.files.node import NodeChunks
 from zenmesh.files.store import Chunks
 
 MAX_LAYERS = 16
+_DELETED = b"0" * 40
 _AS_STORED = {"GIT_NO_REPLACE_OBJECTS": "1", "GIT_GRAFT_FILE": os.devnull + "/none"}
 _USUAL_DEFAULTS = "refs/remotes/origin/main", "refs/remotes/origin/master", "refs/heads/main", "refs/heads/master"
 
@@ -48,12 +50,16 @@ def check_history(top: Path, prefix: bytes, head: str) -> None:
         raise DirectoryError(f"this is a partial clone, and files of its history are missing: {advice}")
 
 
-def paths_in_history(top: Path, head: str, sent: Iterable[str] = ()) -> list[bytes]:
-    """Return each path that a commit of the history touches, except those commits that `sent` reach."""
+def paths_in_history(top: Path, head: str, sent: Iterable[str] = ()) -> dict[bytes, set[bytes]]:
+    """Return each path that a commit touches, with the ids of its contents. Skip the commits that `sent` reach."""
     revisions = _commits([head, *_branches(top).values()], sent)
     commits = _run(top, "rev-list", "--ignore-missing", "--stdin", stdin=revisions)
-    options = "--stdin", "-r", "-z", "-c", "--root", "--name-only", "--no-commit-id"
-    return sorted(set(git.names(_run(top, "diff-tree", *options, stdin=commits))) - {b""})
+    options = "--stdin", "-r", "-z", "-c", "--root", "--raw", "--no-commit-id"
+    rows = [row for row in git.names(_run(top, "diff-tree", *options, stdin=commits)) if row]
+    paths = defaultdict[bytes, set[bytes]](set)
+    for change, path in zip(rows[::2], rows[1::2], strict=True):
+        paths[path] |= {change.split()[-2]} - {_DELETED}
+    return dict(sorted(paths.items()))
 
 
 def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Listing]]:

@@ -444,6 +444,16 @@ def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk, fro
         talk.send(history=not from_the_start)
 
 
+def test_history_carries_only_the_agents_versions_of_an_ignored_file(talk):
+    talk.turn("for n in 1 2; do echo $n > .env; git add -f .env; git commit -qm $n; done", history=True)
+    talk.branch()
+    talk.at_home("git merge -q --no-ff --no-edit fix")
+    talk.turn("true")
+    talk.at_home("echo secret > .env; git commit -qam mistake; git revert --no-edit HEAD")
+    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has left out"):
+        talk.send()
+
+
 def test_a_partial_clone_is_refused_and_fetches_nothing(talk):
     talk.at_home("echo 1 >> a; git commit -qam second; git config uploadpack.allowFilter true")
     talk.at_home("git clone -q --filter=blob:none file://$PWD ../partial")
