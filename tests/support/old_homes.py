@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.archives import extract
-from tests.support.processes import Federation, Home, agree
+from tests.support.processes import Federation, Home, Launch, agree
 
 COMMIT = "9f93632"
 NAMES = ("alpha", "beta", "gamma")
@@ -49,9 +49,13 @@ _NOT_KEPT = ("lock", "control.sock")
 def unpack(directory: Path, *, days: int = 1) -> list[Home]:
     """The homes below `directory`, none of them running; their nodes' clocks show so many days after."""
     extract(_ARCHIVE, directory)
-    path = _clock(directory / "clock", _BEGAN_S + days * _DAY_S)
-    launch = functools.partial(subprocess.Popen, env={**os.environ, "PYTHONPATH": path})
+    launch = launch_at(directory, _BEGAN_S + days * _DAY_S)
     return [Home(directory / name, name, launch) for name in NAMES]
+
+
+def launch_at(directory: Path, began_s: int) -> Launch:
+    """Starts nodes whose wall clocks show `began_s` now."""
+    return functools.partial(subprocess.Popen, env={**os.environ, "PYTHONPATH": _clock(directory / "clock", began_s)})
 
 
 def _clock(directory: Path, began_s: int) -> str:
