@@ -204,7 +204,7 @@ class RunFiles:
         if (
             workspace
             and self._has_workspace
-            and (self._order.saves or self._ignored or self._installed or self.about.setup)
+            and (self._place.pool.mode is Mode.ACP or self._ignored or self._installed or self.about.setup)
         ):
             with suppress(OSError, ZenmeshError):
                 self.about.state = ended.state

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from mesh.agents.git_steps import ONE_COMMIT
 from tests.support import small_acp_agent
 from tests.support.coding import TURN_S, repository, submit, typed
 from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier, build
@@ -69,7 +70,8 @@ def test_conversations_go_on_while_the_nodes_are_upgraded(
         assert talk["result"].split() == (repo / "log").read_text().split() == said
 
         first = turn(borrower, "one", "--type", "small", "--repo", repo)
-        assert turn(borrower, "two", "--continue", first["id"])["result"] == "one\ntwo"
+        heard = turn(borrower, "two", "--continue", first["id"])["result"]
+        assert heard.removeprefix(ONE_COMMIT).split() == ["one", "two"]
         for home in swarms.values():
             assert not {name: count for name, count in home.metrics().items() if "offence" in name and count}
             assert home.metrics()["node_unknown_messages_total"] == 0
