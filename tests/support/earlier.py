@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 COMMIT = "HEAD~1"
 BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
 BEFORE_CHECKPOINTS = "df3967e"  # the last version whose lenders keep only whole turns
-SUPPORTED = ("8eff742", BEFORE_FEATURES)  # programs written against these keep working
+SUPPORTED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS)  # programs written against these keep working
 _PIP = [
     "-m",
     "pip",

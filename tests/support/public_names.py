@@ -24,19 +24,20 @@ Parameters = list[tuple[str, int, bool]]  # name, kind, whether a call must give
 
 
 def public_names(root: Path) -> Iterator[tuple[str, Parameters | None]]:
-    """Yield `module:name` and `module:Class.name` for all that the packages below `root` define."""
+    """Yield `module:name` and `module:Class.name` for all that the packages below `root` define or export."""
     for file in sorted(file for package in PACKAGES for file in (root / package).rglob("*.py")):
         private = file.stem.startswith("_") and file.stem != "__init__"
         if private or "\nimport ray\n" in file.read_text():  # the tests have no Ray
             continue
         module = import_module(".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__"))
         assert module.__file__ == str(file)
-        for name in _defined(ast.parse(file.read_text())):
+        exported = getattr(module, "__all__", [])
+        for name in [*_defined(ast.parse(file.read_text())), *exported]:
             value = getattr(module, name)
             if isinstance(value, TypeVar):
                 continue
             yield f"{module.__name__}:{name}", _parameters(value)
-            if inspect.isclass(value) and value.__module__ == module.__name__:
+            if inspect.isclass(value) and (value.__module__ == module.__name__ or name in exported):
                 for member in sorted(_members(value)):
                     yield f"{module.__name__}:{name}.{member}", _parameters(getattr(value, member, None))
 
