@@ -15,13 +15,14 @@ from typing import Any
 import pytest
 
 from bootstrap.client.directories import upload
+from bootstrap.home.socket_path import find_socket
 from bootstrap.live.demo_agent import index
 from bootstrap.live.relays import NODE_HOST, Relays, free_port
 from bootstrap.live.ways import CLEAR, CUT, Network, Way
 from mesh.api.client import Client
 from mesh.protocol.work.migration.source import Step
 from tests.support import indexing_agent
-from tests.support.processes import QUICK, SOCKET_NAME, Federation, Home, Launch, Process, agree, patiently
+from tests.support.processes import QUICK, Federation, Home, Launch, Process, agree, patiently
 
 pytestmark = pytest.mark.processes
 
@@ -84,7 +85,7 @@ class Scene:
         self.office.wait_until(
             lambda _: len(self.office.call("agents")["offers"]) == 2, "two agents on offer", PATIENCE_S
         )
-        root = upload(Client(self.office.directory / SOCKET_NAME), self.corpus)
+        root = upload(Client(find_socket(self.office.directory)), self.corpus)
         self.task = self.office.call("task/submit", {"type": "indexer", "files": root.hex()})["id"]
         self.office.wait_until(lambda _: self.shown()["progress"] >= SHARE, "some progress", PATIENCE_S)
         at = self.shown()["swarm"]

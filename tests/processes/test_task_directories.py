@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from bootstrap.client.directories import download, upload
+from bootstrap.home.socket_path import find_socket
 from mesh.api.client import Client
-from tests.support.processes import SOCKET_NAME, Federation
+from tests.support.processes import Federation
 from wire.types import MIB
 
 pytestmark = pytest.mark.processes
@@ -27,7 +28,7 @@ def test_a_directory_travels_with_its_task(tmp_path: Path) -> None:
         laptop.stop()
         laptop.configure(agents=[{"type": "shouter", "command": command}]).run()
         laptop.wait_ready()
-        client = Client(office.directory / SOCKET_NAME)
+        client = Client(find_socket(office.directory))
         root = upload(client, corpus)
         office.wait_until(lambda _: office.call("agents")["offers"], "the offer of an agent")
         fields = {"type": "shouter", "input": 7, "files": root.hex(), "want_files": True, "wait_s": 30}

@@ -32,13 +32,13 @@ from types import TracebackType
 from typing import IO, Any
 
 from bootstrap.home.config import render_config
+from bootstrap.home.socket_path import find_socket
 from bootstrap.live.relays import free_port
 from bootstrap.live.swarm import INVITES
 from mesh.api.client import CallFailed, Client
 from tests.support import forking
 from wire.errors import NotRunning
 
-SOCKET_NAME = "control.sock"
 ZENMESH = [sys.executable, "-m", "bootstrap.cli"]
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 
@@ -194,11 +194,11 @@ class Home:
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
         """Ask the node's control socket directly: a hundred times quicker than a command."""
-        return Client(self.directory / SOCKET_NAME, timeout_s=30.0).call(operation, fields)
+        return Client(find_socket(self.directory), timeout_s=30.0).call(operation, fields)
 
     def metrics(self) -> dict[str, float]:
         """What `/metrics` says, by name without the `zenmesh_` in front; numbers that have no labels."""
-        _, body = Client(self.directory / SOCKET_NAME, timeout_s=30.0).request("GET", "/metrics")
+        _, body = Client(find_socket(self.directory), timeout_s=30.0).request("GET", "/metrics")
         rows = (line.rsplit(" ", 1) for line in body.decode().splitlines() if line[:1] not in "#" and "{" not in line)
         return {name.removeprefix("zenmesh_"): float(number) for name, number in rows}
 

@@ -347,7 +347,7 @@ def test_another_host_needs_tls_and_a_certificate(server: Server) -> None:
 def test_a_reader_leaves_results_unfetched(server: Server, tmp_path: Path) -> None:
     (tmp_path / "a.txt").write_text("a")
     url = server.site.api
-    with zenmesh.Client(url, credentials=server.grant("reader", "read")) as reader:
+    with zenmesh.Client(url, credentials=server.grant("peeker", "read")) as reader:
         submitted = zenmesh.Client(server.node.directory).submit("upper", dir=tmp_path, want_files=True).id
         task = reader.task(submitted)
         assert (task.result(), task.output()) == (1, b"1\n")
