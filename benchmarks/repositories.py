@@ -20,8 +20,9 @@ from statistics import median
 from unittest import mock
 
 from benchmarks.report import Figure
+from bootstrap.home.socket_path import find_socket
 from mesh.api.client import Client
-from tests.support.processes import SOCKET_NAME, Federation, Home
+from tests.support.processes import Federation, Home
 from tests.support.trees import repository, write
 from zenmesh import files
 
@@ -55,7 +56,7 @@ def make_repository(top: Path, count: int) -> Path:
 
 
 def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
-    store = files.NodeChunks(Client(home.directory / SOCKET_NAME).call_raw)
+    store = files.NodeChunks(Client(find_socket(home.directory)).call_raw)
 
     def turn() -> None:
         sent = files.send_repository(top, store, print)

@@ -184,7 +184,7 @@ def test_a_prompt_and_a_hook_find_nothing_of_the_lender_or_of_others(swarms, mod
             grep -rahoE 'made-up-key-o[f]|a-(decoy|secret|note)-of-[a-z]+' {places} | sort -u
             for port in {server.getsockname()[1]} {model.port}; do
                 (: < /dev/tcp/127.0.0.1/$port) && echo open || echo closed
-                curl -s -o /dev/null -w '%{{http_code}}\\n' -x "$ANTHROPIC_BASE_URL" http://127.0.0.1:$port/
+                curl -s --noproxy '' -o /dev/null -w '%{{http_code}}\\n' -x "$ANTHROPIC_BASE_URL" http://127.0.0.1:$port/
             done
         """
         hooks = {"UserPromptSubmit": [{"hooks": [{"type": "command", "command": "bash look.sh > by-hook"}]}]}
