@@ -17,7 +17,7 @@ def demo(
     web: Annotated[bool, typer.Option("--web", help="Keep the swarms at work, and show them in a browser.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """See a failing test become a branch, on real nodes of this machine. It needs no API key."""
+    """See a failing test become a branch, on real nodes. It needs no API key."""
     from bootstrap.live.demo import run_demo, run_web_demo
 
     def ready(result: Result) -> None:

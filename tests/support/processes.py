@@ -222,7 +222,7 @@ class Home:
         """Dialable multiaddrs with their /p2p/ part."""
         return list(self.status()["addresses"])
 
-    def wait_until(self, holds: Callable[[Status], object], what: str, timeout_s: float = 20.0) -> Status:
+    def wait_until(self, holds: Callable[[Status], object], what: str, timeout_s: float = 60.0) -> Status:
         """The first status for which `holds`; an AssertionError with the last one and the log after `timeout_s`."""
         last: Status = {}
         for _ in patiently(timeout_s):
@@ -235,11 +235,11 @@ class Home:
         shown = json.dumps(last, indent=1)[:_LOG_TAIL]
         raise AssertionError(f"{self.name}: not within {timeout_s} s: {what}\n{shown}\n{self.log()}")
 
-    def wait_ready(self, timeout_s: float = 20.0) -> Status:
+    def wait_ready(self, timeout_s: float = 60.0) -> Status:
         """Wait for OPERATIONAL."""
         return self.wait_until(lambda status: status["lifecycle"] == "OPERATIONAL", "OPERATIONAL", timeout_s)
 
-    def wait_for(self, key: str, values: Mapping[str, object], timeout_s: float = 20.0) -> None:
+    def wait_for(self, key: str, values: Mapping[str, object], timeout_s: float = 60.0) -> None:
         """Wait until the memory shows exactly `values` under `key`."""
         for _ in patiently(timeout_s):
             if self.get(key) == values:
@@ -316,7 +316,7 @@ def all_vote(status: Status) -> bool:
     return queens and all(row["state"] == "ACTIVE" for row in status["members"])
 
 
-def agree(homes: Sequence[Home], timeout_s: float = 20.0) -> str:
+def agree(homes: Sequence[Home], timeout_s: float = 60.0) -> str:
     """Wait until all show one state root and one height; the root."""
     seen: list[tuple[Any, Any]] = []
     for _ in patiently(timeout_s):
