@@ -110,6 +110,8 @@ class AsyncTask(_Wrapper[Task]):
     diff = _call(Task.diff)
     apply = _call(Task.apply)
     branch = _call(Task.branch)
+    undo = _call(Task.undo)
+    wait_for_checkpoint = _call(Task.wait_for_checkpoint)
 
 
 def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
@@ -169,6 +171,7 @@ class AsyncClient(_Wrapper[Client]):
     call = _call(Client.call)
     request = _call(Client.request)
     submit = _call(_async_task(Client.submit))
+    preview = _call(Client.preview)
     task = _call(_async_task(Client.task))
     tasks = _iterate(Client.tasks)
     remove_tasks = _call(Client.remove_tasks)

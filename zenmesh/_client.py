@@ -109,7 +109,9 @@ class Client:
 
     def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
         """List the files that `submit` would send with these arguments. Nothing is sent."""
-        return preview_of(self._session, options, None if continues is None else self.task(continues).info)
+        return preview_of(
+            self._session, options, None if continues is None else self.task(continues).wait_for_checkpoint()
+        )
 
     def task(self, id: str) -> Task:
         """Find a task by its id, or by the beginning of it."""
