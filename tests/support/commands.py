@@ -22,6 +22,7 @@ import jsonschema
 
 from bootstrap.cli.main import GROUPS, main
 from bootstrap.home.home import Home
+from bootstrap.home.socket_path import prepare_socket
 from bootstrap.identity.founding import found_home
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import GetStatus, Operation, Outcome, Success
@@ -88,7 +89,7 @@ def serving_town(town: Town, directory: Path, *names: str) -> Iterator[list[Mach
     machines = [machine(directory, name) for name in names]
     with contextlib.ExitStack() as stack:
         for name, one in zip(names, machines, strict=True):
-            stack.enter_context(serving_in_thread(TownControl(town, name), one.home.path / "control.sock"))
+            stack.enter_context(serving_in_thread(TownControl(town, name), prepare_socket(one.home.path)))
         yield machines
 
 
