@@ -28,7 +28,8 @@ def main() -> None:
     parser.add_argument("command", nargs="+")
     logging.disable()  # the library prints a traceback for each notification that the adapter has no use for
     given = parser.parse_args()
-    asyncio.run(_serve(given.name, Agent(command=tuple(given.command), mode=given.mode, knows=given.knows)))
+    agent = Agent(command=tuple(given.command), mode=given.mode, knows=given.knows, rewinds=given.name == "gemini")
+    asyncio.run(_serve(given.name, agent))
 
 
 def _say(op: str, **fields: object) -> None:

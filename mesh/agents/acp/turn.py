@@ -62,6 +62,7 @@ class Agent:
     command: tuple[str, ...]
     mode: str = ""
     knows: str = ""
+    rewinds: bool = False  # `session/cancel` drops the whole turn from its history, so it is killed instead
 
 
 class _Record(msgspec.Struct):
@@ -108,6 +109,11 @@ async def _connected(
         yield connection
     except acp.RequestError as error:
         raise TurnFailed(f"the agent failed: {_explained(error)}") from None
+    except asyncio.CancelledError:
+        if agent.rewinds:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+        raise
     except ConnectionError:
         raise TurnFailed("the agent exited before it answered") from None
     except TimeoutError:
@@ -158,7 +164,7 @@ async def take_turn(
         _save(record, home)
         before = running_commands()
         try:
-            reason = await _prompt(connection, transcript, record.session, text)
+            reason = await _prompt(agent, connection, transcript, record.session, text)
             transcript.warning = leftovers(before)
         finally:
             if can.close is not None:
@@ -200,7 +206,9 @@ async def _open_session(
     return await new_session(connection, can, work)
 
 
-async def _prompt(connection: ClientSideConnection, transcript: Transcript, session: str, text: str) -> str:
+async def _prompt(
+    agent: Agent, connection: ClientSideConnection, transcript: Transcript, session: str, text: str
+) -> str:
     """Return the reason why the turn stopped."""
     transcript.live = True
     blocks = [schema.TextContentBlock(type="text", text=text)]
@@ -210,8 +218,9 @@ async def _prompt(connection: ClientSideConnection, transcript: Transcript, sess
     except asyncio.CancelledError:
         transcript.live = False
         with suppress(TimeoutError, ConnectionError, acp.RequestError):
-            await connection.cancel(session_id=session)
-            await asyncio.wait_for(answer, CANCEL_S)
+            if not agent.rewinds:
+                await connection.cancel(session_id=session)
+                await asyncio.wait_for(answer, CANCEL_S)
         raise
     finally:
         transcript.flush()
