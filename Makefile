@@ -69,8 +69,10 @@ test-root: $(READY)
 	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-skips -m "(root or netns) and not soak" \
 		tests --ignore=tests/interop
 
+# Fifteen nodes that watch each other need both cores, so they run alone.
 interop: $(READY)
-	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop
+	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop --ignore=tests/interop/test_old_nodes.py
+	$(BIN)/pytest -q --no-skips tests/interop/test_old_nodes.py
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks
