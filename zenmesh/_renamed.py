@@ -10,7 +10,28 @@ from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any
 
+# By folder of `bootstrap.cli`: the modules that moved into it under the same name.
+_COMMANDS = {
+    "first_steps": "demo up web",
+    "work": "agents memories task_batches task_changes task_options task_progress task_text tasks usage",
+    "lending": "lend lend_change lend_program lend_trial migrations",
+    "programs": "access hive mcp_server",
+    "governance": "deciding decision_text governing members",
+    "node": "federations health_text nodes start_screen",
+    "maintenance": "backups certificates doctor doctor_checks homes takeovers",
+}
+
 MODULES = {
+    **{
+        f"bootstrap.cli.{name}": f"bootstrap.cli.{folder}.{name}"
+        for folder, names in _COMMANDS.items()
+        for name in names.split()
+    },
+    **{
+        f"bootstrap.cli.chaos_{name}": f"bootstrap.cli.chaos.{name}"
+        for name in ("files", "hunts", "live", "screen", "twins")
+    },
+    "bootstrap.cli.chaos": "bootstrap.cli.chaos.scenarios",
     "bootstrap.archive": "bootstrap.home.archive",
     "bootstrap.armour": "bootstrap.home.checksummed_file",
     "bootstrap.backup_request": "bootstrap.identity.backup_request",
@@ -23,7 +44,7 @@ MODULES = {
     "bootstrap.demo": "bootstrap.live.demo",
     "bootstrap.demo_agent": "bootstrap.live.demo_agent",
     "bootstrap.directories": "bootstrap.client.directories",
-    "bootstrap.doctor": "bootstrap.cli.doctor_checks",
+    "bootstrap.doctor": "bootstrap.cli.maintenance.doctor_checks",
     "bootstrap.founding": "bootstrap.identity.founding",
     "bootstrap.home": "bootstrap.home.home",
     "bootstrap.home_format": "bootstrap.home.format",
@@ -140,14 +161,14 @@ MODULES = {
 
 # By present module: an old name in it, and the new one, with its module if that is another.
 NAMES = {
-    "bootstrap.cli.nodes": {"without_vote_text": "bootstrap.cli.status_text.without_vote_text"},
-    "bootstrap.cli.tasks": {
-        "BRIEF": "bootstrap.cli.task_text.BRIEF",
+    "bootstrap.cli.node.nodes": {"without_vote_text": "bootstrap.cli.node.status_text.without_vote_text"},
+    "bootstrap.cli.work.tasks": {
+        "BRIEF": "bootstrap.cli.work.task_text.BRIEF",
         "ENDED": "zenmesh._task.ENDED",
         "LOOK_S": "zenmesh._session.POLL_S",
         "MAX_INPUT": "zenmesh._submission.MAX_JSON",
-        "OutOption": "bootstrap.cli.task_options.OutOption",
-        "TaskArgument": "bootstrap.cli.task_options.TaskArgument",
+        "OutOption": "bootstrap.cli.work.task_options.OutOption",
+        "TaskArgument": "bootstrap.cli.work.task_options.TaskArgument",
     },
     "bootstrap.client.directories": {"TOGETHER": "zenmesh.files.node.TOGETHER"},
     "mesh.agents.acp.turn": {

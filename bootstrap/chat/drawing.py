@@ -15,7 +15,7 @@ from rich.text import Text
 from rich.theme import Theme
 
 from bootstrap.cli.console import harmless
-from bootstrap.cli.task_events import Row
+from bootstrap.cli.work.task_events import Row
 
 BLANK = Text()
 MIN_WIDTH = 8

@@ -10,7 +10,7 @@ from rich.console import RenderableType
 from bootstrap.chat.commands import files_text
 from bootstrap.chat.drawing import BLANK, Marked, plain, prompt
 from bootstrap.chat.talk import Talk
-from bootstrap.cli.usage import usd_text
+from bootstrap.cli.work.usage import usd_text
 
 FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
 FRAME_S = 0.1

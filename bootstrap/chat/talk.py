@@ -13,8 +13,8 @@ from bootstrap.chat.drawing import BLANK, Marked, note, plain
 from bootstrap.chat.follower import Follower
 from bootstrap.chat.view import View
 from bootstrap.chat.wishes import Wishes
-from bootstrap.cli.conversations import changes_text, last_turn_text
-from bootstrap.cli.usage import usd_cell
+from bootstrap.cli.work.conversations import changes_text, last_turn_text
+from bootstrap.cli.work.usage import usd_cell
 from bootstrap.client.offers import Offer, coding_offers
 from zenmesh import Client, Conversation, Rejected, UsageError
 from zenmesh._async import in_thread

@@ -12,7 +12,7 @@ from rich.console import RenderableType
 
 from bootstrap.chat.drawing import BLANK, Marked, note, of_row, plain, prompt
 from bootstrap.chat.markdown import Blocks, Markdown
-from bootstrap.cli.task_events import EventView, styled_row
+from bootstrap.cli.work.task_events import EventView, styled_row
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo

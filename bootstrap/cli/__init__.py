@@ -1,1 +1,1 @@
-"""The command line: one small module per group of commands, registered in `bootstrap.cli.main`."""
+"""The command line. `main` lists the commands; each folder holds one section of `--help`."""

@@ -18,7 +18,7 @@ from typing import NoReturn
 import msgspec
 
 from bootstrap.cli import failures
-from bootstrap.cli.start_screen import StartScreen
+from bootstrap.cli.node.start_screen import StartScreen
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.streams import keep_open, write_out
 from mesh.protocol.commands import FailureKind

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.up import name_from
+from bootstrap.cli.first_steps.up import name_from
 from tests.support.commands import command, conforms
 from tests.support.processes import LOOPBACK, ZENMESH, Federation, Home
 

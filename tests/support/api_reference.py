@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
-from bootstrap.cli.hive import Attached
-from bootstrap.cli.lend_change import Lent
+from bootstrap.cli.lending.lend_change import Lent
+from bootstrap.cli.programs.hive import Attached
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
 from zenmesh import results

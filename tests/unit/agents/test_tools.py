@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.lend_tools import find_tools, read_warnings
+from bootstrap.cli.lending.lend_tools import find_tools, read_warnings
 from mesh.agents import system
 from mesh.agents.acp import background
 from mesh.agents.tools import needs_of

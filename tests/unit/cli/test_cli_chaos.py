@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from bootstrap.cli import chaos_hunts
+from bootstrap.cli.chaos import hunts as chaos_hunts
 from bootstrap.cli.main import COMMANDS
 from chaos.campaign import Plan
 from chaos.canaries import CANARIES
@@ -227,7 +227,7 @@ def test_an_interrupted_search_keeps_what_it_has(hasty: Path, monkeypatch: pytes
 
 
 def test_a_search_that_is_long_enough_keeps_what_it_has(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bootstrap.cli.chaos.time.monotonic", itertools.count().__next__)
+    monkeypatch.setattr("bootstrap.cli.chaos.scenarios.time.monotonic", itertools.count().__next__)
     result = result_of("minimize", str(hasty), "--time", "2s")
     assert (result["runs"], result["least"]) == (3, False)
     assert "not at its end" in chaos("minimize", str(hasty), "--time", "2s").out

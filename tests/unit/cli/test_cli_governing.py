@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from bootstrap.cli import deciding
-from bootstrap.cli.deciding import Asked, await_decision
-from bootstrap.cli.decision_text import details_text
-from bootstrap.cli.governing import ACTIONS
-from bootstrap.cli.members import _show_leave, _show_members
-from bootstrap.cli.nodes import show_status
+from bootstrap.cli.governance import deciding
+from bootstrap.cli.governance.deciding import Asked, await_decision
+from bootstrap.cli.governance.decision_text import details_text
+from bootstrap.cli.governance.governing import ACTIONS
+from bootstrap.cli.governance.members import _show_leave, _show_members
+from bootstrap.cli.node.nodes import show_status
 from bootstrap.home.keyfiles import ROOT, write_key
 from consensus.governance import actions
 from consensus.governance.proposals import Choice

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from bootstrap.cli.lend_quota import DEFAULT_QUOTA, with_quota
+from bootstrap.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from bootstrap.home.config_edit import editing
 from mesh.agents.knows import update_copy
 from mesh.agents.sandbox import find_sandbox

@@ -146,7 +146,7 @@ def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
     assert not ours & {
         "bootstrap.home.home",
         "bootstrap.home.config",
-        "bootstrap.cli.chaos",
+        "bootstrap.cli.chaos.scenarios",
         "consensus",
         "mesh.storage.store",
     }

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from bootstrap.cli.nodes import show_status
-from bootstrap.cli.status_text import Activity
+from bootstrap.cli.node.nodes import show_status
+from bootstrap.cli.node.status_text import Activity
 from consensus.tickets import parse_ticket
 from tests.support.commands import Machine, street
 

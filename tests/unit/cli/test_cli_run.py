@@ -91,7 +91,7 @@ def test_on_a_terminal_the_log_is_quiet(
     alpha: Machine, execv: None, runs: list[tuple[Home, RunOptions]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     order = order_of(alpha)
-    monkeypatch.setattr("bootstrap.cli.start_screen.on_terminal", lambda: True)
+    monkeypatch.setattr("bootstrap.cli.node.start_screen.on_terminal", lambda: True)
     assert node_process.main(order) == 0
     assert runs == [(alpha.home, replace(RunOptions(), quiet=True))]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.doctor_machine import platform_findings
+from bootstrap.cli.maintenance.doctor_machine import platform_findings
 from bootstrap.system.launchd_service import LaunchdService
 from bootstrap.system.service import ServiceState
 from bootstrap.system.service_variables import save_variables

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.cli.task_events import EventView, LastWords, plain_row, styled_row
-from bootstrap.cli.task_questions import chosen
-from bootstrap.cli.task_text import show_failure
+from bootstrap.cli.work.task_events import EventView, LastWords, plain_row, styled_row
+from bootstrap.cli.work.task_questions import chosen
+from bootstrap.cli.work.task_text import show_failure
 
 
 def event(kind, text="", **fields):

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from bootstrap.cli import doctor_checks
-from bootstrap.cli.doctor_checks import Check, State, examine
+from bootstrap.cli.maintenance import doctor_checks
+from bootstrap.cli.maintenance.doctor_checks import Check, State, examine
 from bootstrap.identity.founding import found_home
 from mesh.agents.pool import RETIRED
 from mesh.api.client import CallFailed

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.doctor_checks import State, examine
+from bootstrap.cli.maintenance.doctor_checks import State, examine
 from bootstrap.daemon.hooks import find_program, hook_of
 from bootstrap.home.config import Config, Hook
 from bootstrap.home.home import Home

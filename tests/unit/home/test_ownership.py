@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.doctor_checks import State, examine
+from bootstrap.cli.maintenance.doctor_checks import State, examine
 from bootstrap.home.archive import export_home, restore_home
 from bootstrap.home.home import Home, copy_home
 from bootstrap.home.keyfiles import queen, write_key

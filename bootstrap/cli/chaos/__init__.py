@@ -1,0 +1,1 @@
+"""The `chaos` commands: test a federation under faults."""

@@ -1,0 +1,1 @@
+"""Commands under "Get started" in `--help`."""

@@ -1,0 +1,150 @@
+"""`chat`: talk to a coding agent about this repository."""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+import stat
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bootstrap.cli.asking import node_of, warn
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
+from bootstrap.cli.work import task_options as shared
+from zenmesh import Client, TaskOptions, UsageError
+from zenmesh._submission import several
+
+if TYPE_CHECKING:
+    from bootstrap.chat.wishes import Wishes
+
+PIPE_S = 3.0  # for the first byte of a pipe, if there is a prompt too
+
+
+def chat(
+    words: Annotated[
+        list[str] | None, typer.Argument(metavar="TEXT", help="The first prompt. With --resume, an id comes first.")
+    ] = None,
+    last: Annotated[bool, typer.Option("--continue", "-c", help="Continue the last conversation here.")] = False,
+    resume: Annotated[bool, typer.Option("--resume", "-r", help="Pick a conversation, or give its id.")] = False,
+    print_: Annotated[bool, typer.Option("--print", "-p", help="Print the answer to TEXT, and exit.")] = False,
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="The kind of agent, if several are on offer.")
+    ] = None,
+    to: shared.ToOption = None,
+    repo: Annotated[
+        str | None, typer.Option("--repo", metavar="DIR", help="Send this directory. Default: this whole repository.")
+    ] = None,
+    plan: Annotated[bool, typer.Option("--plan", help="Change nothing until you approve a plan.")] = False,
+    model: Annotated[str | None, typer.Option("--model", metavar="NAME", help="One of the lender's models.")] = None,
+    effort: Annotated[
+        str | None, typer.Option("--effort", metavar="LEVEL", help="How long the model thinks, such as high.")
+    ] = None,
+    attach: Annotated[
+        list[Path] | None, typer.Option("--attach", metavar="FILE", help="Send an image or a document. Repeatable.")
+    ] = None,
+    history: shared.HistoryOption = False,
+    exclude: shared.ExcludeOption = None,
+    include: shared.IncludeOption = None,
+    setup: shared.SetupOption = None,
+    check: shared.CheckOption = None,
+    max_usd: shared.MaxUsdOption = None,
+    apply: Annotated[bool, typer.Option("--apply", help="With -p: merge the changes into your files.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Talk to a coding agent about this repository."""
+    from bootstrap.chat.wishes import Wishes
+
+    if last and resume:
+        raise UsageError("--continue and --resume exclude each other")
+    words = list(words or ())
+    id_ = "last" if last else words.pop(0) if resume and words and re.fullmatch("[0-9a-f]{4,32}", words[0]) else None
+    options = TaskOptions(
+        repo=repo,
+        to=to or (),
+        model=model,
+        effort=effort,
+        history=history,
+        exclude=exclude or (),
+        include=include or (),
+        setup=setup,
+        check=check,
+        max_usd=max_usd,
+    )
+    for path in attach or ():
+        if not path.is_file():
+            raise UsageError(f"--attach {path}: this is no file")
+    wishes = Wishes(_directory(repo, needed=not (last or resume)), type_, options, plan, attach or [])
+    text = " ".join(words)
+    if print_ or as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
+        from bootstrap.cli.work.tasks import wait
+
+        if resume and id_ is None:
+            raise UsageError("--resume needs an id here: see `zenmesh conversation list`")
+        task = _send(node_of(home, credentials), wishes, id_, _with_piped(text))
+        return wait(task, apply=apply, home=home, credentials=credentials, as_json=as_json)
+    if apply:
+        raise UsageError("--apply needs -p; in the chat, /apply takes the changes")
+    if os.environ.get("TERM") in ("dumb", "unknown"):
+        raise UsageError("this terminal cannot move its cursor: use `zenmesh chat -p TEXT`")
+    import asyncio
+
+    from bootstrap.chat.app import Chat
+
+    async def run() -> None:
+        await Chat(node_of(home, credentials), wishes).run(last or resume, id_, text)
+
+    asyncio.run(run())
+    return 0
+
+
+def _directory(repo: str | None, *, needed: bool) -> Path:
+    """The top of the repository, unless the user names a directory. An earlier conversation has its own."""
+    from zenmesh.files import DirectoryError, git
+
+    if repo == "":
+        raise UsageError("the name of the directory is empty; the current directory is '.'")
+    named = Path(repo or ".").expanduser()
+    try:
+        top = git.top_of(named)
+    except DirectoryError as error:
+        if needed or repo:
+            raise UsageError(f"{error}. The chat works on a git repository: go to one, or run `git init`") from None
+        top = named
+    return (named if repo else top).resolve()
+
+
+def _with_piped(text: str) -> str:
+    """What comes through a pipe or from a file follows the prompt."""
+    mode = os.fstat(sys.stdin.fileno()).st_mode
+    if text == "-" or not (text or sys.stdin.isatty()):
+        return sys.stdin.buffer.read().decode(errors="replace").rstrip()
+    if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode)):
+        return text
+    if not select.select([sys.stdin], [], [], PIPE_S)[0]:
+        warn(f"nothing came on standard input within {PIPE_S:g} s, so only the prompt is sent")
+        return text
+    return f"{text}\n\n{sys.stdin.buffer.read().decode(errors='replace')}".rstrip()
+
+
+def _send(node: Client, wishes: Wishes, id_: str | None, text: str) -> str:
+    """Return the id of the turn to wait for. Without words that is the last turn."""
+    from bootstrap.client.offers import coding_offers
+
+    if id_ is not None:
+        conversation = wishes.resumed(node, id_)
+    elif not text:
+        raise UsageError("the prompt is missing: `zenmesh chat -p TEXT`. The chat itself needs a terminal")
+    else:
+        types = sorted({offer.type for offer in coding_offers(node, wishes.type, several(wishes.options.get("to")))})
+        if len(types) > 1:
+            raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
+        conversation = wishes.new(node, types[0])
+    task = conversation.send(text, attach=wishes.attach, plan=wishes.plan) if text else conversation.task
+    assert task is not None
+    return task.id

@@ -1,0 +1,174 @@
+"""`zenmesh up`: whatever is missing of `init`, `federation create` or `join`, and `run`."""
+
+from __future__ import annotations
+
+import getpass
+import re
+import socket
+import time
+import unicodedata
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bootstrap.cli.asking import Result, client_of, hand_over, typed_ticket, warn
+from bootstrap.cli.console import say
+from bootstrap.cli.maintenance import service
+from bootstrap.cli.node import nodes
+from bootstrap.cli.node.relay import keep_relays, typed_relays
+from bootstrap.cli.options import HomeOption, JsonOption, MapPortOption
+from wire.errors import NotRunning, Rejected, UsageError
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+    from consensus.tickets import Ticket
+
+Tell = Callable[[str], None]
+_KEEPS_OPTIONS = (
+    "a running node keeps its --listen, --mdns and --map-port. To change them, stop it and run this again."
+    " If it is a service, add --service instead"
+)
+_MAX_NAME = 40
+
+
+def up(
+    join: Annotated[
+        str | None,
+        typer.Option("--join", metavar="TICKET", help="Join with this ticket; - reads it from standard input."),
+    ] = None,
+    swarm: Annotated[
+        str | None, typer.Option("--swarm", metavar="NAME", help="The name of a new swarm. Default: USER-HOST.")
+    ] = None,
+    project: Annotated[
+        str | None, typer.Option("--project", metavar="NAME", help="Its project. Default: this directory's name.")
+    ] = None,
+    federation: Annotated[
+        str | None,
+        typer.Option("--federation", metavar="NAME", help="The name of a new federation. Default: the project."),
+    ] = None,
+    listen: Annotated[
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen there; may be repeated.")
+    ] = None,
+    mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    relay: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--relay", metavar="ADDRESS", help="Use this relay from now on; - reads it from standard input."
+        ),
+    ] = None,
+    map_port: MapPortOption = None,
+    as_service: Annotated[
+        bool, typer.Option("--service", help="Run it as a service, and save these options in config.toml.")
+    ] = False,
+) -> None:
+    """Set up what is missing, and run the node. The first time, it makes a home and founds or joins a federation."""
+    from bootstrap.cli.node.start_screen import follow
+    from consensus.tickets import parse_ticket
+
+    if join is not None and federation is not None:
+        raise UsageError("--federation names a new federation, and --join enters an existing one: give only one")
+    relays = typed_relays(relay or [])
+    if as_service:
+        service.check_possible(home)
+    ticket = None if join is None else parse_ticket(typed_ticket(join))
+    tell: Tell = (lambda _: None) if as_json else say
+    found = _home(home, swarm, project, listen or [], tell)
+    if relays:
+        keep_relays(found, relays)
+        tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
+    if ticket is None:
+        _found_federation(found, federation, tell)
+    else:
+        _join(found, ticket)
+    if as_service:
+        service.up_as_service(found, {"listen": listen or None, "mdns": mdns, "map_port": map_port}, as_json)
+        return
+    with suppress(NotRunning):
+        status: Result = client_of(found).call("status")
+        joining = ticket is not None and status["role"] == "applicant"
+        if relays or joining:
+            status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
+        result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
+        running = f"{status['swarm']} is up already, as process {status['pid']}."
+        hand_over({"home": str(found.path), **result}, as_json, lambda _: say(running))
+        if listen or mdns is not None or map_port is not None:
+            warn(_KEEPS_OPTIONS)
+        return
+    tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
+    nodes.run(listen=listen, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
+
+
+def name_from(text: str, fallback: str) -> str:
+    """Make a valid name from that of a user, a host or a directory."""
+    plain = unicodedata.normalize("NFKD", text.casefold()).encode("ascii", "ignore").decode()
+    return "-".join(re.findall(r"[a-z0-9]+", plain))[:_MAX_NAME].rstrip("-") or fallback
+
+
+def _default_swarm() -> str:
+    user = ""
+    with suppress(KeyError, OSError):  # a container's user may have no name
+        user = getpass.getuser()
+    host = socket.gethostname().partition(".")[0]
+    return name_from(host if user == "root" or user.lower() in host.lower() else f"{user}-{host}", "swarm")
+
+
+def _home(option: str | None, swarm: str | None, project: str | None, listen: list[str], tell: Tell) -> Home:
+    from bootstrap.home.home import Home
+    from bootstrap.identity.founding import found_home
+
+    path = Home.locate(option)
+    if Home(path).is_free():
+        swarm = swarm or _default_swarm()
+        home = found_home(path, swarm, project or name_from(Path.cwd().name, "default"), "lan", listen)
+        tell(f"Made the swarm {swarm}. Its keys are in {home.keys}: keep a copy of root.key in a safe place.")
+        return home
+    home = Home.open(path)
+    config = home.config()
+    _check_same(home, "swarm", swarm, config.swarm)
+    _check_same(home, "project", project, config.project)
+    return home
+
+
+def _found_federation(home: Home, name: str | None, tell: Tell) -> None:
+    from bootstrap.identity.founding import found_federation, genesis_of
+
+    genesis = genesis_of(home)
+    if genesis is not None:
+        _check_same(home, "federation", name, genesis.name)
+    elif not home.backup_file.exists() and (name is not None or home.pending_join() is None):
+        config = home.config()
+        name = name or name_from(config.project, config.swarm)
+        found_federation(home, name, "ticket", _now_ms())
+        tell(f"Founded the federation {name}.")
+
+
+def _join(home: Home, ticket: Ticket) -> None:
+    from bootstrap.identity.founding import genesis_of, keep_join
+    from mesh.protocol.commands import Join
+
+    genesis = genesis_of(home)
+    if genesis is None:
+        try:
+            client_of(home).call("join", {"ticket": ticket.text})
+        except NotRunning:
+            keep_join(home, Join(ticket=ticket.text), _now_ms())
+    elif genesis.federation_id != ticket.federation:
+        remedy = (
+            "a home has one federation, so name a new home with --home or $ZENMESH_HOME. If you founded it by"
+            " mistake, stop its node (`zenmesh service uninstall`), move the home away, and run this again"
+        )
+        raise Rejected(f"{home.path} belongs to the federation {genesis.name!r}, not to this ticket's: {remedy}")
+
+
+def _check_same(home: Home, option: str, given: str | None, actual: str) -> None:
+    if given not in (None, actual):
+        raise UsageError(f"the {option} of {home.path} is {actual!r}: leave out --{option}, or name another --home")
+
+
+def _now_ms() -> int:
+    return int(time.time() * 1000)

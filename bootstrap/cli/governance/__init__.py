@@ -1,0 +1,1 @@
+"""Commands under "Decide together" in `--help`."""

@@ -1,0 +1,1 @@
+"""Commands under "Lend agents" in `--help`."""

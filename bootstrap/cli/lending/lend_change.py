@@ -1,0 +1,204 @@
+"""What `zenmesh lend` does: change a pool, check and try it, save it, and tell the running node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, TypedDict
+
+from bootstrap.cli.asking import ask
+from bootstrap.cli.lending.lend_indexes import index_hints
+from bootstrap.cli.lending.lend_program import find_command, find_preset
+from bootstrap.cli.lending.lend_quota import price_warnings, with_quota
+from bootstrap.cli.lending.lend_tools import find_tools, read_warnings, try_tools
+from bootstrap.cli.lending.lend_trial import try_pool
+from bootstrap.cli.lending.model_trial import try_model
+from bootstrap.daemon.pools import pools_of, sandbox_of
+from bootstrap.home.config import ANY_SWARM, Config
+from bootstrap.home.config_edit import ConfigFile, editing
+from bootstrap.home.home import Home
+from mesh.agents.gateway.apis import APIS
+from mesh.agents.gateway.control import key_problem
+from mesh.agents.gateway.hosts import is_loopback
+from mesh.agents.knows import known_files
+from mesh.agents.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
+from mesh.agents.presets import PRESETS
+from mesh.agents.sandbox import Sandbox, wants_closed
+from mesh.protocol.agent_io import Engine, Pool
+from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh.files import DirectoryError
+
+LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # of a new closed pool: room for a build
+_PROGRAM = ("preset", "command", "mode", "readable", "efforts")
+_KEY = ("key_file", "key_env")
+_MODEL = ("model_api", "model_url", "models", "model_headers", "context_window", "prices")
+_OPTIONS = {  # of the fields whose option has another name
+    "type": "TYPE",
+    "command": "COMMAND",
+    "lend_to": "--to",
+    "models": "--model",
+    "efforts": "--effort",
+    "model_headers": "--model-header",
+    "prices": "--price",
+    "allow_hosts": "--allow-host",
+    "indexes": "--index",
+    "tools": "--tool",
+    "readable": "--read",
+    "environment": "--env",
+    "closed": "--open",
+    "tags": "--tag",
+    "max_duration_s": "--max-duration",
+}
+
+
+class Lent(TypedDict):
+    """The pool as config.toml has it now, null after --stop. `running`: a running node has taken the change."""
+
+    type: str
+    pool: dict[str, Any] | None
+    running: bool
+    warnings: list[str]
+    trial: str | None  # the outcome of --try
+
+
+def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial: bool = False) -> tuple[Pool, Lent]:
+    """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
+    with editing(home.config_file) as file:
+        new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
+        before = file.pool(type_)
+        table = with_quota(_merged(before or new, given), before, given)
+        if "tools" in given and "tools" in table:
+            table["tools"] = find_tools(filter(None, given["tools"]))
+        _, pool = _checked(file, table)
+        _check_models(pool, given.get("models", ()))
+        if "command" in given or "preset" in given:
+            if "command" in given:
+                found = find_command(pool.command, scripts=None if pool.runs_code else home.agents)
+            else:
+                found = find_preset(PRESETS[pool.preset])
+            table["command"] = found.command
+            if found.readable:
+                table["readable"] = list(dict.fromkeys([*found.readable, *pool.readable]))
+        config, pool = _checked(file, table)
+        if pool.key_file and (problem := key_problem(pool)):
+            raise UsageError(problem)
+        for path in given.get("readable", ()):
+            if not os.path.exists(path):
+                raise UsageError(f"--read {path}: there is no such file or directory")
+        sandbox = sandbox_of(home, config)
+        pools_of(home, config, sandbox)  # the node will start with it
+        warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
+        warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
+        if "tools" in given and pool.engine is Engine.LOCAL:
+            warnings += try_tools(home, config, pool)
+        trial = _trial(home, config, pool) if with_trial else None
+        running = _save(home, file)
+    warnings += _strangers(home, pool) if running else []
+    return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings, "trial": trial}
+
+
+def remove_pool(home: Home, type_: str) -> Lent:
+    """Remove the pool. Its running tasks finish."""
+    with editing(home.config_file) as file:
+        if not file.pool(type_):
+            raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+        file.set_pool(type_, {})
+        return {"type": type_, "pool": None, "running": _save(home, file), "warnings": [], "trial": None}
+
+
+def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """A key, headers and prices stay only while their server does: at another, they leak or void the quota."""
+    if not {"command", "preset"} & {*old, *given}:
+        raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
+    changed = {name for name in given if given[name] != old.get(name)}
+    dropped = {name for name in given if given[name] in ("", [""])}
+    if "preset" in changed or ("command" in given and "preset" in old and "preset" not in given):
+        dropped |= {*_PROGRAM, *_MODEL, *_KEY} - given.keys()
+    if changed & {"model_api", "model_url", *_KEY}:
+        dropped |= {*_KEY} - given.keys()
+    if changed & {"model_api", "model_url"}:
+        dropped |= {"model_headers", "prices"} - given.keys()
+    table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
+    if "readable" in given and "preset" not in changed:
+        table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))
+    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # their default is everybody
+    if given.get("closed") is False and table.get("runs_code"):
+        raise UsageError("--open: an agent that executes what borrowers send is always closed")
+    return table
+
+
+def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
+    """Errors name the option, not its field."""
+    file.set_pool(table["type"], table)
+    try:
+        config = file.checked()
+    except ConfigError as error:
+        place, _, name = error.field.rpartition(".")
+        if place != f"agents[{table['type']}]" or error.rule.startswith("no such field"):
+            raise
+        raise UsageError(f"{_OPTIONS.get(name, '--' + name.replace('_', '-'))}: {error.rule}") from None
+    return config, next(pool for pool in config.agents if pool.type == table["type"])
+
+
+def _check_models(pool: Pool, names: Iterable[str]) -> None:
+    """The vendor does not know an agent's short names. Another server may have models that are called so."""
+    if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
+        for name in names:
+            if name in PRESETS[pool.preset].aliases or (pool.preset == "opencode" and "/" in name):
+                raise UsageError(
+                    f"--model {name}: only {pool.preset} knows this name; use the vendor's id of the model"
+                )
+
+
+def _trial(home: Home, config: Config, pool: Pool) -> str:
+    """Try the model, and say what that cost."""
+    if not pool.model_api:
+        raise UsageError(f"--try: agents of type {pool.type} have no model")
+    tried = try_model(home, config, pool.type)
+    if tried.problem:
+        raise UsageError(f"nothing was changed, because {tried}")
+    return str(tried)
+
+
+def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
+    if not wants_closed(pool):
+        yield "an open agent can use the network, and read and write all your files outside of the node's home"
+    if sandbox.problem:
+        yield f"without a sandbox it can read the node's keys, too ({sandbox.problem}): {sandbox.remedy}"
+    if pool.knows:
+        try:
+            count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
+        except DirectoryError as error:
+            raise UsageError(f"--knows: {error}") from None
+        yield f"borrowers can read every file in {pool.knows} that git does not ignore (now {count:,})"
+    if pool.key_env:
+        unset = "; it is not set in this shell" if key_problem(pool) else ""
+        yield f"the node must have been started with {pool.key_env} in its environment{unset}"
+    for host in filter(is_loopback, pool.allow_hosts):
+        if not is_bridged(host):
+            yield f"agents cannot reach {host}: it needs a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
+    yield from price_warnings(pool)
+    yield from index_hints(pool)
+    if pool.vendor_tools:
+        yield "the vendor's tools can reach the internet, and their fees are not counted"
+
+
+def _save(home: Home, file: ConfigFile) -> bool:
+    """Return True if a running node has taken the change."""
+    file.save()
+    try:
+        ask(str(home.path), "agents/reload")
+    except NotRunning:
+        return False
+    except ZenmeshError:
+        file.restore()
+        raise
+    return True
+
+
+def _strangers(home: Home, pool: Pool) -> list[str]:
+    """A name with a typo would lend to nobody, or to whoever takes that name."""
+    members = {row["swarm"] for row in ask(str(home.path), "status").get("members", ())}
+    unknown = {*pool.lend_to, *(pool.move_to or ())} - {ANY_SWARM, *members}
+    return [f"no member of the federation is called {name} yet" for name in sorted(unknown)]

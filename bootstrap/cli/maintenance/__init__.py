@@ -1,0 +1,1 @@
+"""Commands under "Maintain and repair" in `--help`, with `init` and `version`."""

@@ -1,0 +1,218 @@
+"""Commands about the node: `run` is it, `status` and `peers` show it."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from bootstrap.cli.asking import Result, hand_over, home_of, node_of
+from bootstrap.cli.node.health_text import duration_text, health_text, quorum_facts
+from bootstrap.cli.node.status_text import Activity, activity_of, attention, summary
+from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
+from bootstrap.run_options import LogFormat, RunOptions
+
+_ANSWERS_S = 3
+_SILENT = {
+    "asking": "no answer yet",
+    "unreachable": "unreachable",
+    "unsupported": "old version",
+    "refused": "refused",
+}
+
+
+def run(
+    listen: Annotated[
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen there; may be repeated.")
+    ] = None,
+    bootstrap: Annotated[
+        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Dial this member; may be repeated.")
+    ] = None,
+    mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
+    metrics: Annotated[
+        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics there too.")
+    ] = None,
+    log_format: Annotated[
+        LogFormat | None, typer.Option("--log-format", help="How log lines look, on standard error.")
+    ] = None,
+    trace: Annotated[
+        Path | None, typer.Option("--trace", metavar="FILE", help="Append every trace record to this file.")
+    ] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    map_port: MapPortOption = None,
+) -> None:
+    """Run the node in the foreground. SIGTERM or Ctrl-C ends it."""
+    from bootstrap.cli.node_process import Order, become_node
+
+    options = RunOptions(
+        listen=tuple(listen or ()),
+        bootstrap=tuple(bootstrap or ()),
+        mdns=mdns,
+        metrics=metrics,
+        log_format=log_format or LogFormat.TEXT,
+        trace=trace,
+        map_port=map_port,
+    )
+    become_node(Order(home=str(home_of(home).path), options=options, log_format=log_format, as_json=as_json))
+
+
+def status(
+    everyone: Annotated[
+        bool, typer.Option("--all", help="Ask all members for their load, agents, tasks and tokens.")
+    ] = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Also show addresses, the chain, the quorum and the state root.")
+    ] = False,
+) -> None:
+    """Show members, agents, work, and what needs attention."""
+    node = node_of(home, credentials)
+    result = node.call("status")
+    if everyone:
+        result["federation"] = node.call("federation/status", {"wait_s": _ANSWERS_S})
+        hand_over(result, as_json, show_federation)
+    else:
+        hand_over(result, as_json, lambda result: show_status(result, activity_of(node), verbose))
+
+
+def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
+    """Show connections to other nodes, and why some fail."""
+    hand_over(node_of(home, credentials).call("peers"), as_json, lambda result: show_peers(result["peers"]))
+
+
+def show_status(status: Result, activity: Activity | None = None, verbose: bool = False) -> None:
+    """The node for people."""
+    from bootstrap.cli.console import facts, say
+
+    activity = activity or Activity()
+    facts(summary(status, activity) | (_details(status) if verbose else {}))
+    if verbose:
+        _show_members(status)
+    if lines := attention(status, activity):
+        say("")
+        say("Needs attention:")
+        for line in lines:
+            say(f"- {line}")
+
+
+def _show_members(status: Result) -> None:
+    from bootstrap.cli.console import say, table
+
+    if status["members"]:
+        say("")
+        table(
+            ["swarm", "state", "weight", "term", "records", "linked", "health", "project"],
+            [
+                [
+                    row["swarm"],
+                    row["state"],
+                    row["weight"],
+                    row["term"],
+                    row["seq"],
+                    _yes(row["connected"]),
+                    health_text(row["health"], time.time() * 1000),
+                    row["project"],
+                ]
+                for row in sorted(status["members"], key=lambda row: str(row["swarm"]))
+            ],
+        )
+
+
+def show_federation(status: Result) -> None:
+    """One line for each member, and the totals."""
+    from bootstrap.cli.console import say, table
+
+    members, totals = status["federation"]["members"], status["federation"]["totals"]
+    columns = ["swarm", "state", "busy", "free", "queued", "running", "done", "failed", "tokens used", "lent", "age"]
+    table(columns, [(cells + [None] * len(columns))[: len(columns)] for cells in map(_report_cells, members)])
+    tasks = ", ".join(f"{totals[f'tasks_{state}']} {state}" for state in ("queued", "running", "done", "failed"))
+    say("")
+    say(f"{totals['agents_busy']} of {totals['agents']} agents busy; tasks: {tasks}; {totals['tokens']:,} tokens")
+    if any(row["answer"] == "refused" for row in members):
+        say("The federation's policy does not let this swarm read the status of others: see `zenmesh decisions`.")
+
+
+def _report_cells(row: dict[str, Any]) -> list[object]:
+    parts = status, offered, metrics = row["status"], row["availability"], row["metrics"]
+    if None in parts:
+        return [row["swarm"], _SILENT.get(row["answer"])]
+    return [
+        row["swarm"],
+        status["lifecycle"] + (", draining" if status["draining"] else ""),
+        f"{status['agents_busy']}/{status['agents']}",
+        ", ".join(f"{pool['free']} {pool['type']}" for pool in offered["pools"]) or None,
+        status["tasks_queued"],
+        status["tasks_running"],
+        metrics["tasks_done"],
+        metrics["tasks_failed"],
+        f"{metrics['tokens_borrowed']:,}",
+        f"{metrics['tokens_lent']:,}",
+        duration_text(round(max(part["age_s"] for part in parts))),
+    ]
+
+
+def _details(status: Result) -> dict[str, object]:
+    """The rows of --verbose."""
+    quorum = status["quorum"]
+    term = f" in term {status['term']}" if status["term"] else ""  # who was never queen has none
+    return {
+        "role": f"{status['role']}{term}",
+        "peer id": status["peer_id"],
+        "addresses": status["addresses"],
+        "lifecycle": f"{status['lifecycle']}: {status['lifecycle_reason']}",
+        "federation": status["federation_id"],
+        "chain": f"height {status['height']}, epoch {status['epoch']}",
+        **({} if quorum is None else quorum_facts(quorum, status["consensus"]["governed_by"])),
+        "governed": _government(status),
+        "state root": status["state_root"],
+        "memory": f"{status['rss_bytes'] / 2**20:.0f} MiB",
+    }
+
+
+def _government(status: Result) -> str | None:
+    """Who decides; and how the queens are doing, where they do."""
+    consensus = status.get("consensus")
+    if consensus is None:
+        return None
+    if consensus["governed_by"] == "creator":
+        handover = consensus["handover"]
+        return f"by its creator alone; {handover['reason']}: {handover['remedy']}"
+    voter = "this queen" if status["role"] == "queen" else "this node"
+    voting = f"{voter} {'votes' if consensus['voting'] else 'does not vote'}"
+    count = consensus["open_proposals"]
+    found = f"{count} open: `zenmesh proposals`" if count else "nothing is open"
+    return f"by its queens, led by {consensus['leader']} in view {consensus['view']}; {voting}; {found}"
+
+
+def show_peers(rows: list[dict[str, Any]]) -> None:
+    """Links and dials for people."""
+    from bootstrap.cli.console import on_terminal, say, table
+
+    if not rows:
+        say("nobody: no link, and no address of anyone")
+        return
+    table(
+        ["swarm", "state", "rtt", "clock", "score", "peer", "address", "last error"],
+        [
+            [
+                row["swarm"],
+                row["state"],
+                None if row["rtt_ms"] is None else f"{row['rtt_ms']:.1f} ms",
+                None if row["clock_offset_ms"] is None else f"{row['clock_offset_ms']:+d} ms",
+                row["score"],
+                f"…{row['peer_id'][-8:]}" if on_terminal() else row["peer_id"],
+                f"through {row['carried_by']}" if row.get("carried_by") else row["address"],
+                row["error"],
+            ]
+            for row in rows
+        ],
+    )
+
+
+def _yes(value: object) -> str:
+    return "yes" if value else "no"

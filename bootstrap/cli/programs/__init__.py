@@ -1,0 +1,1 @@
+"""Commands under "Connect other programs" in `--help`."""

@@ -1,0 +1,1 @@
+"""Commands under "Get work done" in `--help`."""

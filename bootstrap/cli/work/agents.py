@@ -1,0 +1,162 @@
+"""Commands about agents: who has which, and how to hold some for longer work."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Any
+
+import typer
+
+from bootstrap.cli.asking import Result, hand_over, node_of
+from bootstrap.cli.node.health_text import duration_text
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from mesh.protocol.agent_io import WAITS
+
+_ABILITIES = {"steer": "take words in a turn", "questions": "ask", "plan": "plan", "images": "see images"}
+
+
+def agents(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
+    """Show the agents of this swarm, and those that others lend."""
+    hand_over(node_of(home, credentials).call("agents"), as_json, _show_agents)
+
+
+def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
+    """Show the agents that you hold, and those that you lent."""
+    hand_over(node_of(home, credentials).call("leases"), as_json, _show_leases)
+
+
+def request(
+    type_: Annotated[str, typer.Argument(metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
+    count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="How many.")] = 1,
+    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="For how long.")] = "2h",
+    budget: Annotated[
+        float | None, typer.Option("--budget", metavar="N", help="The highest price of one agent for an hour.")
+    ] = None,
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Only agents of this swarm.")] = None,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Hold agents for longer work. Your next tasks of this type run on them; `release` gives them back."""
+    duration_s = round(between("--for", duration, "1s", "30d"))
+    fields = {"type": type_, "count": count, "duration_s": duration_s, "budget": budget, "swarm": to}
+    result = node_of(home, credentials).call(
+        "lease/request", {name: value for name, value in fields.items() if value is not None}
+    )
+    hand_over(result, as_json, lambda result: _show_held(result["leases"]))
+
+
+def release(
+    lease: Annotated[str, typer.Argument(metavar="LEASE", help="The lease, or the beginning of its id.")],
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Give an agent back before its time is over."""
+    hand_over(node_of(home, credentials).call("lease/release", {"lease": lease}), as_json, _show_released)
+
+
+def _show_agents(result: Result) -> None:
+    from bootstrap.cli.console import say, table
+
+    if result["agents"]:
+        pools = result.get("pools", [])
+        isolation = {pool["type"]: pool["isolation"] for pool in pools}
+        rows = [
+            [
+                row["agent"],
+                _shown_state(row["state"], row.get("problem")),
+                row["for"],
+                None if row["task"] is None else row["task"][:8],
+                isolation.get(row["type"]),
+            ]
+            for row in result["agents"]
+        ]
+        table(["agent", "state", "for", "task", "sandbox"], rows)
+        for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
+            say(f"there is no sandbox, because {problem}. To mend it: {remedy}")
+        for row in result["agents"]:
+            if row.get("problem"):
+                say(f"{row['agent']}: {row['problem']}")
+        for pool in pools:
+            for refused in pool.get("refused_hosts", ()):
+                say(f"{pool['type']}: a task was refused {refused['host']}. To allow it: {refused['command']}")
+        if result.get("draining"):
+            say("this node drains, and takes no new work: `zenmesh drain --undo` ends that")
+    else:
+        say("this swarm has no agents of its own: `zenmesh lend` adds some")
+    if result["offers"]:
+        say("")
+        rows = [
+            [row["swarm"], row["type"], _free(row), f"{row['cost']:g}", " ".join(row["tags"]), *_reach(row)]
+            for row in result["offers"]
+        ]
+        table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
+    coders = {
+        (row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"]) if row.get("abilities")
+    }
+    if coders:
+        say("")
+        table(["coding agent", "of", "models", "efforts", "cannot"], map(_choices, coders.values()))
+
+
+def _choices(pool: Result) -> list[str | None]:
+    """What a task may choose of a coding agent, and what that cannot do."""
+    lacks = [text for ability, text in _ABILITIES.items() if ability not in pool["abilities"]]
+    models, efforts = (
+        (" ".join(pool[f"{what}s"]) or "any") if what in pool["abilities"] else None for what in ("model", "effort")
+    )
+    return [f"{pool['type']} ({pool['coding_agent']})", pool["swarm"], models, efforts, ", ".join(lacks) or None]
+
+
+def _reach(offer: Result) -> tuple[str, str | None]:
+    """The hosts and the tools of an offer."""
+    hosts = offer.get("hosts")
+    shown = "unknown" if hosts is None else "all" if hosts == ["*"] else " ".join(hosts) or "none"
+    return shown, " ".join(offer.get("tools", ())) or None
+
+
+def _free(offer: Result) -> str:
+    """A node that drains offers none of its agents."""
+    return f"{offer['free']} of {offer['total']}" if offer["total"] else "none: it drains"
+
+
+def _show_leases(result: Result) -> None:
+    from bootstrap.cli.console import say
+
+    if not result["leases"] and not result["lent"]:
+        say("none: `zenmesh request TYPE` holds an agent")
+    if result["leases"]:
+        _show_held(result["leases"])
+    if result["lent"]:
+        say("lent to others:")
+        _show_held(result["lent"])
+
+
+def _show_held(rows: list[dict[str, Any]]) -> None:
+    from bootstrap.cli.console import table
+
+    now_ms = time.time() * 1000
+    table(
+        ["lease", "agent", "swarm", "task", "ends in"],
+        [
+            [
+                row["lease"][:8],
+                row["agent"],
+                row["swarm"],
+                None if row["task"] is None else row["task"][:8],
+                None if row["ends_ms"] is None else duration_text(max(0, (row["ends_ms"] - now_ms) / 1000)),
+            ]
+            for row in rows
+        ],
+    )
+
+
+def _show_released(row: Result) -> None:
+    from bootstrap.cli.console import say
+
+    say(f"{row['agent']} is back with {row['swarm']}")
+
+
+def _shown_state(state: str, problem: str | None) -> str:
+    return "failed" if state == "starting" and problem and not problem.startswith(WAITS) else state

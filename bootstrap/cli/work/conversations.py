@@ -1,0 +1,109 @@
+"""`conversation list` and `conversation show`."""
+
+from __future__ import annotations
+
+import time
+from itertools import islice
+from typing import Annotated
+
+import typer
+
+from bootstrap.cli.asking import Result, hand_over, node_of, warn
+from bootstrap.cli.console import facts, say, show_text, table
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
+from bootstrap.cli.work.task_text import tokens
+from bootstrap.cli.work.usage import cost_text, usd_cell
+
+TITLE = 40  # characters in the list
+_UNITS = (("d", 24 * 3600), ("h", 3600), ("min", 60))
+_APPLIED = {True: "applied", False: "not applied", None: None}
+
+
+def list_(
+    repo: Annotated[
+        str | None, typer.Option("--repo", metavar="DIR", help="Only the conversations of this directory.")
+    ] = None,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, help="Only the newest N.")] = 20,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List your conversations, the one with the newest turn first."""
+    found = list(islice(node_of(home, credentials).conversations(directory=repo), limit + 1))
+    hand_over({"conversations": found[:limit]}, as_json, _show_list)
+    if len(found) > limit:
+        warn("there are older conversations: raise --limit")
+
+
+def show(
+    conversation: Annotated[
+        str, typer.Argument(metavar="ID", help="The conversation or any of its turns. Default: the last one here.")
+    ] = "last",
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show a conversation with its prompts and answers."""
+    hand_over(node_of(home, credentials).conversation(conversation), as_json, _show_turns)
+
+
+def ago(at_ms: int) -> str:
+    """Return the time since then, in its largest unit."""
+    passed = time.time() - at_ms / 1000
+    return next((f"{passed // size:.0f} {unit} ago" for unit, size in _UNITS if passed >= size), "just now")
+
+
+def last_turn_text(row: Result) -> str:
+    """Return when the last turn was, or what became of it if it is not done."""
+    turn = row["last_turn"]
+    if not turn["ended_ms"]:
+        return "asks you" if turn.get("question") else str(turn["state"]).lower()
+    when = ago(row["updated_ms"])
+    return when if turn["state"] == "DONE" else f"{turn['state'].lower()} {when}"
+
+
+def changes_text(row: Result) -> str | None:
+    """Return whether the changes are applied, if there are any."""
+    return _APPLIED[row["applied"]]
+
+
+def _show_list(result: Result) -> None:
+    if not result["conversations"]:
+        say("no conversations: `zenmesh chat` begins one")
+        return
+    rows = [
+        [
+            row["id"][:8],
+            row["title"] if len(row["title"]) <= TITLE else f"{row['title'][: TITLE - 1]}…",
+            row["repository"],
+            row["swarm"],
+            row["turn_count"],
+            last_turn_text(row),
+            usd_cell(row["cost"]),
+            changes_text(row),
+        ]
+        for row in result["conversations"]
+    ]
+    table(["id", "title", "repository", "lender", "turns", "last turn", "cost", "changes"], rows)
+
+
+def _show_turns(row: Result) -> None:
+    facts(
+        {
+            "conversation": row["id"],
+            "title": row["title"],
+            "repository": row["directory"] or row["repository"],
+            "type": row["type"],
+            "lender": row["swarm"],
+            "last turn": last_turn_text(row),
+            "tokens": tokens(row),
+            "cost": cost_text(row["cost"]),
+            "changes": changes_text(row),
+        }
+    )
+    for turn in row["turns"]:
+        say("")
+        say(f"task {turn['id'][:8]}, {ago(turn['submitted_ms'])}: {turn['state'].lower()}")
+        show_text("\n".join(f"> {line}" for line in turn["prompt"].splitlines()))
+        answer = turn["error"] or turn["result"]
+        show_text("" if answer is None else str(answer))

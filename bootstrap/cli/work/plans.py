@@ -1,0 +1,218 @@
+"""The `plan` commands: run a file of steps, follow it, cancel it, and have one drafted."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from operator import itemgetter
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+import zenmesh
+from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from bootstrap.cli.console import clean, say, table
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
+from bootstrap.cli.work.conversations import ago
+from bootstrap.cli.work.task_branches import branch_row, show_branch
+from bootstrap.cli.work.task_options import ToOption
+from bootstrap.cli.work.task_progress import Bar
+from bootstrap.client.offers import coding_offers
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.spending import dollars, micro_usd
+from wire.errors import UsageError
+from zenmesh import NotRunning, Plan
+from zenmesh._plan_file import PlanFile
+
+PlanArgument = Annotated[str, typer.Argument(metavar="NAME", help="The plan: see `zenmesh plan list`.")]
+
+
+def run(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A TOML file of steps.")],
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait, then make the branches. Exit 0 if all steps are done, else 6.")
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only check it, and show the order and the most that it can cost.")
+    ] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Run the steps of a plan. A second run does only what is missing or has changed."""
+    with _each_fault_on_a_line(as_json), Bar() as bar:
+        read = PlanFile(file)
+        plan = node_of(home, credentials, bar.transfer).run_plan(read, dry_run=dry_run)
+    if dry_run:
+        hand_over({**plan.info, "most_usd": _most_usd(read, plan.info)}, as_json, _show_order)
+    elif wait:
+        return _follow(plan, read.branch, as_json)
+    else:
+        hand_over(plan.info, as_json, _show_plan)
+        if not as_json:
+            warn(f"to follow it and get its branches: zenmesh plan run {file} --wait")
+    return 0
+
+
+def status(
+    name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
+) -> None:
+    """Show the steps of a plan."""
+    hand_over(node_of(home, credentials).plan(_name_of(name)).info, as_json, _show_plan)
+
+
+def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:
+    """List your plans, the newest first."""
+    hand_over({"plans": node_of(home, credentials).plans()}, as_json, _show_list)
+
+
+def cancel(
+    name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
+) -> None:
+    """Cancel the steps of a plan that have not ended."""
+    hand_over(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_plan)
+
+
+def draft(
+    goal: Annotated[str, typer.Argument(metavar="GOAL", help="What the plan must reach; - reads standard input.")],
+    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The new file.")] = Path("plan.toml"),
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="The agent that writes it. Default: a coding agent.")
+    ] = None,
+    to: ToOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Have a borrowed agent write a plan for the agents on offer. You read it, and run it."""
+    from zenmesh._plan_draft import draft as written
+
+    if out.exists() or not out.parent.is_dir():
+        raise UsageError(f"{out} exists, or its directory does not: name another file with --out")
+    node = node_of(home, credentials)
+    type_ = type_ or coding_offers(node, to=to or ())[0].type
+    with Bar() as bar:
+        bar.show("an agent writes the plan", 0, None)
+        text = written(node, typed_text(goal), type_, out, tuple(to or ()))
+    with out.open("x", encoding="utf-8") as file:
+        file.write(text)
+    hand_over({"file": str(out), "text": text}, as_json, lambda _: print(text, end=""))
+    warn(f"an agent wrote {out}. Read it, then: zenmesh plan run {out} --dry-run")
+
+
+@contextmanager
+def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
+    try:
+        yield
+    except zenmesh.UsageError as error:
+        *first, last = [str(error)] if as_json else str(error).split("\n")
+        for line in first:
+            warn(line)
+        raise UsageError(last) from None
+
+
+def _name_of(given: str) -> str:
+    """People also name the file that they ran."""
+    return PlanFile(Path(given)).name if given.endswith(".toml") and Path(given).is_file() else given
+
+
+def _follow(plan: Plan, branch: str, as_json: bool) -> int:
+    told: dict[str, str] = {}
+
+    def show(info: Result) -> None:
+        lines = [(step["name"], _news(step)) for step in info["steps"] if step["state"] != "QUEUED"]
+        news = [f"{name}: {line}" for name, line in lines if told.get(name) != line]
+        told.update(lines)
+        if news and not as_json:
+            bar.hide()
+            print("\n".join(map(clean, news)), file=sys.stderr)
+        waits = next((f" · {one['name']}: {one['reason']}" for one in info["steps"] if _is_open(one)), "")
+        bar.show(f"{_counts(info)}{waits}", info["counts"].get("DONE", 0), len(info["steps"]))
+
+    try:
+        with Bar() as bar:
+            show(plan.info)
+            plan.wait(on_change=show)
+    except (KeyboardInterrupt, NotRunning):
+        warn(f"the plan goes on: `zenmesh plan status {plan.name}`, or `zenmesh plan cancel {plan.name}`")
+        raise
+    branches = [{"directory": place, **branch_row(made)} for place, made in plan.branches(branch).items()]
+    if as_json:
+        print_json({**plan.info, "branches": branches})
+    else:
+        _show_plan(plan.info)
+        for made in branches:
+            say(f"in {made['directory']}:")
+            show_branch({"branch": made})
+    return 0 if plan.info["state"] == "DONE" else int(FailureKind.REJECTED)
+
+
+def _is_open(step: Result) -> bool:
+    return step["state"] == "QUEUED" and bool(step["reason"]) and not step["reason"].startswith("it waits for '")
+
+
+def _news(step: Result) -> str:
+    where = f" at {step['swarm']}" if step["swarm"] else ""
+    why = f": {step['reason']}" if step["reason"] and step["state"] != "RUNNING" else ""
+    return f"{step['state'].lower()}{where}{why}"
+
+
+def _usd(amount: float) -> str:
+    return dollars(micro_usd(amount))
+
+
+def _counts(plan: Result) -> str:
+    return ", ".join(f"{count} {state.lower()}" for state, count in plan["counts"].items())
+
+
+def _cost(plan: Result) -> str:
+    return _usd(plan["usd"]) + ("" if plan["max_usd"] is None else f" of {_usd(plan['max_usd'])}")
+
+
+def _show_plan(plan: Result) -> None:
+    rows = [
+        [one["name"], one["state"].lower(), one["swarm"], one["task"][:8], _usd(one["usd"]), one["reason"] or ""]
+        for one in plan["steps"]
+    ]
+    table(["step", "state", "swarm", "task", "cost", "why"], rows)
+    say(f"plan {plan['name']}: {_counts(plan)}; about {_cost(plan)}")
+
+
+def _show_list(result: Result) -> None:
+    if not result["plans"]:
+        say("no plans: `zenmesh plan run FILE` runs one")
+        return
+    rows = [
+        [plan["name"], plan["state"].lower(), ago(plan["started_ms"]), _counts(plan), _cost(plan)]
+        for plan in result["plans"]
+    ]
+    table(["plan", "state", "run", "steps", "cost"], rows)
+
+
+def _most_usd(file: PlanFile, plan: Result) -> float | None:
+    """Return the most that this run can spend. None if only the lenders' quotas limit it."""
+    limits = {step.name: step.fields.get("max_usd") for step in file.steps}
+    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # a merge has a step's limit
+    open_ = [limits.get(step["name"], dearest) for step in plan["steps"] if step["state"] != "DONE"]
+    left = None if plan["max_usd"] is None else max(0.0, plan["max_usd"] - plan["usd"])
+    steps = None if None in open_ else float(sum(filter(None, open_)))
+    return min((one for one in (left, steps) if one is not None), default=None)
+
+
+def _show_order(plan: Result) -> None:
+    stages: dict[str, int] = {}
+    rows: list[tuple[int, str, str, str | None, str]] = []
+    for step in plan["steps"]:
+        stages[step["name"]] = stage = 1 + max((stages[need] for need in step["needs"]), default=0)
+        new = "runs if there is a conflict" if step["merge"] else "runs"
+        what = new if step["name"] in plan["new"] else f"{step['state'].lower()} already"
+        rows.append((stage, step["name"], step["type"], ", ".join(step["needs"]) or None, what))
+    table(["order", "step", "type", "needs", "what happens"], sorted(rows, key=itemgetter(0)))
+    most = plan["most_usd"]
+    say(
+        "only the lenders' quotas limit its cost: set max_usd"
+        if most is None
+        else f"it can cost {_usd(most)} at most"
+    )

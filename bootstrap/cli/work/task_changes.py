@@ -1,0 +1,183 @@
+"""`task diff` and `task apply`: what an agent changed in the files that it got."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bootstrap.cli.asking import Result, hand_over, node_of, print_json, warn
+from bootstrap.cli.console import on_terminal, say, show_text
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
+from bootstrap.cli.work.task_branches import make_branch, show_branch
+from bootstrap.cli.work.task_options import BranchOption, TaskArgument
+from wire.errors import UsageError
+from zenmesh import OperationFailed, Task, ZenmeshError
+
+if TYPE_CHECKING:
+    from zenmesh.files import Change, Preview
+
+_UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
+_COLOURS = {"diff ": "1", "+++ ": "1", "--- ": "1", "+": "32", "-": "31", "@@": "36"}
+
+RepoOption = Annotated[
+    str | None, typer.Option("--repo", metavar="DIR", help="Your files are here. Default: where they came from.")
+]
+IncludeOption = Annotated[
+    list[str] | None,
+    typer.Option("--include", metavar="PATTERN", help="Take these new files although git ignores them. Repeatable."),
+]
+
+
+def diff(
+    task: TaskArgument,
+    names: Annotated[bool, typer.Option("--names", help="Only list the changed files.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    repo: RepoOption = None,
+    include: IncludeOption = None,
+) -> None:
+    """Print what `task apply` would take, as a patch for `git apply`."""
+    found, patterns = node_of(home, credentials).task(task), include or ()
+    if names:
+        hand_over({"id": found.id, "changes": _rows(found.changes(repo, include=patterns))}, as_json, show_changes)
+    elif as_json:
+        patch = found.diff(repo, include=patterns).decode(errors="surrogateescape")
+        print_json({"id": found.id, "changes": _rows(found.changes(repo, include=patterns)), "diff": patch})
+    else:
+        _show_patch(found.diff(repo, include=patterns))
+
+
+def apply(
+    task: Annotated[
+        str | None, typer.Argument(metavar="ID", help="The task, or the beginning of its id. --undo needs none.")
+    ] = None,
+    repo: RepoOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    branch: BranchOption = None,
+    source: Annotated[
+        str | None, typer.Option("--from", metavar="NAME", help="With --branch: take this other branch of the agent.")
+    ] = None,
+    include: IncludeOption = None,
+    conflicts: Annotated[
+        bool, typer.Option("--conflicts", help="Write git's markers where lines conflict, and exit 1.")
+    ] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Take back the last apply. Your later edits stay.")] = False,
+) -> int:
+    """Merge the agent's changes into your files. A conflict changes nothing."""
+    if source is not None and branch is None:
+        raise UsageError("--from needs --branch NAME")
+    if branch is not None and (undo or conflicts):
+        raise UsageError("--undo and --conflicts are for your working tree, which --branch leaves alone")
+    if undo and include:
+        raise UsageError("--undo takes back the whole apply, so it has no --include")
+    found = None if task is None else node_of(home, credentials).task(task)
+    if undo:
+        changes = _undo(found, repo, conflicts)
+    elif found is None:
+        raise UsageError("the id of the task is missing: `zenmesh task list` shows it")
+    elif branch is not None:
+        made = make_branch(found, branch, repo, source, include or ())
+        if made["commits"]:
+            _warn_if_unfinished(found)
+        hand_over({"id": found.id, "branch": made}, as_json, show_branch)
+        return 0
+    elif changes := apply_changes(found, repo, include or (), conflicts):
+        _warn_if_unfinished(found)
+    hand_over({"id": found and found.id, "changes": changes}, as_json, show_changes)
+    return int(any(change["status"] == "conflict" for change in changes))
+
+
+def apply_changes(
+    task: Task, directory: str | None, include: Sequence[str] = (), conflicts: bool = False
+) -> list[Result]:
+    """Apply a task, and return the changes as JSON rows."""
+    with _explained(task):
+        return _rows(task.apply(directory, include=include, conflicts=conflicts))
+
+
+def has_changes(task: Task) -> bool:
+    """Return False if a task leaves nothing to apply. What is left out of it is named."""
+    with suppress(ZenmeshError):  # `task diff` will say what is wrong
+        return bool(task.changes())
+    return True
+
+
+def _warn_if_unfinished(task: Task) -> None:
+    if (state := task.info["state"]) != "DONE":
+        warn(f"task {task.id[:8]} {_UNFINISHED.get(state, 'has not ended')}, so its changes may be unfinished")
+
+
+def _undo(task: Task | None, directory: str | None, conflicts: bool) -> list[Result]:
+    from zenmesh.files import undo
+
+    with _explained(task):
+        if task is None:
+            return _rows(undo(Path(directory or ".").expanduser(), warn, conflicts=conflicts))
+        return _rows(task.undo(directory, conflicts=conflicts))
+
+
+@contextmanager
+def _explained(task: Task | None) -> Iterator[None]:
+    """An error names the task, which the user may not know yet."""
+    from zenmesh.files import Conflict, DirectoryError
+
+    try:
+        yield
+    except DirectoryError as error:
+        command = "`zenmesh task apply`" if task is None else f"`zenmesh task apply {task.id[:8]}`"
+        advice = f". With --conflicts, {command} writes the rest and marks these" * isinstance(error, Conflict)
+        raise OperationFailed(f"{'' if task is None else f'task {task.id[:8]}: '}{error}{advice}") from error
+
+
+def show_changes(result: Result) -> None:
+    """Print one line for each changed file."""
+    for change in result["changes"]:
+        before = f"{change['old_path']} -> " if change["old_path"] else ""
+        say(f"{change['status']:8}  {before}{change['path']}")
+    if not result["changes"]:
+        say("no changes")
+
+
+def show_preview(preview: Preview, as_json: bool) -> None:
+    """Print the files that a task would send, with their sizes."""
+    size, count = sum(preview.files.values()), len(preview.files)
+    if as_json:
+        rows = [{"path": path, "bytes": size} for path, size in preview.files.items()]
+        print_json({"files": rows, "bytes": size, "git_bytes": preview.git_bytes})
+        return
+    for path, one in preview.files.items():
+        say(f"{one:>13,}  {path}")
+    sys.stdout.flush()
+    git = f", and {preview.git_bytes:,} bytes of git data" * bool(preview.git_bytes)
+    warn(f"a task would send {count:,} file{'s' * (count != 1)} with {size:,} bytes{git}. Nothing was sent")
+
+
+def _rows(changes: Iterable[Change]) -> list[Result]:
+    return [{"path": one.path, "status": one.status, "old_path": one.old_path} for one in changes]
+
+
+def _show_patch(patch: bytes) -> None:
+    """A pipe gets the exact bytes. A terminal gets colours, and nothing of the agent's that could steer it."""
+    if not patch:
+        warn("the agent changed nothing")
+    elif not on_terminal():
+        sys.stdout.buffer.write(patch)
+    else:
+        for line in patch.decode(errors="replace").removesuffix("\n").split("\n"):
+            colour = next((code for start, code in _COLOURS.items() if line.startswith(start)), "")
+            _show_line("?".join(line.splitlines()), "" if os.environ.get("NO_COLOR") else colour)
+
+
+def _show_line(line: str, colour: str) -> None:
+    sys.stdout.write(colour and f"\x1b[{colour}m")
+    show_text(f"{line}\n")
+    sys.stdout.write(colour and "\x1b[m")

@@ -1,0 +1,171 @@
+"""Tasks and their results, written for people."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+import time
+from contextlib import redirect_stdout, suppress
+from functools import partial
+
+from bootstrap.cli.asking import Result, print_json, warn
+from bootstrap.cli.console import facts, say, show_text, table
+from bootstrap.cli.work.task_questions import how_to_answer, question_lines
+from bootstrap.cli.work.usage import cost_text
+from zenmesh import Task
+
+CHECK_LINES = 20
+BRIEF = 60  # characters in a list
+
+
+def show_result(task: Task) -> None:
+    """Print a text so that it cannot steer a terminal, and other values as JSON. Warn if that changes the output."""
+    value = task.result()
+    if isinstance(value, str):
+        with redirect_stdout(io.StringIO()) as page:
+            show_text(value)
+        sys.stdout.write(shown := page.getvalue())
+        same = shown in (value, f"{value}\n")
+    else:
+        print_json(value)
+        shown, same = "", True
+    plain_program = task.info.get("exit_status") is not None
+    if not same or (plain_program and not _says_the_same(task.output(), shown, value)):
+        warn(f"this is not exactly what the agent printed: `zenmesh task wait {task.id[:8]} --raw` gives the bytes")
+
+
+def _says_the_same(output: bytes, shown: str, value: object) -> bool:
+    """Return True if only a final newline, or the layout of JSON, differs."""
+    literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
+    with suppress(ValueError, RecursionError):
+        text = output.decode()
+        return shown.removesuffix("\n") == text.removesuffix("\n") or literally(text) == literally(json.dumps(value))
+    return False
+
+
+def show_failure(task: Result, with_output: bool) -> None:
+    """Say on standard error why a task has no result."""
+    short = task["id"][:8]
+    if with_output and task.get("output"):
+        with redirect_stdout(sys.stderr):
+            show_text(task["output"])
+    if (check := task.get("check")) and check["status"] == "failed" and check["output"].strip():
+        warn("the output of its check ends with:")
+        with redirect_stdout(sys.stderr):
+            show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
+    what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
+    hint = f"; `zenmesh task logs {short}` shows its log" if task["agent"] else ""
+    warn(f"task {short} {what}{hint}")
+    if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
+        warn(f"its changes are kept, and not applied: see `zenmesh task diff {short}`")
+        warn(f"to go on from them: zenmesh task submit --continue {short} --text …")
+
+
+def show_submitted(task: Result) -> None:
+    """Name a task that nobody waits for."""
+    short = task["id"][:8]
+    say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
+
+
+def show_task(task: Result) -> None:
+    """Print all that is known of a task."""
+    state = task["state"]
+    result = json.dumps(task["result"], ensure_ascii=False) if state == "DONE" else None
+    has_progress = state == "RUNNING" and (task["progress"] or task["note"])
+    facts(
+        {
+            "task": task["id"],
+            "type": task["type"],
+            "input": _input(task),
+            "state": state,
+            "agent": f"{task['agent']} of {task['swarm']}" if task["agent"] else None,
+            "model": task.get("model"),
+            "effort": task.get("effort"),
+            "progress": f"{task['progress']:.0%} {task['note']}".strip() if has_progress else None,
+            "waits": task["reason"] if state == "QUEUED" else None,
+            "begun": task["reason"] if state == "RUNNING" else None,
+            "result": f"large: see `zenmesh task wait {task['id'][:8]} --raw`"
+            if task.get("output_files")
+            else result,
+            "error": task["error"],
+            "exit": task.get("exit_status") or None,
+            "output": (task.get("output") or "").expandtabs().splitlines() or None,
+            "check": _check(task.get("check")),
+            "tokens": tokens(task),
+            "cost": cost_text(task.get("cost")),
+            "follows": task.get("continues"),
+            "next turn": task.get("next_turn"),
+            "words": [_words(words) for words in task.get("words", ())] or None,
+            "parent": task.get("parent"),
+            "warnings": task.get("warnings") or None,
+            "attempts": [task["attempt"], *map(_attempt, task.get("attempts", ()))],
+        }
+    )
+    if question := task.get("question"):
+        show_text("\n".join(["", *(line for line, _ in question_lines(question)), "", ""]))
+    if question or (task.get("plan") and state == "DONE" and not task.get("next_turn")):
+        say(how_to_answer(task))
+
+
+def _words(words: Result) -> str:
+    return f"{' '.join(words['text'].split())[: 2 * BRIEF]}{'' if words['said'] else ' (not heard)'}"
+
+
+def _check(check: Result | None) -> list[str] | None:
+    if check is None:
+        return None
+    status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
+    after = f", in run {check['rounds'] + 1}" if check["rounds"] else ""
+    first = f"`{check['command']}` {status.get(check['status'], 'has not run')}{after}"
+    return [first, *_output_of(check)]
+
+
+def _output_of(check: Result) -> list[str]:
+    return str(check["output"]).expandtabs().strip("\n").splitlines()[-CHECK_LINES:]
+
+
+def tokens(task: Result) -> str | None:
+    """Return what a task spent at its model."""
+    if not (usage := task.get("usage")):
+        return None
+    cost = task.get("cost") or {}
+    cached = {"read from": cost.get("cache_read_tokens"), "written to": cost.get("cache_write_tokens")}
+    parts = ", ".join(f"{count:,} {how}" for how, count in cached.items() if count)
+    return f"{usage['input_tokens']:,} in{f' ({parts} the cache)' if parts else ''}, {usage['output_tokens']:,} out"
+
+
+def _attempt(attempt: Result) -> str:
+    began = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(attempt["started_ms"] / 1000))
+    where = f"{began}  {attempt['agent']} of {attempt['swarm']}"
+    if attempt["ended_ms"] is None:
+        return f"{where}, running"
+    return f"{where}, {(attempt['ended_ms'] - attempt['started_ms']) / 1000:.1f} s: {attempt['cause'] or 'done'}"
+
+
+def show_tasks(result: Result, filtered: bool) -> None:
+    """Print one page of tasks as a table."""
+    if not result["tasks"]:
+        say("no tasks match" if filtered else "no tasks: `zenmesh task submit --type TYPE --wait` runs one")
+        if not filtered:
+            say("`zenmesh lent list` shows what others ran on your agents")
+        return
+    rows = [
+        [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
+        for row in result["tasks"]
+    ]
+    table(["task", "type", "state", "swarm", "agent", "done", "note"], rows)
+    if result.get("next") is not None:
+        warn(f"there are older tasks: add --before {result['next']}")
+
+
+def _brief(task: Result) -> str | None:
+    """The beginning of why it waits or failed, of what its agent says, or of its input."""
+    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
+    said = "it waits for your answer" if task.get("question") else said or _input(task)
+    return said if not said or len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"
+
+
+def _input(task: Result) -> str | None:
+    summary = " ".join(task.get("summary", "").split())
+    return None if summary in ("", "null") else summary

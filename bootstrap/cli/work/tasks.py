@@ -1,0 +1,364 @@
+"""`task …`: have agents of the federation do work, and bring the results home."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import ExitStack, redirect_stdout
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, BinaryIO
+
+import typer
+
+from bootstrap import streams
+from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from bootstrap.cli.console import on_terminal, say, show_text
+from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from bootstrap.cli.work import task_options as shared
+from bootstrap.cli.work import task_text
+from bootstrap.cli.work.memories import PIPED, parsed
+from bootstrap.cli.work.task_branches import check_branch, make_branch, show_branch
+from bootstrap.cli.work.task_changes import apply_changes, has_changes, show_changes, show_preview
+from bootstrap.cli.work.task_options import PRIORITIES as PRIORITIES
+from bootstrap.cli.work.task_progress import Bar, follow, has_live_output, show_events
+from bootstrap.cli.work.task_questions import how_to_answer
+from bootstrap.cli.work.usage import cost_text
+from mesh.protocol.commands import FailureKind
+from wire.text import dump_json
+from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
+from zenmesh._session import given
+from zenmesh._submission import text_bytes
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskEvent
+
+SILENT_S = 10.0  # before a script hears why its task waits
+PAGE = 50  # tasks of a list on a terminal
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Delivery:
+    """What to do with a task once it has ended. It is checked before the work, not after hours of it."""
+
+    out: Path | None
+    apply: bool
+    branch: str | None
+    raw: bool
+    quiet: bool
+    as_json: bool
+
+    def __post_init__(self) -> None:
+        if self.raw and self.as_json:
+            raise UsageError("--raw and --json exclude each other")
+        if self.apply and self.branch is not None:
+            raise UsageError("--apply and --branch exclude each other")
+        if self.out is not None:
+            from zenmesh.files import check_out
+
+            check_out(self.out)
+
+    @property
+    def attached(self) -> bool:
+        """True if a person sees the agent's questions."""
+        return sys.stderr.isatty() and not (self.quiet or self.as_json)
+
+
+@shared.with_task_options
+def submit(
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")
+    ] = None,
+    text: Annotated[
+        str | None, typer.Option("--text", metavar="TEXT", help="A prompt or other text; - reads standard input.")
+    ] = None,
+    input_: Annotated[
+        str | None, typer.Option("--input", metavar="JSON", help="The input as JSON; - reads standard input.")
+    ] = None,
+    input_file: Annotated[
+        str | None, typer.Option("--input-file", metavar="FILE", help="The input is this file's exact bytes.")
+    ] = None,
+    continues: Annotated[
+        str | None, typer.Option("--continue", metavar="ID", help="Go on with a conversation: its id, or last.")
+    ] = None,
+    *,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait for the result: exit 0 if it is done, 6 if it failed.")
+    ] = False,
+    apply: shared.ApplyOption = False,
+    branch: shared.BranchOption = None,
+    raw: shared.RawOption = False,
+    quiet: shared.QuietOption = False,
+    out: shared.OutOption = None,
+    options: TaskOptions,
+    lease: Annotated[
+        str | None, typer.Option("--lease", metavar="ID", help="Run it on an agent that you hold: `zenmesh leases`.")
+    ] = None,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="K", help="The same key returns the same task, unless that failed.")
+    ] = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the files that would be sent.")] = False,
+    plan: shared.PlanOption = False,
+) -> int:
+    """Have an idle agent of the federation do a task. Your own agents come first."""
+    if dry_run:
+        show_preview(node_of(home, credentials).preview(continues=continues, **options), as_json)
+        return 0
+    wait = wait or apply or raw or branch is not None
+    if type_ is None and continues is None:
+        raise UsageError("--type is missing: `zenmesh agents` lists the types")
+    if len(given(text=text, input=input_, input_file=input_file)) > 1:
+        raise UsageError("give only one of --text, --input and --input-file")
+    if out is not None and not wait:
+        raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
+    delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)
+    options.update({"lease": lease, "want_files": options["want_files"] or apply or out is not None})
+    options.update({"plan": plan, "attached": wait and delivery.attached})
+    sent = options["repo"] or options["dir"]
+    with ExitStack() as opened, Bar() as bar:
+        node = node_of(home, credentials, bar.transfer)
+        if apply and not (sent or (continues and node.task(continues).info.get("sent_files"))):
+            raise UsageError("--apply needs files that the agent can change: add --repo DIR")
+        if branch is not None and key is None:  # a known key returns a task that may have made the branch
+            check_branch(branch, options["repo"], None if continues is None else node.task(continues))
+        value, data = _json_input(input_), _exact_input(text, input_file, opened)
+        task = node.submit(type_, value, data=data, key=key, continues=continues, **options)
+        bar.hide()
+        if wait:
+            return _deliver(task, delivery, bar, str(sent) if sent else None)
+    hand_over(task.info, as_json, task_text.show_submitted)
+    return 0
+
+
+def wait(
+    task: shared.TaskArgument,
+    out: shared.OutOption = None,
+    apply: shared.ApplyOption = False,
+    raw: shared.RawOption = False,
+    quiet: shared.QuietOption = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    branch: shared.BranchOption = None,
+) -> int:
+    """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
+    delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)
+    with Bar() as bar:
+        found = node_of(home, credentials, bar.transfer).task(task)
+        if (apply or out is not None) and not found.info.get("want_files", True):
+            raise UsageError("its files were not asked for: `zenmesh task submit` needs --files or --repo")
+        if branch is not None:
+            check_branch(branch, None, found)
+        return _deliver(found, delivery, bar, None)
+
+
+def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
+    """Wait for a turn that has got words, and for the next one if they came too late. Return the exit code."""
+    delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
+    while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
+        turn = node.task(later)
+    with Bar() as bar:
+        code = _deliver(turn, delivery, bar, None)
+    return deliver_turns(node, node.task(later), as_json) if (later := turn.info.get("next_turn")) else code
+
+
+def show(
+    task: shared.TaskArgument,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the state of a task, its attempts and its result."""
+    hand_over(node_of(home, credentials).task(task).info, as_json, task_text.show_task)
+
+
+def list_(
+    state: shared.StateFilter = None,
+    type_: shared.TypeFilter = None,
+    swarm: Annotated[str | None, typer.Option("--swarm", metavar="SWARM", help="Only tasks that ran there.")] = None,
+    parent: Annotated[str | None, typer.Option("--parent", metavar="ID", help="Only this task's subtasks.")] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", metavar="N", min=1, help=f"Only the newest N. On a terminal: {PAGE}.")
+    ] = None,
+    before: Annotated[
+        int | None, typer.Option("--before", metavar="N", help="The page of older tasks. The last page names N.")
+    ] = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the tasks that this node submitted, the newest last."""
+    node = node_of(home, credentials)
+    fields = given(state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before)
+    brief = {} if as_json else given(results=False, limit=PAGE if on_terminal() else None)
+    try:
+        page = node.call("task/list", brief | fields)
+    except UsageError:  # an older node takes no fields; any other cause comes again
+        page = node.call("task/list", fields)
+    hand_over(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
+
+
+def logs(
+    task: shared.TaskArgument,
+    follow_: Annotated[bool, typer.Option("--follow", "-f", help="Print each line as it comes, to the end.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    events: Annotated[bool, typer.Option("--events", help="Print each event as a line of JSON.")] = False,
+) -> None:
+    """Print what the agent has said and done."""
+    found = node_of(home, credentials).task(task)
+    coming = found.typed_events(follow=follow_) if has_live_output(found) else iter(())
+    if events:
+        for event in coming:
+            sys.stdout.write(f"{dump_json(event)}\n")
+            sys.stdout.flush()
+        return
+    if as_json:
+        if follow_:
+            found.wait()
+        print_json({"id": found.id, "log": found.logs()})
+        return
+    if show_events(coming if follow_ else _unless_logged(list(coming), found)):
+        return
+    if log := found.logs():
+        show_text(log)
+    elif found.info["ended_ms"]:
+        warn("the agent wrote no log")
+    else:
+        warn("the agent has written nothing yet: --follow waits for it, and its log comes when the task ends")
+
+
+def cancel(
+    task: shared.TaskArgument,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Stop a task and its subtasks, wherever they run."""
+    row = node_of(home, credentials).call("task/cancel", {"task": task})
+    hand_over(row, as_json, lambda row: say(f"task {row['id'][:8]} is cancelled"))
+    if row.get("checkpoint_due") and not as_json:
+        warn(f"its work is kept. To go on from it: zenmesh task submit --continue {row['id'][:8]} --text …")
+
+
+def rm(
+    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Tasks, or how their ids begin.")] = None,
+    state: shared.StateFilter = None,
+    type_: shared.TypeFilter = None,
+    older_than: Annotated[
+        str | None, typer.Option("--older-than", metavar="DURATION", help="Only tasks that ended so long ago: 7d.")
+    ] = None,
+    fetched: Annotated[bool, typer.Option("--fetched", help="Only tasks whose result was read.")] = False,
+    all_: Annotated[bool, typer.Option("--all", help="All ended tasks.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Delete ended tasks with their results, files and keys."""
+    fields = given(tasks=tasks or None, state=shared.state_of(state), type=type_, fetched=fetched or None)
+    if older_than is not None:
+        fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
+    if not fields and not all_:
+        raise UsageError("say which tasks to delete: ids, --state, --type, --older-than, --fetched or --all")
+    hand_over(node_of(home, credentials).call("task/rm", fields or {"all": True}), as_json, _show_removed)
+
+
+def _show_removed(result: Result) -> None:
+    say(f"removed {result['removed']:,} task{'s' * (result['removed'] != 1)}, {result['bytes']:,} bytes")
+
+
+def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
+    """A plain program's log is better than its events: it lacks the result, and has the lender's notes."""
+    return (
+        events
+        if any(event["kind"] in ("tool_start", "todos", "said", "question", "plan") for event in events)
+        or not task.logs()
+        else []
+    )
+
+
+def _json_input(text: str | None) -> object:
+    if text == "-":
+        return parsed(typed_text(text), "standard input", f"--text - sends a text as it is, and {PIPED}")
+    return None if text is None else parsed(text, "--input", "--text sends a text as it is")
+
+
+def _exact_input(text: str | None, file: str | None, opened: ExitStack) -> bytes | BinaryIO | None:
+    if file is not None:
+        return sys.stdin.buffer if file == "-" else opened.enter_context(Path(file).open("rb"))
+    if text != "-":
+        return None if text is None else text_bytes(text)
+    if not (piped := sys.stdin.buffer.read()):  # the program before the pipe has probably failed
+        raise UsageError("nothing came on standard input; --input-file - takes an empty input")
+    return piped
+
+
+def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -> int:
+    """Wait for the task, hand over what came of it, and return the exit code."""
+    short = task.id[:8]
+    try:
+        last_words = follow(task, delivery.quiet or delivery.as_json, SILENT_S, delivery.attached)
+    except (KeyboardInterrupt, NotRunning):
+        warn(f"the task goes on: `zenmesh task wait {short}`, or `zenmesh task cancel {short}`")
+        raise
+    done = task.info["state"] == "DONE"
+    extra: dict[str, object] = {}
+    if delivery.out is not None and (done or task.info["files"]):
+        extra["deleted"] = task.download(delivery.out)
+    bar.close()
+    if delivery.raw:
+        sys.stdout.buffer.writelines(task.iter_output())
+    elif done and not delivery.as_json and not _on_screen(task.info["result"], last_words):
+        task_text.show_result(task)
+    sys.stdout.flush()
+    if delivery.apply and done:
+        extra["applied"] = apply_changes(task, sent_from)
+    if delivery.branch is not None and done:
+        extra["branch"] = make_branch(task, delivery.branch, sent_from)
+    if delivery.as_json:
+        print_json({**task.info, "result": task.result() if done else None, **extra})
+    elif done:
+        _show_next_steps(task, extra.get("applied"), extra.get("branch"))
+    else:
+        shown = delivery.raw or _on_screen(task.info.get("output"), last_words)
+        task_text.show_failure(task.info, with_output=not shown)
+    return 0 if done else int(FailureKind.REJECTED)
+
+
+def _on_screen(result: object, last_words: str) -> bool:
+    """A coding agent's result is its last words. Standard error has just shown them."""
+    return (
+        streams.share_a_file()
+        and isinstance(result, str)
+        and "".join(result.split()) == "".join(last_words.split()) != ""  # long lines came in parts
+    )
+
+
+def _show_next_steps(done: Task, applied: object, branch: object) -> None:
+    task, short, steps = done.info, done.id[:8], []
+    if applied is not None:
+        with redirect_stdout(sys.stderr):
+            show_changes({"changes": applied})
+    elif branch is not None:
+        with redirect_stdout(sys.stderr):
+            show_branch({"branch": branch})
+    elif task.get("repo") and not has_changes(done):
+        steps.append("it changed no files")
+    elif task.get("repo"):
+        steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
+    if (check := task.get("check")) and check["status"] == "passed":
+        steps.insert(0, "its check passed")
+    if spent := task_text.tokens(task):
+        cost = cost_text(task.get("cost"))
+        steps.insert(0, f"tokens: {spent}, {cost}" if cost else f"tokens: {spent}")
+    if told := bool(steps or applied is not None or branch is not None):
+        warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
+    if later := task.get("next_turn"):
+        warn(f"your last words came too late for it, and are the next turn: `zenmesh task wait {later[:8]}`")
+    elif task.get("plan"):
+        warn(f"no plan is approved yet: {how_to_answer(task)}")
+    elif told:
+        warn(f"for another turn: zenmesh task submit --continue {short} --text …")
