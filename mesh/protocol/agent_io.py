@@ -26,6 +26,7 @@ TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender nam
 USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
 KEEP_MIB = 20 * 1024  # that each borrower may leave in a pool between its tasks
 WARM_S = 300  # that a coding agent waits for the next turn
+REVIEW_DAYS = 7
 HISTORY_SHARE = 4  # histories take one part in so many of that, and workspaces the rest
 _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters: the end of what a check has printed
@@ -98,6 +99,10 @@ class Pool:
     keep_mib: int = KEEP_MIB  # for the workspaces and histories of each borrower
     warm_s: int = WARM_S  # that a coding agent's process waits, paused, for the next turn; 0: it ends with its turn
     efforts: tuple[str, ...] = ()  # that a task may choose, the default first. Empty: all of its preset
+    about: str = ""  # what its agents are for; borrowers read it
+    works_on: str = ""  # a repository of the lender. Its agents change a copy, and each change waits for a review
+    base: str = ""  # the branch that they start from
+    review_days: int = REVIEW_DAYS  # that a change waits
 
     @property
     def confined(self) -> bool:
@@ -213,6 +218,23 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
     rounds: Rounds = 0  # how often it failed before, and went back to the agent
 
 
+MAX_DIFF = 128 * 1024  # bytes of a change's diff that its borrower gets
+MAX_TESTS = 20  # that a change names
+
+
+class Change(msgspec.Struct, frozen=True, array_like=True):
+    """All that an agent has changed in the lender's project, since its conversation began."""
+
+    files: int  # how many differ from the base
+    diff: str = ""  # its beginning
+    cut: bool = False
+    added: int = 0  # lines
+    removed: int = 0
+    tests: tuple[str, ...] = ()  # the first paths of tests among the files
+    project_file: bool = False  # `.zenmesh.toml` is among them
+    check: str = ""  # the lender's command
+
+
 class Words(msgspec.Struct, frozen=True, array_like=True):
     """The borrower's words to a coding agent that works. The agent takes each `id` once, in any attempt."""
 
@@ -274,6 +296,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     attended: bool = False  # somebody can answer a question, or judge a plan
     words: tuple[Words, ...] = ()  # all that was said to this task so far, also in earlier attempts
     after: After | None = None  # the outcomes of earlier tasks. Its changes are in `changes`
+    works_on: bool = False  # on its pool's repository. `files` is the base of its conversation, or None at first
 
 
 class TellRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -416,6 +439,7 @@ class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     files: bytes | None
     state: bytes
+    base: bytes | None = None  # as in `RunEnded`
 
 
 class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
@@ -489,3 +513,5 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     state_size: int = 0  # bytes
     check: Check | None = None
     heard: tuple[str, ...] = ()  # the ids of the `Words` and `Reply` that the agent got in this task, in any attempt
+    base: bytes | None = None  # with `works_on`: the root of the lender's files that `files` changes
+    change: Change | None = None  # with `works_on` and an answer, if `files` changes anything
