@@ -71,7 +71,7 @@ _HOST = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9._-]*|\[(?P<ip6>[0-9A-Fa-f:.]+)\])
 
 # `zenmesh init` writes this example at the end of the file.
 _EXAMPLE = """\
-# Agents that work here, for this swarm and for others: one table for each type (see docs/agents.md).
+# Agents that work here, for this swarm and for others: one table for each type (see docs/guides/agents.md).
 #
 # [[agents]]
 # type = "echo"        # what others ask for

@@ -15,7 +15,7 @@ from mesh.protocol.agent_io import Mode, Pool
 from tests.support.agents import working
 from tests.support.documents import ROOT
 
-GUIDE = (ROOT / "docs" / "agents.md").read_text()
+GUIDE = (ROOT / "docs/guides/agents.md").read_text()
 
 
 def rows(head: str) -> dict[str, str]:
@@ -51,7 +51,7 @@ async def test_the_agents_in_the_guide_work(tmp_path: Path, number: int) -> None
 
 
 def test_each_promise_names_a_test_that_exists() -> None:
-    named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs" / "security.md").read_text()))
+    named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs/operating/security.md").read_text()))
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
     assert named
     assert named <= set(re.findall(r"def (test_\w+)", tests))

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.documents import ROOT
 
-GUIDE = (ROOT / "docs" / "architecture.md").read_text()
+GUIDE = (ROOT / "docs/internals/architecture.md").read_text()
 
 
 def section(title: str) -> str:

@@ -19,7 +19,7 @@ from chaos.scenario import Scenario, load
 from tests.support.documents import ROOT
 from tests.support.explored import total
 
-GUIDE = (ROOT / "docs" / "chaos.md").read_text()
+GUIDE = (ROOT / "docs/internals/chaos.md").read_text()
 ACTIONS: tuple[type[msgspec.Struct], ...] = get_args(AnyAction)
 COMMON = ("at_ms",)  # of every action
 

@@ -66,7 +66,7 @@ def test_every_block_is_run_or_says_why_not(document: Document) -> None:
 
 
 def test_the_documents_have_commands() -> None:
-    assert {"README.md", "docs/recovery.md"} <= {parameter.id for parameter in FOLLOWED}
+    assert {"README.md", "docs/operating/recovery.md"} <= {parameter.id for parameter in FOLLOWED}
 
 
 # Commands in sentences, tables and blocks that are not run exist all the same.

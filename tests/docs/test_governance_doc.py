@@ -18,7 +18,7 @@ from mesh.runtime.hook import HookConfig
 from tests.support.documents import ROOT
 from tests.support.governed import put_to_vote, town_of
 
-GUIDE = (ROOT / "docs" / "governance.md").read_text()
+GUIDE = (ROOT / "docs/operating/governance.md").read_text()
 
 
 def rows(head: str) -> list[list[str]]:

@@ -18,8 +18,7 @@ from mesh.protocol.trace import TraceKind
 from mesh.runtime.reporting import LEVELS
 
 ROOT = Path(__file__).parents[2]
-PAGES = re.findall(r"^\| \[.*\]\((.*)\)", (ROOT / "docs" / "operations.md").read_text(), re.MULTILINE)
-GUIDE = "".join((ROOT / "docs" / page).read_text() for page in PAGES)
+GUIDE = "".join((ROOT / "docs" / page).read_text() for page in ("reference/errors.md", "operating/monitoring.md"))
 SERVICE = ROOT / "examples" / "zenmesh.service"
 SOURCES = ("bootstrap", "mesh", "crdt", "consensus", "wire")
 
@@ -69,15 +68,6 @@ def test_the_events_of_the_log_are_all_there_each_at_its_level() -> None:
         level: [kind.value for kind in TraceKind if logging.getLevelName(LEVELS[kind]) == level]
         for level in ("ERROR", "WARNING", "INFO", "DEBUG")
     }
-
-
-def test_commands_and_options_in_the_guide_exist() -> None:
-    given = set(re.findall(r"(?<![\w-])--[a-z][a-z-]+", GUIDE)) - {
-        *("--uninstall", "--no-modify-path", "--no-restart", "--user", "--now", "--unix-socket"),  # of other programs
-        "--install-completion",
-    }
-    unknown = {option for option in given if f"{option}\n" not in said() and f"{option}/" not in said()}
-    assert unknown == set()
 
 
 @pytest.mark.systemd

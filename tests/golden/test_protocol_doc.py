@@ -7,7 +7,6 @@ are the author's to mend.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,6 @@ from tests.support.plain_trie import trie_root
 from tests.support.protocol_doc import (
     CHAPTERS,
     EXAMPLE,
-    ROOT,
     STRUCTS,
     TABLES,
     Block,
@@ -39,22 +37,6 @@ COMMON = {  # fields that `encoding.md` explains for all
     for names in re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| ", (CHAPTERS / "encoding.md").read_text(), re.MULTILINE)
     for field in re.findall(r"\w+", names)
 }
-
-
-def anchors(text: str) -> set[str]:
-    """The anchors of a document's headings, as web pages of repositories make them."""
-    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def broken_links(document: Path) -> Iterator[str]:
-    for target in re.findall(r"\]\(([^)\s]+)\)", document.read_text()):
-        name, _, anchor = target.partition("#")
-        if name.startswith(("http:", "https:")):
-            continue
-        path = document.parent / name if name else document
-        if not path.exists() or (anchor and anchor not in anchors(path.read_text())):
-            yield target
 
 
 @pytest.mark.parametrize(
@@ -88,11 +70,6 @@ def test_every_table_stands_somewhere(name: str) -> None:
 
 def test_the_worked_example_is_what_the_code_makes() -> None:
     assert EXAMPLE.read_text() == example(), "run `python -m tests.support.protocol_doc`"
-
-
-@pytest.mark.parametrize("document", [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))], ids=str)
-def test_links_lead_somewhere(document: Path) -> None:
-    assert list(broken_links(document)) == []
 
 
 # What the words say, followed to the letter with nothing but CBOR, SHA-256 and Ed25519.

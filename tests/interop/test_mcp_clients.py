@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.node]
 
 
 def line_of_the_manual(program: str) -> list[str]:
-    return str(re.findall(rf"(?m)^{program} mcp add .*", (ROOT / "docs/mcp.md").read_text())[0]).split()
+    return str(re.findall(rf"(?m)^{program} mcp add .*", (ROOT / "docs/guides/mcp.md").read_text())[0]).split()
 
 
 def run(command: list[str], repo: Path, model: ScriptedModel) -> str:

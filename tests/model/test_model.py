@@ -71,4 +71,4 @@ def test_a_planted_fault_is_found(fault: str, tmp_path: Path) -> None:
 
 
 def test_the_documents_name_its_size() -> None:
-    assert f"all of its {STATES:,} states" in " ".join((ROOT / "docs" / "chaos.md").read_text().split())
+    assert f"all of its {STATES:,} states" in " ".join((ROOT / "docs/internals/chaos.md").read_text().split())

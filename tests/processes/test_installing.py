@@ -31,7 +31,7 @@ def run(*command: str | Path, **changes: str) -> str:
     "libraries", ["of this environment", pytest.param("from the package index", marks=pytest.mark.soak)]
 )
 def test_the_command_of_the_manual_installs_what_runs(tmp_path: Path, libraries: str) -> None:
-    (told,) = re.findall(r"^\$ pip install (.*)$", (ROOT / "docs" / "running.md").read_text(), re.MULTILINE)
+    (told,) = re.findall(r"^\$ pip install (.*)$", (ROOT / "docs/start/running.md").read_text(), re.MULTILINE)
     sources = shlex.split(told.replace("<this repository>", ROOT.as_uri()))
     environment = tmp_path / "environment"
     run(sys.executable, "-m", "venv", "--without-pip", environment)

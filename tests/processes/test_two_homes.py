@@ -1,4 +1,4 @@
-"""Teammates behind two NATs work together through relays, as `docs/teammates.md` says."""
+"""Teammates behind two NATs work together through relays, as `docs/start/teammates.md` says."""
 
 from __future__ import annotations
 

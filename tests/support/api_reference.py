@@ -1,4 +1,4 @@
-"""Generates docs/api.md, and the schemas of the commands that print an operation's result, from `zenmesh.results`.
+"""Generates the API reference, and the schemas of the commands that print a result, from `zenmesh.results`.
 
 python -m tests.support.api_reference
 """
@@ -18,7 +18,7 @@ from zenmesh import results
 from zenmesh.results import RESULTS
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "api.md"
+PAGE = ROOT / "docs/reference/api.md"
 MARK = "<!-- The rest is generated: python -m tests.support.api_reference -->\n"
 
 

@@ -15,7 +15,7 @@ _PRIVATE = tuple(  # 100.64.0.0/10 is used by providers' NATs and by Tailscale
 _PRIVATE_NAMES = (".local", ".lan", ".internal", ".home.arpa", ".ts.net")
 REMEDIES = (
     "share a VPN such as Tailscale, open a port (`zenmesh up --map-port`), or use a relay"
-    " (`zenmesh up --relay ADDRESS`); see docs/teammates.md"
+    " (`zenmesh up --relay ADDRESS`); see docs/start/teammates.md"
 )
 
 
@@ -31,7 +31,7 @@ class Reach(StrEnum):
 
 _NOTES = {
     Reach.MACHINE: "this ticket works on this machine alone, because the node listens on loopback only. For others,"
-    " start it with `--listen /ip4/0.0.0.0/tcp/4150`, or with a relay; see docs/teammates.md",
+    " start it with `--listen /ip4/0.0.0.0/tcp/4150`, or with a relay; see docs/start/teammates.md",
     Reach.PRIVATE: "this ticket has only private addresses, so it works on this network or VPN alone. For a teammate"
     f" elsewhere, {REMEDIES}. Then make a new ticket",
     Reach.IPV6: "outside this network or VPN, this ticket works only for a teammate with IPv6, and only if your"

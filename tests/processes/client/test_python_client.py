@@ -43,7 +43,7 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
     for name in ("mesh", "bootstrap", "wire"):
         (repo / f"{name}.py").write_text("raise SystemExit('the module of the user was imported')\n")
     assert run(python, "-c", "import zenmesh; print(zenmesh.__file__)").startswith(str(packages))
-    examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)
+    examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/python.md").read_text(), re.DOTALL)
     printed = ""
     for number, example in enumerate(examples):
         (repo / f"example{number}.py").write_text(example)

@@ -151,7 +151,9 @@ def test_any_event_is_made_to_fit(text, times):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_manual_and_the_client_know_each_field(kind):
-    (row,) = (row for row in (ROOT / "docs/events.md").read_text().splitlines() if row.startswith(f"| `{kind}` |"))
+    (row,) = (
+        row for row in (ROOT / "docs/reference/events.md").read_text().splitlines() if row.startswith(f"| `{kind}` |")
+    )
     for field in KINDS[kind].__dataclass_fields__:
         assert field in TaskEvent.__annotations__
         assert field == "text" or f"`{field}`" in row

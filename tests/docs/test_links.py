@@ -1,0 +1,65 @@
+"""Every link of the manual has a target, and so has every path of a page that the code names."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from tests.support.documents import ROOT
+
+MANUAL = sorted((ROOT / "docs").rglob("*.md"))
+FOLDERS = (
+    "benchmarks",
+    "bootstrap",
+    "chaos",
+    "consensus",
+    "crdt",
+    "examples",
+    "mesh",
+    "packaging",
+    "wire",
+    "zenmesh",
+)
+
+
+def files(*suffixes: str) -> list[Path]:
+    found = [*ROOT.iterdir(), *(path for folder in FOLDERS for path in (ROOT / folder).rglob("*"))]
+    return [path for path in found if path.suffix in suffixes and "node_modules" not in path.parts]
+
+
+def anchors(page: Path) -> set[str]:
+    """The anchors of a page's headings, as GitHub makes them."""
+    headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def links(page: Path) -> list[tuple[Path, str]]:
+    """The file and the anchor of each link that stays inside the repository."""
+    found = re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", page.read_text())
+    return [((page.parent / name).resolve() if name else page, anchor) for name, anchor in found]
+
+
+def test_every_link_has_a_target() -> None:
+    broken = [
+        f"{page}: {target}#{anchor}"
+        for page in MANUAL + files(".md")
+        for target, anchor in links(page)
+        if not target.exists() or (anchor and anchor not in anchors(target))
+    ]
+    assert broken == []
+
+
+def test_every_page_that_the_code_names_exists() -> None:
+    named = {
+        page
+        for path in files(".py", ".js", ".html", ".sh", ".toml", ".service", ".md")
+        for page in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", path.read_text())
+    }
+    assert named
+    assert [page for page in named if not (ROOT / page).exists()] == []
+
+
+def test_the_index_lists_every_page() -> None:
+    index = ROOT / "docs/README.md"
+    listed = {target for page in (index, ROOT / "docs/protocol/README.md") for target, _ in links(page)}
+    assert set(MANUAL) - listed - {index} == set()
