@@ -1,0 +1,34 @@
+"""Which changed files count as tests or their settings."""
+
+import pytest
+
+from zenmesh._test_files import touched_tests
+
+TESTS = """
+    tests/helpers.py shop/test_cart.py shop/cart_test.py shop/tests.py conftest.py shop/conftest.py pytest.ini
+    pyproject.toml sitecustomize.py .zenmesh.toml src/cart.test.tsx src/cart.spec.js src/__tests__/cart.js
+    src/__snapshots__/cart.js.snap jest.config.ts package.json cart/cart_test.go cart/testdata/in.json tests/cart.rs
+    src/cart/tests.rs .cargo/config.toml src/test/java/Cart.java app/CartTest.java app/CartIT.java pom.xml
+    app/src/androidTest/A.kt Shop.Tests/Cart.cs lib/cart_unittest.cc test-cart.c CMakeLists.txt Makefile
+    spec/cart_spec.rb t/cart.t
+"""
+OTHERS = """
+    shop/cart.py shop/contest.py latest/cart.go src/attestation.rs Testament.md src/Latest.java README.md
+    protests/list.js src/inspect.c docs/testimony.md app/AUDIT.md src/special.ts scripts/check.sh
+"""
+
+
+def test_tests_and_their_settings_are_told_from_other_files() -> None:
+    assert touched_tests((TESTS + OTHERS).split()) == sorted(TESTS.split())
+
+
+@pytest.mark.parametrize(
+    ("check", "path"),
+    [
+        ("./scripts/check.sh", "scripts/check.sh"),
+        ("ruff check shop/cart.py && CI=1 bash -e scripts/check.sh", "scripts/check.sh"),
+        ("python -m pytest -q", "pytest.py"),
+    ],
+)
+def test_a_program_that_the_check_starts_counts(check: str, path: str) -> None:
+    assert touched_tests([path, "shop/cart.py"], check) == [path]
