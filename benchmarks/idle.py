@@ -20,7 +20,7 @@ from pathlib import Path
 
 from benchmarks.federations import MAX_CPU, MAX_RSS, cpu_seconds
 from benchmarks.report import Figure
-from bootstrap.live.swarm import INVITES
+from bootstrap.live_chaos.swarm import INVITES
 from chaos.runner import rare_collections
 from chaos.scenario import Scenario
 from chaos.world import SECOND, World

@@ -29,7 +29,7 @@ import trio
 import trio.testing
 from hypothesis import settings
 
-from bootstrap.live import netns
+from bootstrap.live_chaos import netns
 from tests.support import earlier, images
 
 sys.dont_write_bytecode = False

@@ -20,8 +20,16 @@ _COMMANDS = {
     "node": "federations health_text nodes start_screen",
     "maintenance": "backups certificates doctor doctor_checks homes takeovers",
 }
+_LIVE = (
+    "checks grounds keeper lag lans liar links netns plans play "
+    "relays rules stage stories submitters swarm timeline ways worker writers"
+)
 
 MODULES = {
+    "bootstrap.live": "bootstrap.live_chaos",
+    **{f"bootstrap.live.{name}": f"bootstrap.live_chaos.{name}" for name in _LIVE.split()},
+    **{f"bootstrap.live.demo_{name}": f"bootstrap.demo.{name}" for name in ("agent", "editor", "work")},
+    "bootstrap.live.demo": "bootstrap.demo.story",
     **{
         f"bootstrap.cli.{name}": f"bootstrap.cli.{folder}.{name}"
         for folder, names in _COMMANDS.items()
@@ -41,8 +49,8 @@ MODULES = {
     "bootstrap.console": "bootstrap.cli.console",
     "bootstrap.counters": "bootstrap.daemon.counters",
     "bootstrap.daemon": "bootstrap.daemon.daemon",
-    "bootstrap.demo": "bootstrap.live.demo",
-    "bootstrap.demo_agent": "bootstrap.live.demo_agent",
+    "bootstrap.demo": "bootstrap.demo.story",
+    "bootstrap.demo_agent": "bootstrap.demo.agent",
     "bootstrap.directories": "bootstrap.client.directories",
     "bootstrap.doctor": "bootstrap.cli.maintenance.doctor_checks",
     "bootstrap.founding": "bootstrap.identity.founding",
@@ -419,7 +427,7 @@ class _Finder:
         if name not in MODULES:
             return None
         package = PathFinder.find_spec(name, path)
-        if package is None or package.origin is None:
+        if package is None or package.origin is None or package.submodule_search_locations is None:
             return ModuleSpec(name, _Alias(name, __file__))
         package.loader = _Package(name, package.origin)
         return package

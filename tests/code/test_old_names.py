@@ -77,7 +77,7 @@ def test_the_old_ways_to_ask_a_node_agree_with_its_status():
 def test_an_old_module_has_all_names_of_the_new_one(old, new):
     former, present = import_module(old), import_module(new)
     defined = [name for name, value in vars(present).items() if name[0] != "_" and not ismodule(value)]
-    assert defined
+    assert defined or former is present
     assert [name for name in defined if getattr(former, name) is not getattr(present, name)] == []
 
 

@@ -10,7 +10,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from bootstrap.live.stories import STORIES
+from bootstrap.live_chaos.stories import STORIES
 from chaos import checkers
 from chaos.actions import AnyAction, Deceit, DiskFault, Left, Trick
 from chaos.checkers import ALL, OWN_INVARIANTS, Checker

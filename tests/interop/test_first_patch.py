@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live.netns import Lan
+from bootstrap.live_chaos.netns import Lan
 from mesh.agents.gateway import bridge
 from tests.support.coding import KEY, git, repository
 from tests.support.processes import patiently

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live.relays import free_port
+from bootstrap.live_chaos.relays import free_port
 from mesh.api.client import CallFailed
 from tests.support.agents import bubblewrap
 from tests.support.processes import Federation

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live import demo
+from bootstrap.demo import story as demo
 from tests.support.commands import command, conforms
 
 pytestmark = pytest.mark.processes

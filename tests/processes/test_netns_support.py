@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from bootstrap.live import netns
-from bootstrap.live.lans import Lans
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos import netns
+from bootstrap.live_chaos.lans import Lans
+from bootstrap.live_chaos.ways import Way
 from tests.support.processes import patiently
 
 pytestmark = pytest.mark.netns

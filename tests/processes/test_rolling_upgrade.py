@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live.swarm import Swarm
-from bootstrap.live.writers import Writer
+from bootstrap.live_chaos.swarm import Swarm
+from bootstrap.live_chaos.writers import Writer
 from tests.support.earlier import Earlier, build
 from tests.support.processes import QUICK, Federation, Home, Status, agree, all_vote
 

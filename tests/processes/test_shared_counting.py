@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live.grounds import make_ground
-from bootstrap.live.stage import Stage
-from bootstrap.live.swarm import Swarm
+from bootstrap.live_chaos.grounds import make_ground
+from bootstrap.live_chaos.stage import Stage
+from bootstrap.live_chaos.swarm import Swarm
 from mesh.api.client import CallFailed
 from tests.support.processes import patiently
 from wire.errors import NotRunning

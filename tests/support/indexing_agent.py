@@ -1,4 +1,4 @@
-"""The demo's indexer (`bootstrap.live.demo_agent`), which records each file that it reads as one effect.
+"""The demo's indexer (`bootstrap.demo.agent`), which records each file that it reads as one effect.
 
     python indexing_agent.py DIRECTORY
 
@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from bootstrap.live.demo_agent import index
+from bootstrap.demo.agent import index
 
 
 def say(**message: object) -> None:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import queen, read_key
-from bootstrap.live.liar import CrookedTongue
+from bootstrap.live_chaos.liar import CrookedTongue
 from chaos.deceits import changed_ballot, heavy, opposite
 from consensus.bft.messages import CONTENT, Phase, PrePrepare
 from consensus.blocks import Block, Core, block_hash, sign_core

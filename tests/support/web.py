@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from bootstrap.live.swarm import Swarm
+from bootstrap.live_chaos.swarm import Swarm
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

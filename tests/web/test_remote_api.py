@@ -24,8 +24,8 @@ import pytest
 
 import zenmesh
 from bootstrap.home.home import Home as HomeFiles
-from bootstrap.live.netns import Lan
-from bootstrap.live.swarm import Swarm
+from bootstrap.live_chaos.netns import Lan
+from bootstrap.live_chaos.swarm import Swarm
 from bootstrap.web import diffs
 from bootstrap.web.app import LOGIN, MAX_BODY, TOKEN, App
 from bootstrap.web.connections import MAX_CONNECTIONS, MAX_HANDSHAKES

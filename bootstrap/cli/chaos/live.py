@@ -22,8 +22,8 @@ from bootstrap.cli.options import JsonOption, between
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
-    from bootstrap.live.plans import Plan
-    from bootstrap.live.play import Verdict
+    from bootstrap.live_chaos.plans import Plan
+    from bootstrap.live_chaos.play import Verdict
 
 
 def live(
@@ -49,8 +49,8 @@ def live(
     as_json: JsonOption = False,
 ) -> int:
     """Test real node processes on a faulty network."""
-    from bootstrap.live.play import play
-    from bootstrap.live.stories import make_plan
+    from bootstrap.live_chaos.play import play
+    from bootstrap.live_chaos.stories import make_plan
 
     plan = make_plan(name, seed=seed, swarms=swarms, seconds=between("--for", lasting, "1s", "24h"))
     if trace is not None and not trace.parent.is_dir():
@@ -65,7 +65,7 @@ def live(
 
 
 def _write_page(file: Path, plan: Plan, verdict: Verdict) -> None:
-    from bootstrap.live.timeline import live_page
+    from bootstrap.live_chaos.timeline import live_page
 
     count, evidence = len(plan.names), verdict.evidence
     text = live_page(
@@ -83,7 +83,7 @@ def _write_page(file: Path, plan: Plan, verdict: Verdict) -> None:
 
 
 def _result(plan: Plan, verdict: Verdict) -> dict[str, Any]:
-    from bootstrap.live.lag import lags, waits
+    from bootstrap.live_chaos.lag import lags, waits
 
     evidence = verdict.evidence
     ended = [task.row for task in evidence.tasks if task.row.get("state") == "DONE"]

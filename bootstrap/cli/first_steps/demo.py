@@ -18,7 +18,7 @@ def demo(
     as_json: JsonOption = False,
 ) -> None:
     """See a failing test become a branch, on real nodes. It needs no API key."""
-    from bootstrap.live.demo import run_demo, run_web_demo
+    from bootstrap.demo.story import run_demo, run_web_demo
 
     def ready(result: Result) -> None:
         invitation = f"\nOpen this link. It logs you in once: {result['link']}\nCtrl-C ends the demo."

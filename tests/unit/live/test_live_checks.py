@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from bootstrap.live.checks import CHECKS, MAX_RSS, Evidence, Sighting, Task, Write, judge
+from bootstrap.live_chaos.checks import CHECKS, MAX_RSS, Evidence, Sighting, Task, Write, judge
 
 
 def status(**changed: object) -> dict[str, Any]:

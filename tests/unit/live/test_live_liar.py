@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from bootstrap.live.liar import CrookedTongue
+from bootstrap.live_chaos.liar import CrookedTongue
 from mesh.protocol.events import NetworkEvent, PeerDown
 from wire.ids import PeerId
 from wire.rng import Rng

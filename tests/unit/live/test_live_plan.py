@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.live import grounds
-from bootstrap.live.grounds import LanGround, LoopbackGround, make_ground
-from bootstrap.live.plans import WORSE, Plan, Trouble
-from bootstrap.live.stories import STORIES, make_plan
-from bootstrap.live.writers import Pace
+from bootstrap.live_chaos import grounds
+from bootstrap.live_chaos.grounds import LanGround, LoopbackGround, make_ground
+from bootstrap.live_chaos.plans import WORSE, Plan, Trouble
+from bootstrap.live_chaos.stories import STORIES, make_plan
+from bootstrap.live_chaos.writers import Pace
 from tests.support.commands import command
 from wire.errors import UsageError
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from bootstrap.live.relays import NODE_HOST, RELAY_HOST, Relays
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos.relays import NODE_HOST, RELAY_HOST, Relays
+from bootstrap.live_chaos.ways import Way
 
 QUIET_S = 0.3  # nothing comes in this while; were it too short, a broken relay could pass, never a right one fail
 PATIENCE_S = 20.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.live import rules
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos import rules
+from bootstrap.live_chaos.ways import Way
 
 HERE = 'iifname "p0" oifname "p2"'
 BACK = 'iifname "p2" oifname "p0"'

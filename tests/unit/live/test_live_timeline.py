@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from bootstrap.live.timeline import Deed, live_page
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos.timeline import Deed, live_page
+from bootstrap.live_chaos.ways import Way
 from chaos.timeline import KINDS
 from chaos.timeline.arrows import Fate
 from chaos.trace import Kind

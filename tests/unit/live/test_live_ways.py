@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from bootstrap.live.ways import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, Network, Way, segments
+from bootstrap.live_chaos.ways import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, Network, Way, segments
 
 BAD = Way(loss=0.1)
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 import threading
 import time
 
-from bootstrap.live.checks import Write
-from bootstrap.live.swarm import Swarm
+from bootstrap.live_chaos.checks import Write
+from bootstrap.live_chaos.swarm import Swarm
 from mesh.api.client import CallFailed
 from wire.errors import NotRunning
 

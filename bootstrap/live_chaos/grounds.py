@@ -13,11 +13,11 @@ import subprocess
 from collections.abc import Collection, Sequence
 from typing import Any, Protocol
 
-from bootstrap.live.lans import Lans
-from bootstrap.live.netns import missing, sweep
-from bootstrap.live.relays import Relays
-from bootstrap.live.swarm import Launch, Swarm
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos.lans import Lans
+from bootstrap.live_chaos.netns import missing, sweep
+from bootstrap.live_chaos.relays import Relays
+from bootstrap.live_chaos.swarm import Launch, Swarm
+from bootstrap.live_chaos.ways import Way
 from wire.errors import Unavailable, UsageError
 
 

@@ -17,9 +17,9 @@ import subprocess
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from bootstrap.live import rules
-from bootstrap.live.netns import FIRST_SUBNET, Lan, command
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos import rules
+from bootstrap.live_chaos.netns import FIRST_SUBNET, Lan, command
+from bootstrap.live_chaos.ways import Way
 
 # Duplicate address detection would keep the router from asking for IPv6 neighbours for a second.
 _SETTINGS = {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1, "ipv6/conf/default/accept_dad": 0}

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos.ways import Way
 
 BURST = 1 << 14  # the burst of a limited link, in bytes; TCP adapts to it
 _MILLION = 1_000_000

@@ -23,8 +23,8 @@ from typing import Any
 
 import typer
 
-from bootstrap.live import demo_coder, demo_shop, demo_work
-from bootstrap.live.swarm import INVITES, ZENMESH, Swarm
+from bootstrap.demo import coder, shop, work
+from bootstrap.live_chaos.swarm import INVITES, ZENMESH, Swarm
 from mesh.agents.sandbox import find_sandbox
 from wire.errors import Unavailable
 
@@ -80,11 +80,11 @@ def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[s
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     with _swarms(story, count, keep) as (swarms, directory), contextlib.suppress(KeyboardInterrupt):
-        _form(story, swarms, demo_work.lend)
+        _form(story, swarms, work.lend)
         _until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
         with swarms[0].web() as link:
             ready({"directory": str(directory), "steps": story.steps, "swarms": [*map(_row, swarms)], "link": link})
-            for _ in demo_work.turns(swarms, directory / "packages"):
+            for _ in work.turns(swarms, directory / "packages"):
                 time.sleep(TURN_S)
 
 
@@ -128,7 +128,7 @@ def _at_once(work: Callable[[Swarm], object], swarms: list[Swarm]) -> None:
 def _play(story: _Story, swarms: list[Swarm]) -> None:
     bob, alice, *others = swarms
     _shop(bob).mkdir()
-    for name, text in demo_shop.FILES.items():
+    for name, text in shop.FILES.items():
         (_shop(bob) / name).write_text(text)
     if missing := _missing():
         with story.step(f"no coding agent can run here, so a plain program takes its place: {'; '.join(missing)}"):
@@ -148,7 +148,7 @@ def _missing() -> list[str]:
 
 def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
     """Two turns of one conversation. Its lender is killed between them."""
-    shutil.copyfile(demo_coder.__file__, _shop(bob).with_name("scripted.py"))
+    shutil.copyfile(coder.__file__, _shop(bob).with_name("scripted.py"))
     for line in ("init -q", "checkout -qb main", "config user.name bob", "config user.email bob@example.org"):
         _run(bob, f"git {line}")
     _run(bob, "git add .")
@@ -157,10 +157,10 @@ def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
     with story.step("alice lends a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code"):
         story.type(alice, lend, quiet=True)
     with story.step("bob has a repository with a failing test"):
-        story.type(bob, demo_shop.CHECK, status=1)
+        story.type(bob, shop.CHECK, status=1)
     with story.step("bob sends it to the agent, with a check. A red check goes back to the agent"):
         _until(lambda: bool(bob.ask("agents").get("offers")), "the agent is offered")
-        request = f'--text "make the failing test pass" --check "{demo_shop.CHECK}"'
+        request = f'--text "make the failing test pass" --check "{shop.CHECK}"'
         story.type(bob, f"zenmesh task submit --type coder --repo . --history {request} --branch fix")
     _lose_lender(story, alice, others, lend)
     with story.step(f"the conversation goes on at {(others or [alice])[0].name}'s, with its history and commits"):
@@ -173,7 +173,7 @@ def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
 
 def _index(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
     """The part that needs neither git nor a sandbox."""
-    lend = "zenmesh lend indexer --to bob --open --mode lines -- python3 -m bootstrap.live.demo_agent"
+    lend = "zenmesh lend indexer --to bob --open --mode lines -- python3 -m bootstrap.demo.agent"
     submit = "zenmesh task submit --type indexer --dir . --wait --quiet"
     with story.step("alice lends a program that indexes texts, and bob sends it his files"):
         story.type(alice, lend, quiet=True)

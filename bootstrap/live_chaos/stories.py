@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
-from bootstrap.live.plans import (
+from bootstrap.live_chaos.plans import (
     WORSE,
     Fault,
     Plan,
@@ -21,7 +21,7 @@ from bootstrap.live.plans import (
     split,
     spread,
 )
-from bootstrap.live.stage import Stage
+from bootstrap.live_chaos.stage import Stage
 from wire.errors import UsageError
 
 MIN_SWARMS, MAX_SWARMS = 2, 16

@@ -19,7 +19,7 @@ import threading
 import time
 from random import Random
 
-from bootstrap.live.ways import CLEAR, Line, Network, Way, segments
+from bootstrap.live_chaos.ways import CLEAR, Line, Network, Way, segments
 
 CHUNK = 1 << 14
 MOST_CHUNKS = 128  # queued per direction; beyond that the sender gets backpressure

@@ -1,6 +1,6 @@
 """A Byzantine member: runs the real node, and corrupts its outgoing messages.
 
-    python -m bootstrap.live.liar --home HOME [--listen ADDRESS] [--trace FILE] [--mdns | --no-mdns]
+    python -m bootstrap.live_chaos.liar --home HOME [--listen ADDRESS] [--trace FILE] [--mdns | --no-mdns]
 
 It has a member's keys, so its connections and signatures are valid. A share of its messages is altered, truncated,
 replayed or replaced by garbage, on links and in gossip, as in the simulator. Only `zenmesh chaos live byzantine`

@@ -12,10 +12,10 @@ import time
 from random import Random
 from typing import Any
 
-from bootstrap.live.checks import Task
-from bootstrap.live.swarm import Swarm
-from bootstrap.live.worker import TYPE
-from bootstrap.live.writers import Pace
+from bootstrap.live_chaos.checks import Task
+from bootstrap.live_chaos.swarm import Swarm
+from bootstrap.live_chaos.worker import TYPE
+from bootstrap.live_chaos.writers import Pace
 from mesh.api.client import CallFailed
 from wire.errors import NotRunning
 

@@ -16,13 +16,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from bootstrap.live.checks import Broken, Evidence, judge
-from bootstrap.live.grounds import make_ground
-from bootstrap.live.keeper import kept_clean
-from bootstrap.live.plans import Plan
-from bootstrap.live.stage import Stage, Stuck, Tell
-from bootstrap.live.stories import STORIES
-from bootstrap.live.timeline import Deed
+from bootstrap.live_chaos.checks import Broken, Evidence, judge
+from bootstrap.live_chaos.grounds import make_ground
+from bootstrap.live_chaos.keeper import kept_clean
+from bootstrap.live_chaos.plans import Plan
+from bootstrap.live_chaos.stage import Stage, Stuck, Tell
+from bootstrap.live_chaos.stories import STORIES
+from bootstrap.live_chaos.timeline import Deed
 
 TERMINATED = 143  # as shells count it: 128 + SIGTERM
 _ENDING = (signal.SIGINT, signal.SIGTERM)

@@ -19,8 +19,8 @@ from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 
-from bootstrap.live.links import Board, Link
-from bootstrap.live.ways import Network, Way
+from bootstrap.live_chaos.links import Board, Link
+from bootstrap.live_chaos.ways import Network, Way
 
 RELAY_HOST = "127.0.0.1"
 NODE_HOST = "127.0.0.2"  # dialers use ports on RELAY_HOST, so none can take a stopped node's port

@@ -18,12 +18,12 @@ from typing import Any
 
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
-from bootstrap.live.worker import DONE
+from bootstrap.live_chaos.worker import DONE
 from mesh.api.client import CallFailed, Client
 from wire.errors import NotRunning, Unavailable
 
 ZENMESH = (sys.executable, "-m", "bootstrap.cli")
-LIAR = (sys.executable, "-m", "bootstrap.live.liar")
+LIAR = (sys.executable, "-m", "bootstrap.live_chaos.liar")
 INVITES = ("--invites", "1000")  # of `federation create`: the first swarm brings in all others, and each votes
 ANSWER_S = 10.0
 STOP_S = 10.0

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from bootstrap.live.netns import sweep
+from bootstrap.live_chaos.netns import sweep
 
 _DONE = b"done"
 

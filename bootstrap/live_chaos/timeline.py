@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from bootstrap.live.liar import RATE
-from bootstrap.live.ways import CLEAR, Way
+from bootstrap.live_chaos.liar import RATE
+from bootstrap.live_chaos.ways import CLEAR, Way
 from chaos.actions import Cut, Lie, Link
 from chaos.checkers import Violation
 from chaos.scenario import Scenario

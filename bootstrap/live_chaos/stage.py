@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bootstrap.live import worker
-from bootstrap.live.checks import Evidence, Finding, Sighting, Status, caught
-from bootstrap.live.grounds import Ground
-from bootstrap.live.submitters import Submitter
-from bootstrap.live.swarm import INVITES, LIAR, Swarm
-from bootstrap.live.timeline import Deed
-from bootstrap.live.ways import Way
-from bootstrap.live.writers import Writer
+from bootstrap.live_chaos import worker
+from bootstrap.live_chaos.checks import Evidence, Finding, Sighting, Status, caught
+from bootstrap.live_chaos.grounds import Ground
+from bootstrap.live_chaos.submitters import Submitter
+from bootstrap.live_chaos.swarm import INVITES, LIAR, Swarm
+from bootstrap.live_chaos.timeline import Deed
+from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.writers import Writer
 from wire.errors import ZenmeshError
 
 PATIENCE_S = 90.0  # the timeout of every wait; many nodes on a small machine are slow

@@ -27,8 +27,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from bootstrap.live import rules
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos import rules
+from bootstrap.live_chaos.ways import Way
 
 _SERIAL = itertools.count()
 _STOP_S = 3.0

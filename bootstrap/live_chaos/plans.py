@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
 
-from bootstrap.live.ways import Way
+from bootstrap.live_chaos.ways import Way
 
 
 class Trouble(StrEnum):
