@@ -84,6 +84,7 @@ MODULES = {
     "consensus.image": "consensus.snapshot",
     "mesh.agents.directories": "zenmesh.files",
     "consensus.state_hash": "consensus.membership",
+    "mesh.agents.place": "mesh.agents.context",
     "mesh.protocol.admission": "mesh.protocol.members.admission",
     "mesh.protocol.agent_files": "mesh.protocol.work.files",
     "mesh.protocol.agent_messages": "mesh.protocol.work.messages",
@@ -158,6 +159,7 @@ MODULES = {
     "mesh.protocol.work.borrowing": "mesh.protocol.work.borrower.borrowing",
     "mesh.protocol.work.draining": "mesh.protocol.work.migration.draining",
     "mesh.protocol.work.lender.departures": "mesh.protocol.work.migration.departures",
+    "mesh.protocol.work.lender.parts": "mesh.protocol.work.lender.state",
     "mesh.protocol.work.lending": "mesh.protocol.work.lender.lending",
     "mesh.protocol.work.migration_messages": "mesh.protocol.work.migration.messages",
     "mesh.protocol.work.migration_source": "mesh.protocol.work.migration.source",
@@ -187,11 +189,16 @@ NAMES = {
         "RECORD": "mesh.agents.acp.record.RECORD",
         "started": "mesh.agents.acp.process.started",
     },
-    "mesh.agents.gateway.control": {"MAX_KEY_BYTES": "mesh.agents.gateway.keys.MAX_KEY_BYTES"},
+    "mesh.agents.gateway.control": {
+        "Trouble": "UpstreamError",
+        "MAX_KEY_BYTES": "mesh.agents.gateway.keys.MAX_KEY_BYTES",
+    },
+    "mesh.agents.gateway.failures": {"trouble_of": "upstream_error_of"},
     "mesh.agents.gateway.inference": {
         "MAX_FAILURES": "mesh.agents.gateway.progress.MAX_FAILURES",
         "PATIENCE_S": "mesh.agents.gateway.progress.PATIENCE_S",
     },
+    "mesh.agents.gateway.messages": {"Trouble": "UpstreamError"},
     "mesh.agents.gateway.requests": {
         "LONGEST_ANSWER": "mesh.agents.gateway.reservations.LONGEST_ANSWER",
         "LONGEST_PROMPT": "mesh.agents.gateway.reservations.UNSEEN_TOKENS",
@@ -232,8 +239,18 @@ NAMES = {
         "EFFECT_CHARS": "mesh.agents.dialogue.EFFECT_CHARS",
         "HANDLERS": "mesh.agents.dialogue.HANDLERS",
     },
-    "mesh.agents.place": {"INHERITED": "mesh.agents.program.INHERITED"},
+    "mesh.agents.context": {
+        "Place": "AgentContext",
+        "Shared": "PoolContext",
+        "Changes": "Notifier",
+        "INHERITED": "mesh.agents.program.INHERITED",
+    },
+    "mesh.agents.workspace": {"Keeps": "Retention"},
     "mesh.api.routes": {"GRACE_S": "mesh.protocol.commands.GRACE_S"},
+    "mesh.protocol.work.borrower.queue": {"want_of": "requirements_of"},
+    "mesh.protocol.work.lender.conversations": {"Absent": "Unavailable"},
+    "mesh.protocol.work.lender.runs": {"TROUBLE_PAUSE_S": "UPSTREAM_PAUSE_S"},
+    "mesh.protocol.work.lender.state": {"Parts": "LenderState"},
     "mesh.protocol.work.messages": {"MAX_TOKENS": "mesh.protocol.spending.MAX_TOKENS"},
     "mesh.protocol.core.reachability": {"growing_pain": "quorum_loss"},
     "mesh.protocol.discovery.address_query": {"Seeking": "AddressQuery"},
@@ -273,9 +290,10 @@ NAMES = {
     "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
     "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
     "mesh.protocol.work.borrower.borrowing": {
+        "Want": "Requirements",
         "Loan": "BorrowedLease",
         "LoanState": "BorrowedState",
-        "LOANS": "mesh.protocol.work.borrower.lease.LOANS",
+        "LOANS": "mesh.protocol.work.borrower.lease.LEASES",
         "User": "bootstrap._earlier.User",
         "milli": "mesh.protocol.work.borrower.offers.milli",
         **{
@@ -283,9 +301,9 @@ NAMES = {
             for name in ("SILENT", "REQUEST_ENDS", "MAX_REQUESTS", "TOLD_AT_MOST")
         },
     },
-    "mesh.protocol.work.borrower.offers": {"Offers": "ReceivedOffers"},
+    "mesh.protocol.work.borrower.offers": {"Want": "Requirements", "Offers": "ReceivedOffers"},
     "mesh.protocol.work.lender.offers": {"Offers": "OwnOffers"},
-    "mesh.protocol.work.lender.roster": {"Loan": "LentLease", "LoanState": "LentState"},
+    "mesh.protocol.work.lender.roster": {"LOANS": "LEASES", "Loan": "LentLease", "LoanState": "LentState"},
     "mesh.protocol.work.migration.messages": {
         name: f"mesh.protocol.work.messages.{name}" for name in ("MoveOffer", "MoveOffers")
     },
@@ -294,6 +312,7 @@ NAMES = {
         "OFFERS_PAUSE": "mesh.protocol.work.lender.offers.OFFERS_PAUSE",
     },
     "mesh.protocol.work.borrower.tasks": {
+        "KEEPER_GONE": "LENDER_GONE",
         "KEEP_FILES_MS": "mesh.protocol.work.borrower.store.KEEP_FILES_MS",
         "MAX_QUEUE": "mesh.protocol.work.borrower.submission.MAX_QUEUE",
         "SAVE_WITHIN": "mesh.protocol.work.borrower.store.SAVE_WITHIN",
@@ -324,6 +343,10 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "consensus.chain": {"Chain.landmarks": attrgetter("checkpoints")},
     "consensus.history": {"CheckpointIndex.whole_image": attrgetter("whole_snapshot")},
     "consensus.turns": {"Turns.image": attrgetter("snapshot")},
+    "mesh.agents.lines": {"LinesAgent.place": attrgetter("context")},
+    "mesh.agents.once": {"OnceAgent.place": attrgetter("context")},
+    "mesh.agents.ray.agent": {"RayAgent.place": attrgetter("context")},
+    "mesh.agents.standby": {"Standby.place": attrgetter("context")},
     "mesh.protocol.core.context": {"Context.understudy": attrgetter("backup")},
     "mesh.protocol.discovery.handshake": {"Handshake.leaping": attrgetter("state_sync")},
     "mesh.protocol.failover.detector": {
@@ -364,8 +387,11 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
     "mesh.protocol.work.borrower.borrowing": {
-        f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")
+        "Borrowing.loans_of": attrgetter("leases_of"),
+        **{f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")},
     },
+    "mesh.protocol.work.borrower.task": {"Task.stay_of": attrgetter("attempt_of")},
+    "mesh.protocol.work.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
     "mesh.protocol.work.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
     },

@@ -16,8 +16,8 @@ from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
 from mesh.agents.calls import CallServer
+from mesh.agents.context import AgentContext, Host, PoolContext, Report
 from mesh.agents.gateway.refused import allow_command
-from mesh.agents.place import Host, Place, Report, Shared
 from mesh.agents.pool import Agents
 from mesh.agents.processes import script_of
 from mesh.agents.ray.agent import RayAgent
@@ -68,8 +68,8 @@ class Pools:
 
     def warnings(self) -> list[str]:
         """What `status` must say."""
-        troubles = [f"agents of type {type_}: {trouble}" for type_, trouble in self.agents.model_troubles().items()]
-        return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *troubles]
+        failures = [f"agents of type {type_}: {failure}" for type_, failure in self.agents.upstream_errors().items()]
+        return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *failures]
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
@@ -135,9 +135,9 @@ def trial(
     scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
     try:
         host = Host(scratch / "agents", ChunkStore(scratch / "chunks"), lambda report: None, None)
-        place = Place(f"{type_}-1", Shared(host, pool, sandbox))
-        place.workspace.reset()
-        program = place.setup.program(place.workspace, {"ZENMESH_AGENT": place.name}, tuple(command or ()))
+        context = AgentContext(f"{type_}-1", PoolContext(host, pool, sandbox))
+        context.workspace.reset()
+        program = context.setup.program(context.workspace, {"ZENMESH_AGENT": context.name}, tuple(command or ()))
         yield program.command, dict(program.environment)
     finally:
         files.remove(scratch)
@@ -157,7 +157,7 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
             rule = "it holds the key of a gateway, which no agent gets: use another variable for this pool"
             raise ConfigError(f"agents[{pool.type}].environment", name, rule)
         script = None if pool.runs_code else script_of(pool.command)
-        command = tuple(_located(word, home, needed=place == script) for place, word in enumerate(pool.command))
+        command = tuple(_located(word, home, needed=context == script) for context, word in enumerate(pool.command))
         shown = [_readable(path, pool, home) for path in pool.readable]
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
         shown += [path for word in command if (path := _to_show(word, home))]

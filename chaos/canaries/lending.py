@@ -63,10 +63,10 @@ class Backdating(Rules):
     """The checkpoint that arrives last wins, even from a lender that was given up."""
 
     def booted(self, process: Running) -> None:
-        def finish(tasks: Tasks, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        def finish(tasks: Tasks, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
             task.keep_work(result)
             tasks._store.save(task, now)
-            Tasks.finish(tasks, task, stay, result, now, out)
+            Tasks.finish(tasks, task, attempt, result, now, out)
 
         plant(process.node.services.find(Tasks).finish, finish)
 

@@ -49,7 +49,7 @@ class Continued(Checker):
                 self._parties[cbor.decode_as(record.body, Turn).conversation.id].add(process.host.peer)
             case RecordKind.TASK if (task := cbor.decode_as(record.body, Task)).type == CODER.type:
                 parties = self._parties[task.conversation or task.id]
-                parties |= {process.host.peer, *(PeerId(stay.lender) for stay in task.attempts)}
+                parties |= {process.host.peer, *(PeerId(attempt.lender) for attempt in task.attempts)}
                 if all(honest(host) for peer in parties for host in world.instances(peer)):
                     yield from (f"turn {task.id[:8]} {what}" for what in self._judge(world, task))
                 self._tasks[task.id] = task

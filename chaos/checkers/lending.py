@@ -110,7 +110,7 @@ def _may_run(world: World, task: Task, borrower: Host, lender: Host) -> bool:
 
 def _trusted(world: World, task: Task) -> bool:
     """No hostile lender ever had it. Such a lender can return any result, or spoil a checkpoint."""
-    return not any(host.byzantine for stay in task.attempts for host in world.instances(PeerId(stay.lender)))
+    return not any(host.byzantine for attempt in task.attempts for host in world.instances(PeerId(attempt.lender)))
 
 
 class Finished(Checker):

@@ -39,8 +39,8 @@ import msgspec
 import trio
 
 from mesh.agents import recovery
+from mesh.agents.context import MAX_VALUE, QUIET_S, AgentContext, is_json
 from mesh.agents.log import FILE_BYTES
-from mesh.agents.place import MAX_VALUE, QUIET_S, Place, is_json
 from mesh.agents.processes import READ_BYTES, Ended, Process
 from mesh.agents.run import Run
 from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, EffectDone, RunEnded, RunProgress
@@ -125,7 +125,7 @@ def _text(value: object) -> str:
 class Dialogue:
     """One process. `listen` follows it, and the attributes say what it has come to."""
 
-    def __init__(self, place: Place, process: Process, nursery: trio.Nursery) -> None:
+    def __init__(self, place: AgentContext, process: Process, nursery: trio.Nursery) -> None:
         self.process = process
         self.ready: AgentReady | None = None  # None while it loads
         self.uses_state = False  # it keeps a task's progress in `state`, so `work` need not move
@@ -135,7 +135,7 @@ class Dialogue:
         self._dones_left = 0  # that reach the borrower: one for each answer, and some for an earlier process
         self.leaving = False  # it was told to drain
         self._held: list[str] | None = None  # while `drain` is due: effects that the borrower is not asked for
-        self._place = place
+        self._context = place
         self._nursery = nursery
         self._given: Run | None = None
         self._last_task: str | None = None  # the one before: what is still said of it is ignored
@@ -163,11 +163,11 @@ class Dialogue:
         """Hand over a task with its input, which is JSON text."""
         self._last_task = self._given.order.task if self._given else None
         self._given, self._told_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
-        order, view = run.order, self._place.view
+        order, view = run.order, self._context.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**paths}
-        if self._place.pool.coding_agent:
+        if self._context.pool.coding_agent:
             more |= {"notes": run.notes, "feedback": run.feedback, **run.talk.members}
             self._nursery.start_soon(self._forward, run, run.talk.members)
         self.say("task", id=order.task, key=order.key, input=one_line, repo=order.repo, resume=run.resumed, **more)
@@ -182,7 +182,7 @@ class Dialogue:
         try:
             await run.talk.forward(partial(self.say, "tell", task=run.order.task), is_over)
         except (ZenmeshError, OSError) as error:
-            run.stop(f"an attached file cannot be used: {self._place.workspace.without_paths(str(error))}")
+            run.stop(f"an attached file cannot be used: {self._context.workspace.without_paths(str(error))}")
 
     def take_back(self) -> None:
         """Hear nothing more about the task that it has answered: a check may clear the outcome."""
@@ -201,7 +201,7 @@ class Dialogue:
         if answer.key in self.asked:
             self.asked.remove(answer.key)
             self._dones_left += 1
-        self._place.changes.notify()
+        self._context.changes.notify()
 
     def hold_effects(self) -> None:
         """Ask the borrower for no more effects."""
@@ -226,12 +226,12 @@ class Dialogue:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.process.pump)
             nursery.start_soon(self._read, heard)
-            nursery.start_soon(self._place.log_errors, self.process, self._show)
+            nursery.start_soon(self._context.log_errors, self.process, self._show)
             ended = await self.process.wait()
             self.process.close_input()
-        self._place.log.flush()
+        self._context.log.flush()
         self.ended = ended
-        self._place.changes.notify()
+        self._context.changes.notify()
 
     async def _read(self, heard: bytes) -> None:
         begun = bytearray()
@@ -270,7 +270,7 @@ class Dialogue:
 
     def _log(self, kind: str, data: bytes) -> None:
         if data:
-            self._place.log.write(data[-FILE_BYTES:])
+            self._context.log.write(data[-FILE_BYTES:])
             self._show(kind, data)
 
     def _show(self, kind: str, data: bytes) -> None:
@@ -293,10 +293,12 @@ class Dialogue:
             if isinstance(names := needs.get(f"{kind}s"), list)
             for name in names[:MAX_DEPENDENCIES]
         )
-        place, version = self._place, _text(said.version)[:64]
-        self.ready = AgentReady(agent=place.name, type=place.pool.type, version=version, dependencies=dependencies)
+        context, version = self._context, _text(said.version)[:64]
+        self.ready = AgentReady(
+            agent=context.name, type=context.pool.type, version=version, dependencies=dependencies
+        )
         self.uses_state = said.state is True
-        place.changes.notify()
+        context.changes.notify()
 
     def _on_output(self, said: _Line) -> None:
         if self._run is not None and said.task in ("", self._run.order.task):
@@ -306,10 +308,12 @@ class Dialogue:
     def _on_event(self, said: _Line) -> None:
         if self._run is None or said.task not in ("", self._run.order.task):
             return
-        may = said.kind in OF_AGENTS and (said.kind not in TALK or self._place.pool.coding_agent)
+        may = said.kind in OF_AGENTS and (said.kind not in TALK or self._context.pool.coding_agent)
         event = decode(said.kind, bytes(said.value)) if may else None
         if event is None:
-            self._place.log.note(f"ignored: an event of kind {_text(said.kind)[:32]} is unknown or has wrong fields")
+            self._context.log.note(
+                f"ignored: an event of kind {_text(said.kind)[:32]} is unknown or has wrong fields"
+            )
             return
         if isinstance(event, Said):
             self._run.talk.hear(event.id)
@@ -317,12 +321,12 @@ class Dialogue:
             self._run.talk.rejected = not event.approved
         self._run.live.emit(event)
         if line := as_line(*encode(event)):
-            self._place.log.write(f"{line[1]}\n".encode())
+            self._context.log.write(f"{line[1]}\n".encode())
 
     def _on_planning(self, said: _Line) -> None:
-        if self._run is not None and self._place.pool.coding_agent:
+        if self._run is not None and self._context.pool.coding_agent:
             self._run.talk.planning = bytes(said.value) == b"true"
-            recovery.note_planning(self._place.workspace.side, self._run.talk.planning)
+            recovery.note_planning(self._context.workspace.side, self._run.talk.planning)
 
     def _on_progress(self, said: _Line) -> None:
         if self._run is None:
@@ -343,7 +347,7 @@ class Dialogue:
         progress, self._progress = self._progress, None
         if progress is not None and self._run is not None and progress.run == self._run.order.run:
             self._told_at = trio.current_time()
-            self._place.report(progress)
+            self._context.report(progress)
 
     async def _report_progress_later(self) -> None:
         """An agent that says nothing more is shown where it is, not where it was."""
@@ -353,7 +357,7 @@ class Dialogue:
     def _on_effect(self, said: _Line) -> None:
         key = _text(said.key)
         if len(key) > EFFECT_CHARS:  # cut, it could be another one's
-            self._place.log.note(f"refused: the key of an effect has at most {EFFECT_CHARS} characters")
+            self._context.log.note(f"refused: the key of an effect has at most {EFFECT_CHARS} characters")
             self.say("effect", key=key, granted=False, before="unknown")
         elif len(self.asked) + len(self._held or ()) >= MAX_ASKED:
             self._kill(f"it asked for more than {MAX_ASKED} effects without waiting for the answers")
@@ -365,12 +369,12 @@ class Dialogue:
     def _ask(self, key: str) -> None:
         if self._run is not None:
             self.asked.append(key)
-            self._place.report(EffectAsked(run=self._run.order.run, key=key))
+            self._context.report(EffectAsked(run=self._run.order.run, key=key))
 
     def _on_done(self, said: _Line) -> None:
         if self._run is not None and self._dones_left and len(key := _text(said.key)) <= EFFECT_CHARS:
             self._dones_left -= 1
-            self._place.report(EffectDone(run=self._run.order.run, key=key))
+            self._context.report(EffectDone(run=self._run.order.run, key=key))
 
     def _on_result(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is None:

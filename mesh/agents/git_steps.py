@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from mesh.agents.place import Place
+from mesh.agents.context import AgentContext
 from mesh.agents.program import keeps_process
 from mesh.agents.steps import run_step
 from mesh.agents.threads import in_thread
@@ -32,17 +32,17 @@ ONE_COMMIT = (
 class GitSteps:
     """The steps of one run. `note` tells the borrower."""
 
-    def __init__(self, place: Place, note: Callable[[list[str]], None]) -> None:
-        self._place, self._note = place, note
+    def __init__(self, context: AgentContext, note: Callable[[list[str]], None]) -> None:
+        self._context, self._note = context, note
         # Such a pool runs what borrowers send anyway.
-        self._may_run = place.pool.closed and not keeps_process(place.pool) and shutil.which("git") is not None
+        self._may_run = context.pool.closed and not keeps_process(context.pool) and shutil.which("git") is not None
         self._collected: int | None = None  # the stamp of the refs when the git data was last up to date
         self._last_note = ""
         self._lock = trio.Lock()
 
     async def restore(self, sent: bytes, changes: bytes | None) -> bool:
         """Make the repository from the git data, and return whether it has the history. Raises ZenmeshError."""
-        task, store = self._place.workspace.task, self._place.host.chunks
+        task, store = self._context.workspace.task, self._context.host.chunks
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
             self._note(["this agent sees no history: that needs a closed pool, and git at its lender"] * history)
@@ -59,7 +59,7 @@ class GitSteps:
 
     async def collect(self) -> None:
         """Bring the git data up to date, for `pack_changes`. The agent may still be working. This raises nothing."""
-        task = self._place.workspace.task
+        task = self._context.workspace.task
         async with self._lock:
             # An old borrower sends no git data, and would fetch none.
             if not (self._may_run and await in_thread(has_in_git, task, b"zenmesh")):
@@ -82,10 +82,10 @@ class GitSteps:
         def keep(part: bytes) -> None:
             output[:] = (output + part)[-MAX_OUTPUT:]
 
-        command = sys.executable, "-I", "-S", "-c", _program(), step, str(self._place.view.task)
+        command = sys.executable, "-I", "-S", "-c", _program(), step, str(self._context.view.task)
         try:
             with trio.fail_after(limit_s):
-                ended = await run_step(self._place, command, keep)
+                ended = await run_step(self._context, command, keep)
         except trio.TooSlowError:
             return f"git took longer than {limit_s:.0f} s"
         except OSError as error:

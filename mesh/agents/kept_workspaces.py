@@ -2,7 +2,7 @@
 
     OWNER/NAME/task/   the files of the repository that git ignores
     OWNER/NAME/home/   what was installed into the agent's home
-    OWNER/NAME/about   see `About`
+    OWNER/NAME/about   see `EntryInfo`
 
 OWNER stands for one borrower in one pool. Every key begins with it, so nothing reaches another borrower. Each owner
 has a quota, and its oldest entries go first.
@@ -58,7 +58,7 @@ class Key(NamedTuple):
         return Key(self.owner, self.name + _SPARE)
 
 
-class About(msgspec.Struct):
+class EntryInfo(msgspec.Struct):
     """What the next task must know of an entry."""
 
     setup: str = ""  # names the set-up that has run here
@@ -99,21 +99,21 @@ class KeptWorkspaces:
         self._quotas = {pool.type: (pool.keep_mib - pool.keep_mib // HISTORY_SHARE) << 20 for pool in pools}
         self._changed.set()
 
-    def keep(self, key: Key, directory: Path, about: About, size: int | None = None) -> None:
+    def keep(self, key: Key, directory: Path, about: EntryInfo, size: int | None = None) -> None:
         """Take away a directory with `task` and `home`. This is quick."""
         with suppress(OSError, ZenmeshError):
             (directory / "about").write_bytes(msgspec.msgpack.encode(about))
             self._put(key, directory, size)
 
-    def take(self, key: Key, target: Path) -> About | None:
+    def take(self, key: Key, target: Path) -> EntryInfo | None:
         """Move an entry to `target`. Return None if there is none. This is quick."""
         if self._entries.pop(key, None) is not None:
             with suppress(OSError, msgspec.DecodeError):
                 self._path(key).rename(target)
-                return msgspec.msgpack.decode((target / "about").read_bytes(), type=About)
+                return msgspec.msgpack.decode((target / "about").read_bytes(), type=EntryInfo)
         return None
 
-    async def keep_copy(self, key: Key, directory: Path, about: About) -> bool:
+    async def keep_copy(self, key: Key, directory: Path, about: EntryInfo) -> bool:
         """As `keep`, for a directory that its task still needs. No process may work on it. Return True if it fits."""
         size = await in_thread(_size_of, directory)
         if (copy := await self._copy(directory, size, self._quota(key))) is not None:
@@ -121,7 +121,7 @@ class KeptWorkspaces:
             self._spares_due.add(key)
         return copy is not None
 
-    async def take_copy(self, key: Key, target: Path) -> About | None:
+    async def take_copy(self, key: Key, target: Path) -> EntryInfo | None:
         """As `take`, but the entry stays for the next task."""
         if key not in self._entries:
             return None

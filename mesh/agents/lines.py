@@ -16,9 +16,9 @@ from functools import partial
 import msgspec
 import trio
 
+from mesh.agents.context import LOGGER, MAX_ERROR, AgentContext, Backoff, is_json
 from mesh.agents.dialogue import Dialogue
 from mesh.agents.interrupted import attempt_name
-from mesh.agents.place import LOGGER, MAX_ERROR, Backoff, Place, is_json
 from mesh.agents.processes import Process
 from mesh.agents.program import keeps_process
 from mesh.agents.run import Run
@@ -48,10 +48,10 @@ class Move(Enum):
 
 
 class LinesAgent:
-    """One place where such a process lives; one that ends is followed by another."""
+    """One such agent. Its process is restarted when it ends."""
 
-    def __init__(self, place: Place, standbys: Standbys | None, nursery: trio.Nursery) -> None:
-        self.place = place
+    def __init__(self, place: AgentContext, standbys: Standbys | None, nursery: trio.Nursery) -> None:
+        self.context = place
         self.run: Run | None = None
         self.ready: AgentReady | None = None  # what to report while it is free
         self._standbys = standbys
@@ -66,8 +66,8 @@ class LinesAgent:
 
     def begin(self, order: RunTask) -> None:
         """Take a task; it is free."""
-        self.run, self.ready = Run(order, self.place), None
-        self.place.log.begin()
+        self.run, self.ready = Run(order, self.context), None
+        self.context.log.begin()
         self._set_move(Move.NONE)
 
     def copy(self) -> None:
@@ -97,10 +97,10 @@ class LinesAgent:
 
     def _set_move(self, move: Move) -> None:
         self._move = move
-        self.place.changes.notify()
+        self.context.changes.notify()
 
     async def live(self) -> None:
-        """Keep a process alive until the place is retired."""
+        """Keep a process alive until the agent is retired."""
         try:
             await self._live()
         finally:
@@ -108,19 +108,19 @@ class LinesAgent:
                 self._last.release()  # `Run.recover` keeps its workspace
 
     async def _live(self) -> None:
-        backoff, place = Backoff(), self.place
-        if place.pool.coding_agent:
-            await Run.recover(place)
-        await in_thread(place.workspace.reset)
-        while self.run is not None or not place.retired:
+        backoff, context = Backoff(), self.context
+        if context.pool.coding_agent:
+            await Run.recover(context)
+        await in_thread(context.workspace.reset)
+        while self.run is not None or not context.retired:
             began, self._dialogue = trio.current_time(), None
-            failure = place.setup.obstacle() or await self._one_life()
+            failure = context.setup.obstacle() or await self._one_life()
             if failure:
-                place.log.note(failure)
+                context.log.note(failure)
             if self._last is not None:  # the agent has stayed free, and a run that has come waits for a new process
                 await self._last.put_away()
                 self._last = None
-                await in_thread(place.workspace.reset)
+                await in_thread(context.workspace.reset)
                 continue
             self.ready = None
             # A task may have ended the process, and must not keep the agent from the next one.
@@ -129,11 +129,11 @@ class LinesAgent:
                 await self._settle(self.run, failure)
             if failure:
                 pause = backoff.pause(proved=proved)
-                LOGGER.warning("agent %s: %s; it is started again in %.1f s", place.name, failure, pause)
-                place.report(AgentGone(agent=place.name, reason=failure))
-            await in_thread(place.workspace.reset if self.run is None else place.workspace.mend)
+                LOGGER.warning("agent %s: %s; it is started again in %.1f s", context.name, failure, pause)
+                context.report(AgentGone(agent=context.name, reason=failure))
+            await in_thread(context.workspace.reset if self.run is None else context.workspace.mend)
             if failure:
-                await place.pause(pause)
+                await context.pause(pause)
 
     def _was_ready(self) -> bool:
         return self._dialogue is not None and self._dialogue.ready is not None
@@ -142,15 +142,15 @@ class LinesAgent:
 
     async def _one_life(self) -> str:
         """Start a process and serve it until it has ended. Return why, if the node did not want that."""
-        place = self.place
-        place.log.begin()
+        context = self.context
+        context.log.begin()
         try:
             process, heard = await self._next_process()
         except OSError as error:
             return f"it cannot be started: {error}"
         try:
             async with trio.open_nursery() as nursery:
-                dialogue = self._dialogue = Dialogue(place, process, nursery)
+                dialogue = self._dialogue = Dialogue(context, process, nursery)
                 nursery.start_soon(dialogue.listen, heard)
                 await self._serve(dialogue)
                 failure = self._failure(dialogue)
@@ -171,14 +171,14 @@ class LinesAgent:
 
     async def _next_process(self) -> tuple[Process, bytes]:
         """A process that waits loaded, with what it said already, or else a new one."""
-        standby = await self._standbys.take(self.place.workspace) if self._standbys else None
+        standby = await self._standbys.take(self.context.workspace) if self._standbys else None
         if standby is None:
-            return await self.place.start(ZENMESH_EPOCH="1"), b""
+            return await self.context.start(ZENMESH_EPOCH="1"), b""
         return standby.process, standby.heard
 
     def _failure(self, dialogue: Dialogue) -> str:
-        ended, last = dialogue.ended, self.place.log.last
-        answered = self.run is not None and self.run.outcome is not None and not keeps_process(self.place.pool)
+        ended, last = dialogue.ended, self.context.log.last
+        answered = self.run is not None and self.run.outcome is not None and not keeps_process(self.context.pool)
         if dialogue.fault or ended is None or dialogue.leaving or answered:
             return dialogue.fault
         if dialogue.ready is None and ended.status == 0 and not ended.failure:
@@ -187,23 +187,23 @@ class LinesAgent:
 
     async def _serve(self, dialogue: Dialogue) -> None:
         """Give the process one run after another. Return when it has ended, or is to be killed."""
-        place, space = self.place, self.place.workspace
+        context, space = self.context, self.context.workspace
         await self._load(dialogue)
         if dialogue.ready is None:
             return
         self._uses_state = dialogue.uses_state
-        dialogue.say("start", resume=self.run is not None, agent=place.name)
+        dialogue.say("start", resume=self.run is not None, agent=context.name)
         while (run := await self._next_run(dialogue)) is not None and not _is_arriving(run):
             if self._last is not None and not await run.take_over(self._last):
                 return
             self._last = None
             if self._uses_state and not run.returns_changes:  # else its work is in `task`, which a retry gets anew
-                run.attempt = attempt_name(run.order, place.pool.type, dialogue.ready.version)
+                run.attempt = attempt_name(run.order, context.pool.type, dialogue.ready.version)
             await self._work(run, dialogue)
             if run.may_stay_warm and not dialogue.fault and await dialogue.process.pause():
                 await self._settle_paused(run, dialogue)
                 continue
-            if run.outcome is None or not keeps_process(place.pool):
+            if run.outcome is None or not keeps_process(context.pool):
                 return  # code of a borrower must not live while its files are read, nor see the next task
             if space.has_guest and run.outcome.value is not None:
                 space.keep_guest()
@@ -230,21 +230,21 @@ class LinesAgent:
 
     async def _load(self, dialogue: Dialogue) -> None:
         """Wait until the process is ready, has ended, or is not needed any more."""
-        place = self.place
+        context = self.context
 
         def is_over() -> object:
             run = self.run  # one may come meanwhile: an agent stays free while it replaces a warm process
             moves = self._move is not Move.NONE and run is not None and (run.has_files or _is_arriving(run))
-            return dialogue.ready or dialogue.ended or (place.retired if run is None else run.reason or moves)
+            return dialogue.ready or dialogue.ended or (context.retired if run is None else run.reason or moves)
 
         if await self._within(LOAD_S, is_over):
             return
         reason = f'it runs, but has not said {{"op": "ready"}} for {LOAD_S:.0f} s; does it flush its output?'
-        reason += f" Its last line: {place.log.last}" if place.log.last else ""
-        LOGGER.warning("agent %s: %s", place.name, reason)
+        reason += f" Its last line: {context.log.last}" if context.log.last else ""
+        LOGGER.warning("agent %s: %s", context.name, reason)
         if (run := self.run) is None:
             self.ready = None
-            place.report(AgentGone(agent=place.name, reason=reason))
+            context.report(AgentGone(agent=context.name, reason=reason))
             await self._until(is_over)
         elif not await self._within(run.deadline - trio.current_time(), is_over):
             run.time_out()
@@ -253,13 +253,13 @@ class LinesAgent:
         """Say that the agent is free, and wait for a run. None: this process gets no more."""
 
         def is_over() -> object:
-            return self.run or dialogue.ended or self.place.retired or (self._last and not self._last.is_warm)
+            return self.run or dialogue.ended or self.context.retired or (self._last and not self._last.is_warm)
 
         if dialogue.ready is not None and not is_over():
             if self.ready is None:
                 self.ready = dialogue.ready
-                self.place.report(self.ready)
-            await self._within(math.inf if self._last is None else self.place.pool.warm_s, is_over)
+                self.context.report(self.ready)
+            await self._within(math.inf if self._last is None else self.context.pool.warm_s, is_over)
             if self._last is None:
                 self.ready = None
         return None if dialogue.ended else self.run
@@ -307,7 +307,7 @@ class LinesAgent:
 
     def _read_input(self, root: bytes) -> bytes:
         value = bytearray()
-        for part in files.read_file(root, self.place.host.chunks):
+        for part in files.read_file(root, self.context.host.chunks):
             value += part
             if len(value) > MAX_INPUT:
                 break
@@ -323,7 +323,7 @@ class LinesAgent:
         self._move = Move.NONE
         dialogue.release_effects()
         error = "the agent waits for the borrower's answer to an effect"
-        self.place.report(RunCopied(run=run.order.run, error=error, final=True))
+        self.context.report(RunCopied(run=run.order.run, error=error, final=True))
 
     async def _drain(self, dialogue: Dialogue) -> None:
         """Ask the process to end, and see to it that it does."""
@@ -333,8 +333,8 @@ class LinesAgent:
         if await self._within(MOVE_DRAIN_S, lambda: dialogue.ended):
             return
         late = f"it did not exit within {MOVE_DRAIN_S:.0f} s of drain, and was killed: perhaps while it wrote"
-        LOGGER.warning("agent %s: %s", self.place.name, late)
-        self.place.log.note(late)
+        LOGGER.warning("agent %s: %s", self.context.name, late)
+        self.context.log.note(late)
         dialogue.process.kill()
         await self._until(lambda: dialogue.ended)
 
@@ -350,10 +350,10 @@ class LinesAgent:
         elif run.order.checkpoint is not None and not run.has_files:
             await run.restore(run.order.checkpoint, with_work=not self._uses_state)
         elif run.outcome is None and run.returns_changes:
-            await in_thread(self.place.workspace.save_baseline)
+            await in_thread(self.context.workspace.save_baseline)
         while self._move is Move.FREEZING and not (run.outcome or run.reason):
             self._move = Move.FROZEN
-            self.place.report(await self._copy(run, final=True))
+            self.context.report(await self._copy(run, final=True))
             await self._until(lambda: self._move is not Move.FROZEN or run.reason)
         if self._move is Move.DROPPED:
             self.run = None
@@ -366,7 +366,7 @@ class LinesAgent:
     async def _finish(self, run: Run, *, in_place: bool = False) -> None:
         await run.finish(in_place=in_place)
         if self._move is Move.FREEZING:
-            self.place.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
+            self.context.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
         self.run = None
         self._set_move(Move.NONE)
 
@@ -375,10 +375,10 @@ class LinesAgent:
         copied = await self._copy(run, final=False)
         if self.run is not run:  # the copy may hold files of the next task
             copied = RunCopied(run=run.order.run, error=RUN_ENDED)
-        self.place.report(copied)
+        self.context.report(copied)
 
     async def _copy(self, run: Run, *, final: bool) -> RunCopied:
-        space, name = self.place.workspace, run.order.run
+        space, name = self.context.workspace, run.order.run
         left_out: list[str] = []
         checkpoint = partial(space.checkpoint, left_out.append, run.caps, with_work=not self._uses_state)
         try:

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import trio
 
-from mesh.agents.place import LOGGER, Report
+from mesh.agents.context import LOGGER, Report
 from mesh.agents.run_files import RunFiles
 from mesh.agents.threads import in_thread
 from mesh.agents.workspace import Tell

@@ -10,7 +10,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from mesh.agents.place import LOGGER, MAX_VALUE, Place, is_json
+from mesh.agents.context import LOGGER, MAX_VALUE, AgentContext, is_json
 from mesh.agents.processes import Ended, Process
 from mesh.agents.run import Run
 from mesh.agents.threads import in_thread
@@ -25,56 +25,56 @@ _READY = re.compile(rb'\{"op":\s*"ready"')
 
 
 class OnceAgent:
-    """One place where such a program can run."""
+    """One such agent. It runs one task at a time."""
 
-    def __init__(self, place: Place) -> None:
-        self.place = place
+    def __init__(self, place: AgentContext) -> None:
+        self.context = place
         self.run: Run | None = None
         self.ready: AgentReady | None = None  # what to report while it is free
 
     def begin(self, order: RunTask) -> None:
         """Take a task; it is free."""
-        self.run, self.ready = Run(order, self.place), None
-        self.place.changes.notify()
+        self.run, self.ready = Run(order, self.context), None
+        self.context.changes.notify()
 
     async def live(self) -> None:
-        """Work until the place is retired."""
-        place = self.place
-        if reason := place.setup.obstacle():
-            LOGGER.error("agent %s: %s", place.name, reason)
-            place.report(AgentGone(agent=place.name, reason=reason))
-            while place.setup.obstacle() and not place.retired:  # until somebody installs it
-                await place.pause(LOOK_S)
-        await place.host.launcher.open()
-        await in_thread(place.workspace.reset)
-        while not place.retired:
-            self.ready = AgentReady(agent=place.name, type=place.pool.type)
-            place.report(self.ready)
-            await place.changes.until(lambda: self.run or place.retired)
+        """Work until the agent is retired."""
+        context = self.context
+        if reason := context.setup.obstacle():
+            LOGGER.error("agent %s: %s", context.name, reason)
+            context.report(AgentGone(agent=context.name, reason=reason))
+            while context.setup.obstacle() and not context.retired:  # until somebody installs it
+                await context.pause(LOOK_S)
+        await context.host.launcher.open()
+        await in_thread(context.workspace.reset)
+        while not context.retired:
+            self.ready = AgentReady(agent=context.name, type=context.pool.type)
+            context.report(self.ready)
+            await context.changes.until(lambda: self.run or context.retired)
             if self.run is not None:
-                place.log.begin()
+                context.log.begin()
                 if await self.run.open():
                     await self._work(self.run)
                 await self.run.check()
                 await self.run.finish()
                 self.run = None
-                await in_thread(place.workspace.reset)
+                await in_thread(context.workspace.reset)
 
     async def _work(self, run: Run) -> None:
         """Run the program, and set the outcome."""
-        place, order = self.place, run.order
+        context, order = self.context, run.order
         try:
-            process = await place.start(
+            process = await context.start(
                 ZENMESH_TASK=order.task, ZENMESH_KEY=order.key, ZENMESH_EPOCH=str(order.epoch)
             )
         except OSError as error:
             run.cannot_begin(error)
             return
-        with SpooledTemporaryFile(MAX_VALUE, dir=str(place.workspace.side)) as output:
+        with SpooledTemporaryFile(MAX_VALUE, dir=str(context.workspace.side)) as output:
             try:
                 async with run.attended(process, process.terminate), trio.open_nursery() as readers:
                     readers.start_soon(self._read, run, process, output)
-                    readers.start_soon(place.log_errors, process, run.live.write)
+                    readers.start_soon(context.log_errors, process, run.live.write)
                     async with trio.open_nursery() as helpers:
                         helpers.start_soon(self._feed, run, process)
                         helpers.start_soon(self._tell_progress, order)
@@ -82,7 +82,7 @@ class OnceAgent:
                         helpers.cancel_scope.cancel()
             finally:
                 await process.close()
-            place.log.flush()
+            context.log.flush()
             await self._conclude(run, ended, output)
 
     async def _feed(self, run: Run, process: Process) -> None:
@@ -91,11 +91,11 @@ class OnceAgent:
             await process.send(run.order.input)
         else:
             try:
-                parts = files.read_file(run.order.input_files, self.place.host.chunks)
+                parts = files.read_file(run.order.input_files, self.context.host.chunks)
                 while part := await in_thread(next, parts, b""):
                     await process.send(part)
             except (ZenmeshError, OSError) as error:
-                run.abort(f"its input cannot be read: {self.place.workspace.without_paths(str(error))}")
+                run.abort(f"its input cannot be read: {self.context.workspace.without_paths(str(error))}")
                 return  # the program must not take a part for the whole
         process.close_input()
         await process.pump()
@@ -125,13 +125,13 @@ class OnceAgent:
                 outcome = replace(outcome, output=head)
             else:
                 output.seek(0)
-                root = await in_thread(files.pack_file, "output", output, self.place.host.chunks)
+                root = await in_thread(files.pack_file, "output", output, self.context.host.chunks)
                 outcome = replace(outcome, output_files=root)
         run.outcome = outcome
 
     def _judge(self, run: Run, ended: Ended, head: bytes) -> RunEnded:
         """Return the value or the error of a program whose output begins with `head`."""
-        log, name = self.place.log, run.order.run
+        log, name = self.context.log, run.order.run
         if run.reason:
             return RunEnded(run=name, error=run.reason, lost=run.aborted)
         if _READY.match(head) and not (_READY.match(run.order.input) or run.order.input_files):
@@ -154,9 +154,9 @@ class OnceAgent:
         told = ""
         while True:
             await trio.sleep(TELL_S)
-            if (note := self.place.log.now) != told:
+            if (note := self.context.log.now) != told:
                 told = note
-                self.place.report(RunProgress(run=order.run, permille=0, note=note))
+                self.context.report(RunProgress(run=order.run, permille=0, note=note))
 
 
 def as_json(output: bytes) -> bytes:

@@ -26,21 +26,21 @@ import msgspec
 import trio
 
 from mesh.agents.calls import CallServer
-from mesh.agents.gateway.control import Trouble
-from mesh.agents.lines import RUN_ENDED, LinesAgent
-from mesh.agents.once import OnceAgent
-from mesh.agents.place import (
+from mesh.agents.context import (
     LOGGER,
     SPARE_DISK,
+    AgentContext,
     Backoff,
-    Changes,
     Host,
-    Place,
+    Notifier,
+    PoolContext,
     Report,
-    Shared,
     first_error,
     is_json,
 )
+from mesh.agents.gateway.control import UpstreamError
+from mesh.agents.lines import RUN_ENDED, LinesAgent
+from mesh.agents.once import OnceAgent
 from mesh.agents.ray.agent import RayAgent
 from mesh.agents.ray.cluster import Cluster
 from mesh.agents.sandbox import Sandbox, is_below
@@ -88,7 +88,7 @@ class _Generation:
     """One pool with one set of settings, for as long as an agent uses them."""
 
     settings: object  # all that a running process depends on
-    shared: Shared
+    shared: PoolContext
     standbys: Standbys | None
     cluster: Cluster | None
     users: set[str] = field(default_factory=set)
@@ -107,7 +107,7 @@ class Agents:
         chunks: ChunkStore,
         sandbox: Sandbox | None = None,
         call_server: CallServer | None = None,
-        make_shared: Callable[[Host, Pool, Sandbox], Shared] = Shared,
+        make_shared: Callable[[Host, Pool, Sandbox], PoolContext] = PoolContext,
     ) -> None:
         self.pools = tuple(pools)
         self.sandbox = sandbox or Sandbox()
@@ -115,7 +115,7 @@ class Agents:
         self._tell = report
         self._make_shared = make_shared
         self._nursery: trio.Nursery | None = None
-        self._changes = Changes()
+        self._changes = Notifier()
         self._current: dict[str, _Generation] = {}  # by type
         self._wanted: dict[str, _Generation] = {}  # by agent
         self._kept: set[str] = set()  # agents that a task of `_keep` looks after
@@ -165,7 +165,7 @@ class Agents:
             if isinstance(agent, RayAgent) and self._nursery is not None:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
-    def model_troubles(self) -> dict[str, Trouble]:
+    def upstream_errors(self) -> dict[str, UpstreamError]:
         """Why the model of each type has failed, until it answers again."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
@@ -178,7 +178,7 @@ class Agents:
     def on_ray(self, type_: str) -> list[RayAgent]:
         """The agents of a pool that have a Ray worker now."""
         agents = (agent for agent in self._agents.values() if isinstance(agent, RayAgent))
-        return [agent for agent in agents if agent.started and agent.place.pool.type == type_]
+        return [agent for agent in agents if agent.started and agent.context.pool.type == type_]
 
     # pools
 
@@ -191,8 +191,8 @@ class Agents:
         self._current = {pool.type: self._generation(pool, self._nursery) for pool in self.pools}
         self._wanted = {name: self._current[pool.type] for pool in self.pools for name in pool.agents()}
         for name, agent in self._agents.items():
-            if name not in self._wanted or self._wanted[name].shared is not agent.place.shared:
-                agent.place.retire()
+            if name not in self._wanted or self._wanted[name].shared is not agent.context.shared:
+                agent.context.retire()
                 if agent.ready:
                     agent.ready = None
                     self._report(AgentGone(agent=name, reason=RETIRED))
@@ -245,7 +245,7 @@ class Agents:
             agent = self._agents.pop(name, None)
             if agent is not None and agent.run is not None:
                 await agent.run.close()
-                error = agent.place.workspace.without_paths(reason)
+                error = agent.context.workspace.without_paths(reason)
                 self._report(RunEnded(run=agent.run.order.run, error=error, lost=True))
             generation.users.remove(name)
             self._changes.notify()
@@ -260,14 +260,14 @@ class Agents:
         """Run one agent until it is retired. Return why it failed, if it did."""
         reason = ""
         try:
-            place = Place(name, generation.shared)
+            context = AgentContext(name, generation.shared)
             async with trio.open_nursery() as nursery:
                 if generation.cluster is not None:
-                    self._agents[name] = RayAgent(place, generation.cluster)
-                elif place.pool.mode is Mode.ONCE:
-                    self._agents[name] = OnceAgent(place)
+                    self._agents[name] = RayAgent(context, generation.cluster)
+                elif context.pool.mode is Mode.ONCE:
+                    self._agents[name] = OnceAgent(context)
                 else:
-                    self._agents[name] = LinesAgent(place, generation.standbys, nursery)
+                    self._agents[name] = LinesAgent(context, generation.standbys, nursery)
                 await self._agents[name].live()
         except* (OSError, ZenmeshError) as group:
             reason = f"its directory cannot be used: {first_error(group)}"

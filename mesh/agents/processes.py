@@ -30,7 +30,7 @@ _FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+)?([^ \t\r\n]+)(\r\n)?")  # 
 _INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|ruby|perl|php|lua|Rscript|bash|sh|dash|ksh|zsh)[\d.]*")
 _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", re.DOTALL)
 _CODE = ("-c", "-m", "-e", "-r", "--eval")  # no script follows
-_PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the keeper imports psutil
+_PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the fork server imports psutil
 END_S = 8.0  # a process that the system cannot end, such as one that waits for a lost disk, holds up nobody
 
 
@@ -237,7 +237,7 @@ class Launcher:
     """Starts agents; the program that does it runs from `open`, or the first start, until `close`."""
 
     def __init__(self) -> None:
-        self._keeper: _Keeper | None = None
+        self._fork_server: _ForkServer | None = None
         self._lock = trio.Lock()
 
     async def open(self) -> None:
@@ -245,7 +245,7 @@ class Launcher:
         cannot be now, the first start tries again."""
         async with self._lock:
             with suppress(OSError):
-                self._keeper = self._keeper or await trio.to_thread.run_sync(_start_keeper)
+                self._fork_server = self._fork_server or await trio.to_thread.run_sync(_start_fork_server)
 
     async def start(self, program: Program) -> Process:
         """Start a program. Whatever is wrong with it shows in how it ends."""
@@ -270,13 +270,13 @@ class Launcher:
     async def _hand_over(self, handles: list[int]) -> None:
         attached = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", handles).tobytes())]
         async with self._lock:
-            for _ in range(2):  # the second time with a new keeper
-                if self._keeper is None:
-                    self._keeper = await trio.to_thread.run_sync(_start_keeper)
+            for _ in range(2):  # the second time with a new fork server
+                if self._fork_server is None:
+                    self._fork_server = await trio.to_thread.run_sync(_start_fork_server)
                 try:
-                    await self._keeper.socket.sendmsg([supervisor.START], attached)
+                    await self._fork_server.socket.sendmsg([supervisor.START], attached)
                 except (BrokenPipeError, ConnectionResetError):
-                    await self._end_keeper()
+                    await self._end_fork_server()
                 else:
                     return
         raise ConnectionError("the program that starts agents ends at once")
@@ -284,23 +284,23 @@ class Launcher:
     async def close(self) -> None:
         """Start nothing more, and return once every process that was closed has gone."""
         async with self._lock:
-            await self._end_keeper()
+            await self._end_fork_server()
 
-    async def _end_keeper(self) -> None:
-        if self._keeper is not None:
-            keeper, self._keeper = self._keeper, None
-            keeper.socket.close()
+    async def _end_fork_server(self) -> None:
+        if self._fork_server is not None:
+            server, self._fork_server = self._fork_server, None
+            server.socket.close()
             with trio.move_on_after(END_S):
-                await trio.to_thread.run_sync(keeper.process.wait, abandon_on_cancel=True)  # type: ignore[call-arg]
+                await trio.to_thread.run_sync(server.process.wait, abandon_on_cancel=True)  # type: ignore[call-arg]
 
 
 @dataclass(frozen=True, slots=True)
-class _Keeper:
+class _ForkServer:
     process: subprocess.Popen[bytes]
     socket: trio.socket.SocketType
 
 
-def _start_keeper() -> _Keeper:
+def _start_fork_server() -> _ForkServer:
     mine, its = socket.socketpair()
     with its:
         process = subprocess.Popen(
@@ -310,7 +310,7 @@ def _start_keeper() -> _Keeper:
             start_new_session=True,
             env={},
         )
-    return _Keeper(process, trio.socket.from_stdlib_socket(mine))
+    return _ForkServer(process, trio.socket.from_stdlib_socket(mine))
 
 
 def _pack(program: Program) -> bytes:

@@ -31,8 +31,8 @@ from mesh.agents.processes import Program, obstacle
 from mesh.agents.sandbox import Isolation, Mount, Sandbox, is_below, read_only
 from mesh.agents.seccomp import closed_filter
 from mesh.agents.system import SYSTEM
-from mesh.agents.tools import Needs, needs_of
-from mesh.agents.workspace import Keeps, Workspace
+from mesh.agents.tools import ToolMounts, needs_of
+from mesh.agents.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Mode, Pool
 
 # What an agent gets of the node's own environment. The rest may be secret; the pool names what it needs beyond these.
@@ -101,11 +101,11 @@ class Setup:
         return self._closed and (self.pool.closed or self.pool.mode is not Mode.LINES)
 
     @property
-    def keeps(self) -> Keeps:
+    def keeps(self) -> Retention:
         """What stays of an agent's directories after a task."""
         if keeps_process(self.pool):
-            return Keeps.WORK
-        return Keeps.NOTHING if self.pool.runs_code and not self._has_fixed_paths else Keeps.TOP
+            return Retention.WORK
+        return Retention.NOTHING if self.pool.runs_code and not self._has_fixed_paths else Retention.TOP
 
     @property
     def stays_warm(self) -> bool:
@@ -158,7 +158,7 @@ class Setup:
         return tuple(needed for needed in dependencies if not is_here(*needed.partition(":")[::2]))
 
     @cached_property
-    def _tools(self) -> Needs:
+    def _tools(self) -> ToolMounts:
         return needs_of(self.pool.tools, self.pool.readable)
 
     @property

@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from mesh.agents import setup_files
+from mesh.agents.context import AgentContext
 from mesh.agents.kept_workspaces import Key
 from mesh.agents.live import LiveOutput
 from mesh.agents.log import plain
-from mesh.agents.place import Place
 from mesh.agents.processes import Ended
 from mesh.agents.run_files import RunFiles
 from mesh.agents.steps import Show
@@ -34,14 +34,14 @@ Step = Callable[[tuple[str, ...], Show], Awaitable[Ended]]  # runs a command wit
 class ProjectSteps:
     """The commands of one run."""
 
-    def __init__(self, order: RunTask, place: Place, files: RunFiles, live: LiveOutput, step: Step) -> None:
+    def __init__(self, order: RunTask, context: AgentContext, files: RunFiles, live: LiveOutput, step: Step) -> None:
         self.commands = order.project or Project()
         self.told: list[str] = []  # sentences for the borrower
-        self._order, self._place, self._files, self._live, self._step = order, place, files, live, step
+        self._order, self._context, self._files, self._live, self._step = order, context, files, live, step
 
     async def set_up(self) -> Check | None:
         """Bring the set-up up to date. Return what it printed if it failed. Raises OSError and ZenmeshError."""
-        files, kept, space = self._files, self._place.host.workspaces, self._place.workspace
+        files, kept, space = self._files, self._context.host.workspaces, self._context.workspace
         name = await self.name_of_setup()
         if name in ("", files.about.setup):
             return None
@@ -75,34 +75,34 @@ class ProjectSteps:
         return await in_thread(self._name_of_setup) if self.commands.setup else ""
 
     def _name_of_setup(self) -> str:
-        space, pool = self._place.workspace, self._place.pool
+        space, pool = self._context.workspace, self._context.pool
         contents = setup_files.digests(space.task, setup_files.chosen(self.commands, space.baseline.stamps))
-        origin = read_root(self._place.host.chunks.get(self._order.files or b"")).origin
+        origin = read_root(self._context.host.chunks.get(self._order.files or b"")).origin
         return self._files.key(self.commands.setup, origin, contents, pool.tools, pool.readable, pool.indexes).name
 
     def _has_unapplied_work(self) -> bool:
-        return bool(read_root(self._place.host.chunks.get(self._order.files or b"")).local.entries)
+        return bool(read_root(self._context.host.chunks.get(self._order.files or b"")).local.entries)
 
     async def _save(self, key: Key, ignored: list[bytes]) -> str:
         """Keep the result for later tasks. Return why not, if that cannot be."""
-        files, space = self._files, self._place.workspace
+        files, space = self._files, self._context.workspace
         edited = await in_thread(files.edited)
         if needed := sorted(set(edited).difference(setup_files.chosen(Project(), edited))):  # lock files aside
             return f"it edits {some(list(map(shown, needed)))}, and only new files are saved"
         await in_thread(lambda: space.set_aside(ignored, _names(space.state)))
-        saved = await self._place.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
+        saved = await self._context.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
         await in_thread(files.add_kept)
         return "" if saved else "its lender has no room for the result, or cannot read it"
 
     def _clear_tmp(self, before: list[bytes]) -> None:
         """The first task must not have what later ones lack."""
-        tmp = self._place.workspace.tmp
+        tmp = self._context.workspace.tmp
         for name in set(_names(tmp)).difference(before):
-            self._place.host.trash.take(tmp / os.fsdecode(name))
+            self._context.host.trash.take(tmp / os.fsdecode(name))
 
     def _ignore_new_files(self, before: set[bytes]) -> list[bytes]:
         """Have git ignore all that the set-up created, and return every ignored path."""
-        space = self._place.workspace
+        space = self._context.workspace
         ignored: list[bytes] = []
         found = paths_in(space.task, space.baseline, ignored.append)
         new = {path: is_file for path, is_file in found.items() if path not in before}
@@ -118,12 +118,12 @@ class ProjectSteps:
 
         def show(part: bytes) -> None:
             tail[:] = (tail + part)[-MAX_CHECK_OUTPUT:]
-            self._place.log.write(part)
+            self._context.log.write(part)
             self._live.write("stderr", part)
 
         with self._live.waiting(what, command):
             ended = await self._step(("sh", "-e", "-c", command), show)
-            self._place.log.flush()
+            self._context.log.flush()
             self._live.flush()
         output = "\n".join([*map(plain, bytes(tail).splitlines()), *filter(None, [ended.failure])])
         return Check(ended.status or int(bool(ended.failure)), output[-MAX_CHECK_OUTPUT:])

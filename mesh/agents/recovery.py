@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from mesh.agents.kept_workspaces import About, Key
+from mesh.agents.kept_workspaces import EntryInfo, Key
 from mesh.protocol.agent_io import RunEnded, RunTask
 from zenmesh.files import Baseline
 
@@ -27,22 +27,26 @@ class Running(msgspec.Struct):
 
     order: RunTask
     baseline: Baseline
-    about: About
+    about: EntryInfo
 
 
-class Left(msgspec.Struct):
+class KeptPaths(msgspec.Struct):
     """The workspace of an ended turn: these paths of `task` and of `state`."""
 
     key: Key
-    about: About
+    about: EntryInfo
     ignored: list[bytes]
     installed: list[bytes]
 
 
-_NOTES = {Running: (RUNNING, ENDED, LEFT), RunEnded: (ENDED, RUNNING), Left: (LEFT,)}  # and those that it replaces
+_NOTES = {
+    Running: (RUNNING, ENDED, LEFT),
+    RunEnded: (ENDED, RUNNING),
+    KeptPaths: (LEFT,),
+}  # and those that it replaces
 
 
-def note(side: Path, fact: Running | RunEnded | Left) -> None:
+def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
     """Replace what is noted. If that fails, the borrower goes on from its last checkpoint. This blocks."""
     name, *others = _NOTES[type(fact)]
     with suppress(OSError, UnicodeError):
@@ -67,12 +71,12 @@ def was_planning(side: Path) -> bool:
     return (side / PLANNING).exists()
 
 
-def take_left(side: Path) -> Left | None:
+def take_left(side: Path) -> KeptPaths | None:
     """Return the noted workspace, once: a part of it must never pass for the whole. This blocks."""
     with suppress(OSError, msgspec.DecodeError):
         text = (side / LEFT).read_bytes()
         (side / LEFT).unlink()
-        return msgspec.msgpack.decode(text, type=Left)
+        return msgspec.msgpack.decode(text, type=KeptPaths)
     return None
 
 

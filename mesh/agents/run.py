@@ -18,13 +18,13 @@ from msgspec.structs import replace
 
 from mesh.agents import earlier, recovery, steps
 from mesh.agents.calls import TaskSocket
-from mesh.agents.gateway.control import Trouble
+from mesh.agents.context import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, AgentContext
+from mesh.agents.gateway.control import UpstreamError
 from mesh.agents.gateway.messages import NOT_ASKED
 from mesh.agents.gateway.refused import with_refused
 from mesh.agents.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.live import LiveOutput
 from mesh.agents.mid_turn import save_meanwhile
-from mesh.agents.place import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, Place
 from mesh.agents.processes import Ended, Process
 from mesh.agents.program import TASK_SOCKET
 from mesh.agents.project import ProjectSteps, failure
@@ -44,7 +44,7 @@ MEND_IT = "Mend the cause, and do not weaken the check. Then answer the whole re
 class Run:
     """The state of one `RunTask`, from its arrival until `RunEnded`, or until it moves away."""
 
-    def __init__(self, order: RunTask, place: Place) -> None:
+    def __init__(self, order: RunTask, place: AgentContext) -> None:
         self.order = order
         self.outcome: RunEnded | None = None  # before the files are added
         self.reason = ""  # why the node ends it
@@ -63,7 +63,7 @@ class Run:
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
         self.refused: list[str] = []  # hosts that it asked the gateway for in vain
-        self._place = place
+        self._context = place
         self._git = GitSteps(place, self.note)
         self._limits = order.max_tokens, order.quota
         self._spent = NO_USAGE
@@ -71,13 +71,13 @@ class Run:
         self._project = ProjectSteps(order, place, self._files, self.live, self._step)
         self._has_begun = True  # with the files that it has, if it has any
         self._rounds = 0  # how often a failed check went back to the agent
-        self._trouble: Trouble | None = None
+        self._upstream_error: UpstreamError | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
 
     @property
     def returns_changes(self) -> bool:
         """Whether the changes in `task` go back, and not the files in `out`."""
-        return self.order.repo or self._place.pool.mode is not Mode.LINES
+        return self.order.repo or self._context.pool.mode is not Mode.LINES
 
     @property
     def caps(self) -> files.Caps:
@@ -87,9 +87,9 @@ class Run:
     @property
     def may_stay_warm(self) -> bool:
         """Whether a next turn can follow this outcome, in the same process."""
-        order, place = self.order, self._place
+        order, context = self.order, self._context
         has_next = order.saves and bool(order.conversation) and self.outcome is not None and not self.outcome.lost
-        return has_next and place.setup.stays_warm and not (self.aborted or self._trouble or place.retired)
+        return has_next and context.setup.stays_warm and not (self.aborted or self._upstream_error or context.retired)
 
     @property
     def is_warm(self) -> bool:
@@ -101,7 +101,7 @@ class Run:
     def stop(self, reason: str = "it was stopped") -> None:
         """End it, politely at first."""
         self.reason = self.reason or reason
-        self._place.changes.notify()
+        self._context.changes.notify()
 
     def time_out(self) -> None:
         """End it because its deadline has passed."""
@@ -115,7 +115,7 @@ class Run:
     def end(self, outcome: RunEnded) -> None:
         """Set the outcome. The first one counts."""
         self.outcome = self.outcome or outcome
-        self._place.changes.notify()
+        self._context.changes.notify()
 
     def fail(self, error: str, *, lost: bool = False, retry_after_s: float = 0) -> None:
         """Set an error as the outcome. If the node ended the run, its reason is the cause."""
@@ -125,13 +125,13 @@ class Run:
 
     def cannot_begin(self, error: Exception) -> None:
         """Set the outcome of a run that never reached the agent."""
-        self.fail(f"it cannot begin: {self._place.workspace.without_paths(str(error))}", lost=True)
+        self.fail(f"it cannot begin: {self._context.workspace.without_paths(str(error))}", lost=True)
 
     def limit(self, max_tokens: int | None, quota: Quota | None = None) -> None:
         """Replace the number of tokens that it may spend, and its borrower's quota."""
         self._limits = max_tokens, quota
-        if self._place.shared.gateway is not None:
-            self._place.shared.gateway.limit(self.order.run, max_tokens, quota)
+        if self._context.shared.gateway is not None:
+            self._context.shared.gateway.limit(self.order.run, max_tokens, quota)
 
     def tell(self, order: TellRun) -> None:
         """Take news of the borrower."""
@@ -142,26 +142,26 @@ class Run:
     # its course
 
     @staticmethod
-    async def recover(place: Place) -> None:
+    async def recover(context: AgentContext) -> None:
         """Report the run that was here when the node ended, with its work. No process lives."""
-        noted = await in_thread(recovery.noted, place.workspace.side)
+        noted = await in_thread(recovery.noted, context.workspace.side)
         if isinstance(noted, recovery.Running):
-            run = Run(noted.order, place)
-            place.workspace.baseline, run._files.about, run.has_files = noted.baseline, noted.about, True
-            run.talk.planning = recovery.was_planning(place.workspace.side)
-            await in_thread(place.workspace.mend)
+            run = Run(noted.order, context)
+            context.workspace.baseline, run._files.about, run.has_files = noted.baseline, noted.about, True
+            run.talk.planning = recovery.was_planning(context.workspace.side)
+            await in_thread(context.workspace.mend)
             noted = await run._with_files(RunEnded(run=noted.order.run, error="its node ended", lost=True))
-        elif left := await in_thread(recovery.take_left, place.workspace.side):
-            await keep_workspace(place, left)
+        elif left := await in_thread(recovery.take_left, context.workspace.side):
+            await keep_workspace(context, left)
         if noted is not None:
-            place.host.recovered.append(noted)
-            place.report(noted)
+            context.host.recovered.append(noted)
+            context.report(noted)
 
     async def restore(self, checkpoint: bytes, *, with_work: bool) -> None:
         """Fill the directories with what the agent left elsewhere. No process lives."""
         try:
             await in_thread(self._files.check_room, checkpoint)
-            await in_thread(partial(self._place.workspace.restore, checkpoint, with_work=with_work))
+            await in_thread(partial(self._context.workspace.restore, checkpoint, with_work=with_work))
             self.has_files = True
         except (ZenmeshError, OSError) as error:
             self.cannot_begin(error)
@@ -172,7 +172,7 @@ class Run:
             if not await self._files.take_over(last._files):
                 return False
         except (ZenmeshError, OSError) as error:
-            LOGGER.info("agent %s starts anew for task %s: %s", self._place.name, self.order.task, error)
+            LOGGER.info("agent %s starts anew for task %s: %s", self._context.name, self.order.task, error)
             return False
         self._git.take_over(last._git)
         self.has_files, self._has_begun = True, False
@@ -188,13 +188,13 @@ class Run:
 
     async def open(self) -> bool:
         """Prepare all that the agent needs. Return False, with the outcome set, if it cannot begin."""
-        order, place = self.order, self._place
+        order, context = self.order, self._context
         if self.talk.refusal:
             self.fail(self.talk.refusal)
             return False
         try:
             if self.has_files:
-                await in_thread(place.workspace.load_baseline)
+                await in_thread(context.workspace.load_baseline)
             else:
                 await self._files.receive()
                 if order.repo and order.files and not await self._git.restore(order.files, order.changes):
@@ -203,11 +203,11 @@ class Run:
             if self.attempt:
                 await self._begin_attempt()
             self.has_files = True
-            place.changes.notify()
-            await place.shared.update_knows()
+            context.changes.notify()
+            await context.shared.update_knows()
             if self.socket is not None:
-                self.socket.open(place.workspace.sockets / TASK_SOCKET)
-            earlier.write(order.after, place.workspace.sockets)
+                self.socket.open(context.workspace.sockets / TASK_SOCKET)
+            earlier.write(order.after, context.workspace.sockets)
             if order.after and order.state is None and not (self.resumed or order.checkpoint):
                 self.notes += earlier.notes(order.after)
             await self._open_gateway()
@@ -216,10 +216,10 @@ class Run:
             elif order.checkpoint is not None and not self._files.about.setup:  # its result has moved here too
                 self._files.about.setup = await self._project.name_of_setup()
             if order.saves:
-                recovery.note_planning(place.workspace.side, self.talk.planning)
-                running = recovery.Running(order, place.workspace.baseline, self._files.about)
-                await in_thread(recovery.note, place.workspace.side, running)
-            if place.pool.coding_agent:
+                recovery.note_planning(context.workspace.side, self.talk.planning)
+                running = recovery.Running(order, context.workspace.baseline, self._files.about)
+                await in_thread(recovery.note, context.workspace.side, running)
+            if context.pool.coding_agent:
                 await self.talk.prepare()
         except (ZenmeshError, OSError) as error:
             self.cannot_begin(error)
@@ -235,7 +235,7 @@ class Run:
                 nursery.start_soon(self.socket.serve)
             if self.order.saves_meanwhile:
                 nursery.start_soon(
-                    save_meanwhile, self.order.run, self._files, self._save_changes, self._place.report
+                    save_meanwhile, self.order.run, self._files, self._save_changes, self._context.report
                 )
             yield
 
@@ -246,7 +246,7 @@ class Run:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._enforce, process, ask_to_stop)
             nursery.start_soon(self.live.send)
-            if self._place.pool.disk_mib:
+            if self._context.pool.disk_mib:
                 nursery.start_soon(self._watch_disk)
             self.working = True
             yield nursery
@@ -257,12 +257,12 @@ class Run:
         """Close the socket and the gateway, and report the last output and usage. It can be repeated."""
         if self.socket is not None:
             self.socket.close()
-        gateway = self._place.shared.gateway
-        if gateway is not None and (trouble := await gateway.close(self.order.run)):
-            if trouble.of_task:
-                self._unanswered = "" if self.is_command and trouble == NOT_ASKED else trouble.reason
+        gateway = self._context.shared.gateway
+        if gateway is not None and (failure := await gateway.close(self.order.run)):
+            if failure.of_task:
+                self._unanswered = "" if self.is_command and failure == NOT_ASKED else failure.reason
             else:
-                self._on_trouble(trouble)
+                self._on_upstream_error(failure)
         self.live.flush()
 
     async def finish(self, *, in_place: bool = False) -> None:
@@ -270,24 +270,26 @@ class Run:
         await self.close()
         ended = self.outcome
         assert ended is not None, "the mode has set it"
-        if (trouble := self._trouble) is not None:  # some agents report a refusal of their model as success
-            ended = replace(ended, value=None, error=trouble.reason, retry_after_s=trouble.retry_after_s)
-            ended = replace(ended, lost=not trouble.limit, trouble=not trouble.limit, out_of_tokens=trouble.limit)
+        if (failure := self._upstream_error) is not None:  # some agents report a refusal of their model as success
+            ended = replace(ended, value=None, error=failure.reason, retry_after_s=failure.retry_after_s)
+            ended = replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
         elif not ended.lost and (excess := await self._disk_excess()):
             self.aborted = True
             ended = replace(ended, value=None, error=excess, lost=True)
         elif ended.value is not None and self._unanswered:
             ended = replace(ended, value=None, error=self._unanswered)
-        elif ended.value == b'""' and self._place.pool.mode is Mode.ACP:
+        elif ended.value == b'""' and self._context.pool.mode is Mode.ACP:
             ended = replace(ended, value=None, error="the agent ended its turn without an answer")
         if self.has_files and (self.order.saves or not ended.lost):
             ended = await self._with_files(ended, in_place=in_place)
         if self.attempt and ended.value is None and (ended.lost or self.reason) and not self.aborted:
-            await in_thread(self._place.workspace.keep_attempt, self._place.host.interrupted)
+            await in_thread(self._context.workspace.keep_attempt, self._context.host.interrupted)
         elif self.attempt:
-            self._place.workspace.end_attempt()
+            self._context.workspace.end_attempt()
         warning = with_refused(ended.warning, self.refused)
-        self._place.report(replace(ended, log=self._place.log.tail(), warning=warning, heard=tuple(self.talk.heard)))
+        self._context.report(
+            replace(ended, log=self._context.log.tail(), warning=warning, heard=tuple(self.talk.heard))
+        )
 
     def tell_agent(self, sentence: str) -> None:
         """Have a coding agent read this before its prompt. Other agents ignore it."""
@@ -295,22 +297,22 @@ class Run:
 
     def note(self, sentences: list[str]) -> None:
         """Tell the borrower and the log, such as which files were left out."""
-        for sentence in map(self._place.workspace.without_paths, sentences):
-            self._place.log.note(sentence)
+        for sentence in map(self._context.workspace.without_paths, sentences):
+            self._context.log.note(sentence)
             self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
 
     async def _begin_attempt(self) -> None:
-        place = self._place
-        if not self.resumed and (kept := place.host.interrupted.find(self.attempt)):
-            await in_thread(place.workspace.resume_attempt, kept)
+        context = self._context
+        if not self.resumed and (kept := context.host.interrupted.find(self.attempt)):
+            await in_thread(context.workspace.resume_attempt, kept)
             self.resumed = True
-        place.workspace.begin_attempt(self.attempt)
+        context.workspace.begin_attempt(self.attempt)
 
     # what goes back
 
     async def _with_files(self, ended: RunEnded, *, in_place: bool = False) -> RunEnded:
         """Pack the agent's work, and keep its workspace."""
-        order, space, store = self.order, self._place.workspace, self._place.host.chunks
+        order, space, store = self.order, self._context.workspace, self._context.host.chunks
         left_out: list[str] = []
         packed = False
         try:
@@ -359,7 +361,7 @@ class Run:
         self.note(self._project.told)
         if self.reason:
             return
-        if failed is not None and not (self._files.goes_on and self._place.pool.mode is Mode.ACP):
+        if failed is not None and not (self._files.goes_on and self._context.pool.mode is Mode.ACP):
             self.fail(f"its set-up `{commands.setup}` failed with exit status {failed.exit_status}{_last(failed)}")
         elif failed is not None:
             self.note([f"the set-up failed with exit status {failed.exit_status}, and the agent is told so"])
@@ -375,7 +377,7 @@ class Run:
         if not commands.check or ended is None or ended.value is None or self.talk.planning or self.talk.rejected:
             return
         await self.close()
-        if self._trouble or self._unanswered or (ended.value == b'""' and self._place.pool.mode is Mode.ACP):
+        if self._upstream_error or self._unanswered or (ended.value == b'""' and self._context.pool.mode is Mode.ACP):
             return
         self.outcome, check = None, None
         try:
@@ -383,14 +385,14 @@ class Run:
             if not (self.outcome or self.reason):
                 check = replace(await self._project.check(), rounds=self._rounds)
         except OSError as error:
-            self.fail(f"its check cannot begin: {self._place.workspace.without_paths(str(error))}", lost=True)
+            self.fail(f"its check cannot begin: {self._context.workspace.without_paths(str(error))}", lost=True)
         await self.close()
         self._unanswered = ""  # no model has to answer a check
         if check is None or self.reason:
             self.fail(self.reason)
         elif not check.exit_status:
             self.outcome = replace(ended, check=check)
-        elif self._place.pool.mode is Mode.ACP and self._rounds < commands.check_rounds:
+        elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds:
             self._rounds += 1
             rounds = f"{self._rounds} of {commands.check_rounds}"
             self.note([f"the check failed, and goes back to the agent ({rounds}){_last(check)}"])
@@ -400,27 +402,27 @@ class Run:
             self.outcome = replace(ended, check=check, error=why)
 
     async def _step(self, command: tuple[str, ...], show: steps.Show) -> Ended:
-        async with steps.started(self._place, command) as process, self._limited(process, process.terminate):
+        async with steps.started(self._context, command) as process, self._limited(process, process.terminate):
             ended = await steps.follow(process, show)
         return Ended(ended.status, self.reason or ended.failure)  # some programs exit with 0 when they are stopped
 
     # the gateway
 
     async def _open_gateway(self) -> None:
-        gateway, granted = self._place.shared.gateway, self._limits
+        gateway, granted = self._context.shared.gateway, self._limits
         if gateway is None:
             return
         self._unanswered = ""
         try:
             await gateway.open(
                 self.order.run,
-                self._place.workspace.sockets,
+                self._context.workspace.sockets,
                 max_tokens=granted[0],
                 quota=granted[1],
                 max_micro_usd=self.order.max_micro_usd,
                 spent=self._spent,
                 on_spent=self._on_spent,
-                on_trouble=self._on_trouble,
+                on_trouble=self._on_upstream_error,
                 on_wait=self.live.emit,
                 model=self.order.model,
                 on_refused=self.refused.append,
@@ -432,17 +434,17 @@ class Run:
 
     def _on_spent(self, report: RunUsage) -> None:
         self._spent = report.usage
-        self._place.report(report)
+        self._context.report(report)
 
-    def _on_trouble(self, trouble: Trouble) -> None:
-        if not trouble.of_task:
-            self._trouble = self._trouble or trouble
-        self.stop(trouble.reason)
+    def _on_upstream_error(self, failure: UpstreamError) -> None:
+        if not failure.of_task:
+            self._upstream_error = self._upstream_error or failure
+        self.stop(failure.reason)
 
     # limits
 
     async def _enforce(self, process: Process, ask_to_stop: Callable[[], Awaitable[None]]) -> None:
-        changes = self._place.changes
+        changes = self._context.changes
         while not self.reason:
             if not await self._until_deadline(self.deadline):
                 self.time_out()
@@ -454,7 +456,7 @@ class Run:
     async def _until_deadline(self, deadline: float) -> bool:
         """Return False if it has passed, and True if the run ends or gets another deadline before."""
         left_s = deadline - trio.current_time()
-        return await self._place.changes.within(left_s, lambda: self.reason or self.deadline != deadline)
+        return await self._context.changes.within(left_s, lambda: self.reason or self.deadline != deadline)
 
     async def _watch_disk(self) -> None:
         took = 0.0
@@ -466,9 +468,9 @@ class Run:
             took = trio.current_time() - began
 
     async def _disk_excess(self) -> str:
-        most = self._place.pool.disk_mib
+        most = self._context.pool.disk_mib
         with suppress(ZenmeshError, OSError):  # the agent moved directories under the measurement
-            if most and await in_thread(self._place.workspace.disk_usage) > most << 20:
+            if most and await in_thread(self._context.workspace.disk_usage) > most << 20:
                 return f"it used more than {most} MiB of disk"
         return ""
 

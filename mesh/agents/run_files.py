@@ -16,10 +16,10 @@ from contextlib import suppress
 from functools import partial
 
 from mesh.agents import recovery
+from mesh.agents.context import SPARE_DISK, AgentContext
 from mesh.agents.kept_trees import Key as TreeKey
-from mesh.agents.kept_workspaces import About, Key
+from mesh.agents.kept_workspaces import EntryInfo, Key
 from mesh.agents.packages import is_installed
-from mesh.agents.place import SPARE_DISK, Place
 from mesh.agents.program import keeps_process
 from mesh.agents.sandbox import wants_closed
 from mesh.agents.threads import in_thread
@@ -49,24 +49,24 @@ OTHER_WORKSPACE = (
 class RunFiles:
     """The directories of `place`, for the time of one run."""
 
-    def __init__(self, order: RunTask, place: Place) -> None:
-        self.about = About()
+    def __init__(self, order: RunTask, context: AgentContext) -> None:
+        self.about = EntryInfo()
         self.is_warm = False  # it has the workspace of an earlier turn or attempt
         self.hold: Hold | None = None  # the run has ended, and its files are still in place
         self._ended: RunEnded | None = None  # with these changes and this history
-        self._left: recovery.Left | None = None
-        self._order, self._place, self._space = order, place, place.workspace
-        self._store = place.host.chunks
+        self._left: recovery.KeptPaths | None = None
+        self._order, self._context, self._space = order, context, context.workspace
+        self._store = context.host.chunks
         self._tree: tuple[TreeKey, int] | None = None  # the key and size of a repository that is kept afterwards
         self._ignored: list[bytes] = []  # in `task`, at the last packing
         self._installed: list[bytes] = []  # in `state`
-        pool = place.pool
+        pool = context.pool
         self._has_workspace = bool(order.borrower) and wants_closed(pool) and not keeps_process(pool)
 
     @property
     def caps(self) -> files.Caps:
         """How much is packed at most. A sparse file takes no room, but would take hours to read."""
-        most = self._place.pool.disk_mib << 20
+        most = self._context.pool.disk_mib << 20
         return files.Caps(size=most) if most else files.Caps()
 
     @property
@@ -84,13 +84,13 @@ class RunFiles:
 
     def key(self, *name: object) -> Key:
         """The key of something that is kept for this borrower."""
-        return Key.of(self._order.borrower, self._place.pool.type, self._place.pool.preset, *name)
+        return Key.of(self._order.borrower, self._context.pool.type, self._context.pool.preset, *name)
 
     # before the agent
 
     def check_room(self, *roots: bytes | None) -> None:
         """Refuse files that do not fit, before the first is written. This blocks."""
-        most = self._place.pool.disk_mib
+        most = self._context.pool.disk_mib
         size = sum(files.size_of(root, self._store) for root in roots if root is not None)
         if 0 < most << 20 < size:
             raise files.DirectoryError(f"its files need more than {most} MiB of disk")
@@ -100,13 +100,13 @@ class RunFiles:
     async def receive(self) -> None:
         """Fill the directories."""
         order, space = self._order, self._space
-        await self._place.host.warm.recall(self._workspace)
+        await self._context.host.warm.recall(self._workspace)
         if order.files is not None or self.goes_on:
             await in_thread(self.check_room, order.files, order.state, order.changes)
             await self._receive_sent()
-        if order.state is not None and self._has_workspace and not self._place.pool.runs_commands:
+        if order.state is not None and self._has_workspace and not self._context.pool.runs_commands:
             await in_thread(self._drop_installs)
-        about = self._place.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
+        about = self._context.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
         if about is not None:
             self.about, self.is_warm = about, True
             await in_thread(lambda: space.touch([*self._edited_since(), *self.about.changed]))
@@ -132,17 +132,17 @@ class RunFiles:
                 return False
         elif (order.files, order.changes) != (old, ended.files):
             return False
-        self._place.host.trash.take_contents(space.sockets)  # the attachments of the last turn
+        self._context.host.trash.take_contents(space.sockets)  # the attachments of the last turn
         self.about, self._tree, self.is_warm = last.about, last._tree, True
         last.release()
         return True
 
     async def _receive_sent(self) -> None:
-        order, place, sent = self._order, self._place, self._order.files
+        order, context, sent = self._order, self._context, self._order.files
         # A process that stays could hold a file open, and write to it after the check.
-        if sent is not None and order.repo and order.borrower and not keeps_process(place.pool):
+        if sent is not None and order.repo and order.borrower and not keeps_process(context.pool):
             key = order.borrower, read_root(await in_thread(self._store.get, sent)).origin
-            async with place.shared.trees.take(key) as used:
+            async with context.shared.trees.take(key) as used:
                 size = await in_thread(self._space.receive_to_keep, sent, used)
             self._tree, sent = (key, size) if size else None, None
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
@@ -153,9 +153,9 @@ class RunFiles:
             for found in walk(home):
                 found.enter = found.path in (b".local", b".local/share") and found.is_directory
                 if is_installed(found.path) or (found.path in (b".local", b".local/share") and not found.enter):
-                    self._place.host.trash.take(self._space.state / os.fsdecode(found.path))
+                    self._context.host.trash.take(self._space.state / os.fsdecode(found.path))
 
-    def add_result(self, about: About) -> None:
+    def add_result(self, about: EntryInfo) -> None:
         """Take the saved result of a set-up from `kept`. This blocks."""
         self.about = about
         self._space.touch(self._edited_since())
@@ -168,7 +168,7 @@ class RunFiles:
             if (space.kept / name).exists():
                 move_into(space.kept / name, directory, replace=False)
         space.ignore(self.about.made)
-        self._place.host.trash.take(space.kept)
+        self._context.host.trash.take(space.kept)
 
     def _edited_since(self) -> list[bytes]:
         """The files that the borrower has edited since the last turn was sent.
@@ -205,7 +205,7 @@ class RunFiles:
             if Blob.stored(entry, contents) != Blob.stored(sent.get(entry.path), contents)
         ]
 
-    def describe(self) -> About:
+    def describe(self) -> EntryInfo:
         """Bring `about` up to date with this run's files. This blocks."""
         self._edited_since()
         self.about.made = sorted(self._space.baseline.made)
@@ -222,7 +222,9 @@ class RunFiles:
 
         root = files.snapshot(self._space.state, self._store, tell, self.caps, stays)
         self._installed = installed
-        only_installed = installed and self._place.pool.mode is not Mode.ACP and not files.size_of(root, self._store)
+        only_installed = (
+            installed and self._context.pool.mode is not Mode.ACP and not files.size_of(root, self._store)
+        )
         return None if only_installed else root
 
     async def keep(self, ended: RunEnded, *, workspace: bool, in_place: bool = False) -> None:
@@ -233,18 +235,21 @@ class RunFiles:
         if (
             workspace
             and self._has_workspace
-            and (self._place.pool.mode is Mode.ACP or self._ignored or self._installed or self.about.setup)
+            and (self._context.pool.mode is Mode.ACP or self._ignored or self._installed or self.about.setup)
         ):
             with suppress(OSError, ZenmeshError):
                 self.about.state = ended.state
                 if self._ignored:
                     await in_thread(self._note_sources, ended.files)
-                self._left = recovery.Left(self._workspace, self.about, self._ignored, self._installed)
+                self._left = recovery.KeptPaths(self._workspace, self.about, self._ignored, self._installed)
         if not in_place:
             await self.put_away()
         elif self._left is not None:
             await in_thread(recovery.note, self._space.side, self._left)
-            self._ended, self.hold = ended, self._place.host.warm.hold(self._workspace, self._place.changes.notify)
+            self._ended, self.hold = (
+                ended,
+                self._context.host.warm.hold(self._workspace, self._context.changes.notify),
+            )
 
     async def put_away(self) -> None:
         """Move what is kept out of the agent's directories. No process lives."""
@@ -252,15 +257,15 @@ class RunFiles:
         if self.hold is not None:
             await in_thread(recovery.take_left, self._space.side)
         if left is not None:
-            await keep_workspace(self._place, left)
+            await keep_workspace(self._context, left)
         if tree is not None:
-            await self._place.shared.trees.keep(self._space, *tree)
+            await self._context.shared.trees.keep(self._space, *tree)
         self.release()
 
     def release(self) -> None:
         """Let go of the workspace, if it is held."""
         if self.hold is not None:
-            self._place.host.warm.release(self.hold)
+            self._context.host.warm.release(self.hold)
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
@@ -273,8 +278,8 @@ class RunFiles:
         return self.key("conversation", self._order.conversation or self._order.task)
 
 
-async def keep_workspace(place: Place, left: recovery.Left) -> None:
+async def keep_workspace(context: AgentContext, left: recovery.KeptPaths) -> None:
     """Move a workspace from the directories of `place` to the kept ones. No process lives."""
     with suppress(OSError, ZenmeshError):
-        await in_thread(place.workspace.set_aside, left.ignored, left.installed)
-        place.host.workspaces.keep(left.key, place.workspace.kept, left.about)
+        await in_thread(context.workspace.set_aside, left.ignored, left.installed)
+        context.host.workspaces.keep(left.key, context.workspace.kept, left.about)

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import trio
 
-from mesh.agents.place import LOGGER, Backoff, Changes, Place, Shared
+from mesh.agents.context import LOGGER, AgentContext, Backoff, Notifier, PoolContext
 from mesh.agents.processes import READ_BYTES, Ended, Process
 from mesh.agents.threads import in_thread
-from mesh.agents.workspace import Keeps, Workspace
+from mesh.agents.workspace import Retention, Workspace
 from wire.errors import ZenmeshError
 
 _READY = b'"ready"'
@@ -23,9 +23,9 @@ _START_S = 5.0  # by then a silent process has started, too
 class Standby:
     """One process that waits. `heard` is what it said so far."""
 
-    def __init__(self, process: Process, place: Place) -> None:
+    def __init__(self, process: Process, place: AgentContext) -> None:
         self.process = process
-        self.place = place
+        self.context = place
         self.heard = b""
         self.watched = trio.CancelScope()
         self.released = trio.Event()  # nobody else reads from it any more
@@ -35,12 +35,12 @@ class Standby:
 class Standbys:
     """The waiting processes of one pool."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: PoolContext) -> None:
         self._shared = shared
         self._name = f"{shared.setup.pool.type}-standby"
         self._waiting: list[Standby] = []
         self._is_asked = False  # for one, although the pool has none by its settings
-        self._changes = Changes()
+        self._changes = Notifier()
 
     def ask(self) -> None:
         """Have one waiting, until it is taken."""
@@ -61,7 +61,7 @@ class Standbys:
         try:
             await standby.released.wait()
             await self._await_start(standby)
-            await in_thread(workspace.adopt, standby.place.workspace)
+            await in_thread(workspace.adopt, standby.context.workspace)
         except BaseException:
             await standby.process.close()
             raise
@@ -73,7 +73,7 @@ class Standbys:
         """Wait for a first word or the end. Until then it may not have its mounts, and its directories must stay."""
         if not standby.heard:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(standby.place.log_errors, standby.process)
+                nursery.start_soon(standby.context.log_errors, standby.process)
                 with trio.move_on_after(_START_S):
                     standby.heard = await standby.process.output.receive_some()
                 nursery.cancel_scope.cancel()
@@ -84,7 +84,7 @@ class Standbys:
         async with trio.open_nursery() as nursery:
             for number in map(str, range(1, max(1, self._shared.setup.pool.standby) + 1)):
                 top, side = host.directory / self._name / number, self._shared.directory / number
-                nursery.start_soon(self._keep, Workspace(top, side, host.chunks, host.trash, Keeps.NOTHING))
+                nursery.start_soon(self._keep, Workspace(top, side, host.chunks, host.trash, Retention.NOTHING))
 
     async def _keep(self, workspace: Workspace) -> None:
         backoff = Backoff()
@@ -107,9 +107,9 @@ class Standbys:
     async def _start(self, workspace: Workspace) -> Standby:
         if obstacle := self._shared.setup.obstacle():
             raise ZenmeshError(obstacle)
-        place = Place(self._name, self._shared, workspace)
+        context = AgentContext(self._name, self._shared, workspace)
         await trio.to_thread.run_sync(workspace.reset)  # never abandoned: after a reload another uses this place
-        return Standby(await place.start(ZENMESH_EPOCH="1"), place)
+        return Standby(await context.start(ZENMESH_EPOCH="1"), context)
 
     async def _offer(self, standby: Standby) -> Ended | None:
         """Let it load and wait. Return how it ended, or None once an agent has taken it."""
@@ -118,7 +118,7 @@ class Standbys:
         try:
             with standby.watched:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(standby.place.log_errors, standby.process)
+                    nursery.start_soon(standby.context.log_errors, standby.process)
                     nursery.start_soon(self._hear, standby)
                     ended = await standby.process.wait()
         finally:

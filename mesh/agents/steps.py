@@ -11,26 +11,26 @@ from dataclasses import replace
 
 import trio
 
+from mesh.agents.context import QUIET_S, AgentContext
 from mesh.agents.launch import launch_of
-from mesh.agents.place import QUIET_S, Place
 from mesh.agents.processes import READ_BYTES, Ended, Process
 from mesh.protocol.agent_io import Mode
 
 Show = Callable[[bytes], object]  # gets standard output and standard error, in pieces
 
 
-async def run_step(place: Place, command: Sequence[str], show: Show, **variables: str) -> Ended:
+async def run_step(context: AgentContext, command: Sequence[str], show: Show, **variables: str) -> Ended:
     """Run a command to its end. Cancel this to kill it. Raises OSError."""
-    async with started(place, command, **variables) as process:
+    async with started(context, command, **variables) as process:
         return await follow(process, show)
 
 
 @asynccontextmanager
-async def started(place: Place, command: Sequence[str], **variables: str) -> AsyncIterator[Process]:
+async def started(context: AgentContext, command: Sequence[str], **variables: str) -> AsyncIterator[Process]:
     """Start a command without input. Nothing of it outlives the block. Raises OSError."""
-    in_task = ("sh", "-c", 'cd "$0" && exec "$@" 2>&1', str(place.view.task), *command)
-    bridged = launch_of(replace(place.pool, mode=Mode.ONCE, command=in_task)).command
-    process = await place.host.launcher.start(place.setup.program(place.workspace, variables, bridged))
+    in_task = ("sh", "-c", 'cd "$0" && exec "$@" 2>&1', str(context.view.task), *command)
+    bridged = launch_of(replace(context.pool, mode=Mode.ONCE, command=in_task)).command
+    process = await context.host.launcher.start(context.setup.program(context.workspace, variables, bridged))
     try:
         process.close_input()
         await process.pump()

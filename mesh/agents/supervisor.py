@@ -4,8 +4,8 @@ On Linux it needs the standard library alone, elsewhere also psutil. The node se
 file descriptors: the agent's standard input, output and error, and one end of a socket for this agent. A supervisor
 is forked for it:
 
-    node ── keeper ─┬─ supervisor ── agent ── whatever it starts
-                    └─ supervisor ── agent ── …
+    node ── fork server ─┬─ supervisor ── agent ── whatever it starts
+                         └─ supervisor ── agent ── …
 
 On the agent's socket the supervisor reads what to start (`marshal`, see `processes.py`), then TERM, which asks the
 agent to end, or the end of the stream, which ends it at once. It answers how the agent ended, when no descendant is
@@ -14,10 +14,10 @@ left. The stream ends too when the node dies, however it dies.
 PAUSE stops all processes of the agent, and is answered with the same byte once they stand still. RESUME lets them go
 on. A process can have the kernel wake it, by a timer that sends SIGCONT. So a paused agent that runs is ended.
 
-On Linux keeper and supervisors are subreapers: a process that loses its parent becomes their child, whatever session
-it made for itself. A killed supervisor leaves its agent to the keeper, which kills it; a killed keeper leaves the
-supervisors, which listen to the node. Elsewhere the tree is walked, and a process that left its parent and its
-session escapes.
+On Linux the fork server and the supervisors are subreapers: a process that loses its parent becomes their child,
+whatever session it made for itself. A killed supervisor leaves its agent to the fork server, which kills it. A killed
+fork server leaves the supervisors, which listen to the node. Elsewhere the tree is walked, and a process that left
+its parent and its session escapes.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _STILL = (b"T", b"t", b"Z", b"X")  # states in /proc
 
 
 def main() -> None:
-    """Be the keeper: fork a supervisor for each agent, until the node closes standard input."""
+    """Be the fork server: fork a supervisor for each agent, until the node closes standard input."""
     _become_subreaper()
     node = socket.socket(fileno=0)
     wake = _wake_on_child()
@@ -110,7 +110,7 @@ def _supervise(handles: list[int]) -> None:
     """Be the supervisor of one agent; never returns."""
     status = 1
     try:
-        for place, handle in enumerate(handles):  # the keeper's own are 0 to 4, so `handle` is above `place`
+        for place, handle in enumerate(handles):  # the fork server's own are 0 to 4, so `handle` is above `place`
             os.dup2(handle, place, inheritable=place < 3)
         most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         os.closerange(DESCRIPTORS, most if most != resource.RLIM_INFINITY else _MANY)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from mesh.agents.place import Place
+from mesh.agents.context import AgentContext
 from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Ability, Reply, RunTask, TellRun, Words, abilities_of, efforts_of, models_of
 from wire.errors import ZenmeshError
@@ -24,12 +24,12 @@ _DIRECTORY = "attached"  # beside the sockets, where the agent cannot write
 class Talk:
     """The borrower's side of one run."""
 
-    def __init__(self, order: RunTask, place: Place) -> None:
+    def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.heard: list[str] = []  # the ids of words and replies that the agent has got
         self.planning = order.plan  # the turn began in plan mode, and no plan is approved
         self.rejected = False  # the last plan was. An agent may also plan unasked
         self.members: dict[str, object] = {}  # of the line that gives the task to the adapter
-        self._order, self._place = order, place
+        self._order, self._context = order, context
         self._attended = order.attended
         self._words = {words.id: words for words in order.words}
         self._replied: set[str] = set()
@@ -39,7 +39,7 @@ class Talk:
     @property
     def refusal(self) -> str:
         """Name what the order asks for and this pool cannot do. Empty if there is nothing."""
-        order, pool = self._order, self._place.pool
+        order, pool = self._order, self._context.pool
         asked = {Ability.PLAN: order.plan, Ability.MODEL: order.model, Ability.EFFORT: order.effort}
         for ability, given in asked.items():
             if given and ability not in abilities_of(pool):
@@ -62,7 +62,7 @@ class Talk:
         if order.attended not in (None, self._attended):
             self._attended = not self._attended
             self._due.append(self._attended)
-        self._place.changes.notify()
+        self._context.changes.notify()
 
     def hear(self, id_: str) -> None:
         """Note that the agent has got these words, or this reply."""
@@ -85,7 +85,7 @@ class Talk:
     async def forward(self, say: Callable[..., None], is_over: Callable[[], object]) -> None:
         """Pass on what has come since `prepare`, in order. Raises OSError and ZenmeshError."""
         while True:
-            await self._place.changes.until(lambda: self._due or is_over())
+            await self._context.changes.until(lambda: self._due or is_over())
             if is_over():
                 return
             match self._due.popleft():
@@ -103,11 +103,11 @@ class Talk:
         """Return the directories of these attachments, relative to that of the sockets."""
         names = {root: f"{_DIRECTORY}/{root.hex()[:32]}" for root in roots}
         for root, name in names.items():
-            await in_thread(self._unpack, root, self._place.workspace.sockets / name)
+            await in_thread(self._unpack, root, self._context.workspace.sockets / name)
         return list(names.values())
 
     def _unpack(self, root: bytes, directory: Path) -> None:
-        host = self._place.host
+        host = self._context.host
         self._sizes[root] = files.size_of(root, host.chunks)
         if sum(self._sizes.values()) > MAX_ATTACHED:
             raise ZenmeshError(f"the attached files have more than {MAX_ATTACHED >> 20} MiB")

@@ -40,7 +40,7 @@ _VENV_HOME = re.compile(r"^home *= *(/.*)$", re.MULTILINE)
 
 
 @dataclass(slots=True)
-class Needs:
+class ToolMounts:
     """What tools need in the sandbox. `links` are made there, each with its target."""
 
     readable: list[str] = field(default_factory=list)
@@ -49,9 +49,9 @@ class Needs:
     variables: dict[str, str] = field(default_factory=dict)
 
 
-def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> Needs:
+def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
     """Look at the files of these programs. Of two that bring a program of one name, the first wins."""
-    needs = Needs()
+    needs = ToolMounts()
     seen: set[Path] = set()
     for tool in map(Path, tools):
         _add(tool, needs, seen)
@@ -80,7 +80,7 @@ def interpreter_of(program: str | Path) -> list[str]:
     return os.fsdecode(line[1]).split() if line else []
 
 
-def _add(program: Path, needs: Needs, seen: set[Path]) -> None:
+def _add(program: Path, needs: ToolMounts, seen: set[Path]) -> None:
     if program in seen or not program.exists():
         return
     seen.add(program)

@@ -41,7 +41,7 @@ _PRIVATE = 0o700
 _MAX_BASELINE = 256 << 20  # bytes
 
 
-class Keeps(Enum):
+class Retention(Enum):
     """What stays from one task to the next."""
 
     WORK = auto()  # `work`, and whatever else is in `top`
@@ -52,7 +52,7 @@ class Keeps(Enum):
 class Workspace:
     """The directories below `top` and `side`; what travels is in `store`."""
 
-    def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, keeps: Keeps) -> None:
+    def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, keeps: Retention) -> None:
         self.top, self.side = top, side
         self.work, self.task, self.out, self.state = (top / name for name in ("work", "task", "out", "state"))
         self._use(side / "scratch")
@@ -66,7 +66,11 @@ class Workspace:
         self._attempt = side / "attempt"  # a link, because one system call writes it
         self._baseline_file = side / "baseline"
         self.baseline = files.Baseline()  # what the borrower sent
-        discarded = {Keeps.WORK: self._of_task, Keeps.TOP: (self.work, *self._of_task), Keeps.NOTHING: (top,)}
+        discarded = {
+            Retention.WORK: self._of_task,
+            Retention.TOP: (self.work, *self._of_task),
+            Retention.NOTHING: (top,),
+        }
         self._discarded = discarded[keeps]
         self._store = store
         self._trash = trash

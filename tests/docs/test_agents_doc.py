@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.home.config import POOL_FIELDS
-from mesh.agents import dialogue, log, place
+from mesh.agents import context, dialogue, log
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support.agents import working
 from tests.support.documents import ROOT
@@ -36,10 +36,10 @@ def test_every_operation_of_an_agent_is_explained() -> None:
 
 
 def test_the_limits_are_those_of_the_code() -> None:
-    assert place.MAX_VALUE == log.FILE_BYTES == 1024 * 1024
+    assert context.MAX_VALUE == log.FILE_BYTES == 1024 * 1024
     assert f"{dialogue.MAX_RESULT >> 20} MiB. Use files for more" in GUIDE
-    assert f"the process is ended after {place.STOP_S:.0f} seconds" in GUIDE
-    assert f"after {place.Backoff.FIRST_S} s, and later up to {place.Backoff.LONGEST_S:.0f} s" in GUIDE
+    assert f"the process is ended after {context.STOP_S:.0f} seconds" in GUIDE
+    assert f"after {context.Backoff.FIRST_S} s, and later up to {context.Backoff.LONGEST_S:.0f} s" in GUIDE
 
 
 @pytest.mark.parametrize("number", [0, 1])

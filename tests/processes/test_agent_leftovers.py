@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.home import archive, ownership
-from mesh.agents.place import MAX_VALUE, is_json
+from mesh.agents.context import MAX_VALUE, is_json
 from mesh.protocol.agent_io import Mode, RunOutput
 from tests.support.agents import Desk, bubblewrap, eventually, shell, speaker, working
 from zenmesh import files

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents.place import SPARE_DISK
+from mesh.agents.context import SPARE_DISK
 from mesh.protocol.agent_io import Mode
 from tests.support.agents import bubblewrap, shell, working
 from zenmesh import files

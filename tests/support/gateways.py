@@ -13,7 +13,7 @@ import httpx
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from mesh.agents.gateway.control import Gateway
-from mesh.agents.gateway.messages import SOCKET, Trouble
+from mesh.agents.gateway.messages import SOCKET, UpstreamError
 from mesh.protocol.agent_io import Pool, RunUsage
 
 
@@ -23,7 +23,7 @@ class Run:
     def __init__(self, portal: BlockingPortal, gateway: Gateway, directory: Path, **options: Any) -> None:
         self.usage = (0, 0)
         self.spent = RunUsage(run=directory.name, input_tokens=0, output_tokens=0)
-        self.ended_by: list[Trouble] = []
+        self.ended_by: list[UpstreamError] = []
         self.socket = str(directory / SOCKET)
         transport = httpx.HTTPTransport(uds=self.socket, verify=False)
         self.http = httpx.Client(transport=transport, base_url="http://gateway", timeout=30, trust_env=False)

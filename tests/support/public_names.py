@@ -38,7 +38,7 @@ def public_names(root: Path) -> Iterator[tuple[str, Parameters | None]]:
                 continue
             yield f"{module.__name__}:{name}", _parameters(value)
             if inspect.isclass(value) and (value.__module__ == module.__name__ or name in exported):
-                for member in sorted(_members(value)):
+                for member in sorted(members(value)):
                     yield f"{module.__name__}:{name}.{member}", _parameters(getattr(value, member, None))
 
 
@@ -53,7 +53,7 @@ def broken(name: str, before: Parameters | None) -> str | None:
         if f"{value.__name__}.{member}" in import_module("zenmesh._renamed").ATTRIBUTES.get(value.__module__, ()):
             return None  # only an object can show what it gives
         if not hasattr(value, member):
-            return None if member in _members(value) else "gone"
+            return None if member in members(value) else "gone"
         value = getattr(value, member)
     return None if before is None else _refused_call(before, value)
 
@@ -85,7 +85,7 @@ def _defined(module: ast.Module) -> list[str]:
 
 
 @functools.cache
-def _members(cls: type) -> set[str]:
+def members(cls: type) -> set[str]:
     """Methods, fields, and the attributes that a constructor sets."""
     names: set[str] = set()
     for base in cls.__mro__:

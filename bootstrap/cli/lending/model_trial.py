@@ -19,10 +19,10 @@ import trio
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
+from mesh.agents.context import LOGGER
 from mesh.agents.gateway.apis import smallest_request
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.failures import LARGER_CONTEXT, is_too_long
-from mesh.agents.place import LOGGER
 from mesh.agents.pool import Agents
 from mesh.agents.sandbox import Sandbox
 from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
@@ -139,8 +139,8 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
 def _result(ended: RunEnded, agents: Agents, pool: Pool) -> Tried:
     if not ended.error:
         return Tried()
-    if trouble := agents.model_troubles().get(pool.type):
-        return Tried(problem=trouble.told, remedy=trouble.remedy)
+    if failure := agents.upstream_errors().get(pool.type):
+        return Tried(problem=failure.told, remedy=failure.remedy)
     if is_too_long({"message": ended.error}):
         return Tried(problem=ended.error, remedy=LARGER_CONTEXT)
     return Tried(problem=ended.error)

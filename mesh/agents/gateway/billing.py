@@ -17,7 +17,7 @@ from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
 
 
 @dataclass(slots=True)
-class Pace:
+class OutputRate:
     """The most output tokens in a second that a server has shown in a whole answer."""
 
     tokens_per_s: float = 0
@@ -26,7 +26,7 @@ class Pace:
 class Billing:
     """The costs of one run's requests."""
 
-    def __init__(self, prices: Prices, pace: Pace) -> None:
+    def __init__(self, prices: Prices, pace: OutputRate) -> None:
         self._prices = prices
         self._pace = pace
         self._cached_share = 0.0

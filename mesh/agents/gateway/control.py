@@ -27,7 +27,7 @@ from mesh.agents.gateway.messages import (
     Order,
     Report,
     Spent,
-    Trouble,
+    UpstreamError,
     Waiting,
 )
 from mesh.agents.gateway.refused import RefusedHosts
@@ -35,13 +35,13 @@ from mesh.protocol.agent_io import Mode, Pool, RunUsage
 from mesh.protocol.spending import NO_USAGE, Quota, Usage
 from mesh.protocol.task_events import Wait
 
-__all__ = ["Gateway", "Trouble", "json_lines", "key_problem", "uses_gateway"]
+__all__ = ["Gateway", "UpstreamError", "json_lines", "key_problem", "uses_gateway"]
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
 ANSWER_S = 60.0  # for the process to answer an order, its own start included
 RESTART_S = 1.0
-_STOPPED = Trouble(reason="the lender's model gateway stopped")
+_STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
 
 def uses_gateway(pool: Pool) -> bool:
@@ -71,20 +71,20 @@ async def json_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[bytes]:
 class _Run:
     on_usage: Callable[[int, int], object] | None
     on_spent: Callable[[RunUsage], object] | None
-    on_trouble: Callable[[Trouble], object]
+    on_trouble: Callable[[UpstreamError], object]
     on_refused: Callable[[str], object]
     on_wait: Callable[[Wait], object]
     opened: trio.Event = field(default_factory=trio.Event)
     closed: trio.Event = field(default_factory=trio.Event)
     error: str = ""
-    trouble: Trouble | None = None
+    trouble: UpstreamError | None = None
 
 
 class Gateway:
     """The gateway of one pool. `serve` must run while the other methods are used."""
 
     def __init__(self, pool: Pool) -> None:
-        self.trouble: Trouble | None = None  # the lender's, in the run that last showed whether the model works
+        self.trouble: UpstreamError | None = None  # the lender's, in the run that last showed whether the model works
         self.refused = RefusedHosts(pool)
         self._pool = pool
         self._runs: dict[str, _Run] = {}
@@ -118,7 +118,7 @@ class Gateway:
         max_tokens: int | None = None,
         spent: Usage = NO_USAGE,
         on_usage: Callable[[int, int], object] | None = None,
-        on_trouble: Callable[[Trouble], object],
+        on_trouble: Callable[[UpstreamError], object],
         on_refused: Callable[[str], object] = lambda host: None,
         on_spent: Callable[[RunUsage], object] | None = None,
         max_micro_usd: int | None = None,
@@ -160,7 +160,7 @@ class Gateway:
         if run in self._runs:
             self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens, quota=quota))
 
-    async def close(self, run: str) -> Trouble | None:
+    async def close(self, run: str) -> UpstreamError | None:
         """Cut the requests of `run` and report their usage. Return the reason why the run must not count as done."""
         if (state := self._runs.get(run)) is None:
             return None
@@ -244,9 +244,9 @@ class Gateway:
                 run.closed.set()
 
     def _remember(self, closed: Closed) -> None:
-        if (trouble := closed.trouble) and trouble.remedy:
-            LOGGER.warning("agents of type %s: %s", self._pool.type, trouble)
-        if trouble and trouble.remedy and not trouble.of_task:
-            self.trouble = trouble
+        if (failure := closed.trouble) and failure.remedy:
+            LOGGER.warning("agents of type %s: %s", self._pool.type, failure)
+        if failure and failure.remedy and not failure.of_task:
+            self.trouble = failure
         elif closed.accepted:
             self.trouble = None

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from mesh.agents.gateway.messages import Trouble
+from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.meter import as_object
 from wire.text import clean
 
@@ -22,30 +22,30 @@ LONGEST_WAIT_S = 3600
 MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"
 
-BAD_KEY = Trouble(
+BAD_KEY = UpstreamError(
     reason="the model server refuses the lender's API key",
     retry_after_s=MEND_S,
     remedy="save a valid API key for this server in the key file",
 )
-NO_CREDIT = Trouble(
+NO_CREDIT = UpstreamError(
     reason="the lender's account at the model vendor has no credit left",
     retry_after_s=MEND_S,
     remedy="add credit, or raise the spending limit, at the vendor",
 )
-NO_HEADER = Trouble(
+NO_HEADER = UpstreamError(
     reason="the model server wants a workspace, organization or project with the lender's key",
     retry_after_s=MEND_S,
     remedy='name it with --model-header, such as --model-header "anthropic-workspace-id: ID"',
 )
-REFUSES_ALL = Trouble(
+REFUSES_ALL = UpstreamError(
     reason="the lender's model server refuses every request",
     retry_after_s=MEND_S,
     remedy="check --model, --model-api and --model-header",
 )
-UNREACHABLE = Trouble(
+UNREACHABLE = UpstreamError(
     reason="the lender's model server cannot be reached", remedy="start the server, or correct --model-url"
 )
-CUT = Trouble(
+CUT = UpstreamError(
     reason="the lender's model server broke off its answer", remedy="check --model-url, and read the server's log"
 )
 
@@ -86,7 +86,7 @@ def error_in(body: bytes) -> dict[str, Any]:
     return text if isinstance(text, dict) else {"message": text}
 
 
-def trouble_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> Trouble | None:
+def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> UpstreamError | None:
     """The lender's trouble that an answer shows. None if it succeeded, or if the request itself was at fault."""
     code, message = error.get("code"), str(error.get("message"))
     if status == 200:
@@ -99,7 +99,7 @@ def trouble_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
     if _NO_HEADER.search(message):
         return NO_HEADER
     if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes:
-        return Trouble(
+        return UpstreamError(
             reason=f"the lender's model server does not have this model or API (HTTP {status})",
             remedy="name a model that the key may use with --model, and check --model-url and --model-api",
         )
@@ -107,14 +107,14 @@ def trouble_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
         return BAD_KEY
     wait = _seconds(headers.get("retry-after"), *(detail.get("retryDelay") for detail in details))
     if status == 429:
-        return Trouble(
+        return UpstreamError(
             reason="the model server limits the lender's rate (HTTP 429)",
             rate_limit=True,
             retry_after_s=wait,
             remedy="this passes; if it comes often, lower --count or ask the vendor for a higher rate",
         )
     if status >= 500 or status == 408:
-        return Trouble(
+        return UpstreamError(
             reason=f"the lender's model server fails (HTTP {status})",
             retry_after_s=wait,
             remedy="if the server is yours, read its log; a vendor's error usually passes",
@@ -127,13 +127,13 @@ def is_too_long(error: Mapping[str, Any]) -> bool:
     return _TOO_LONG.search(f"{error.get('code')} {error.get('message')}") is not None
 
 
-def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str], key: str) -> Trouble:
+def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str], key: str) -> UpstreamError:
     """What a failed request means for its run, with the server's words."""
     words = words_of(error.get("message") or error.get("code") or f"HTTP {status}", key)
-    if trouble := trouble_of(status, error, headers):
-        return replace(trouble, words=words)
+    if failure := upstream_error_of(status, error, headers):
+        return replace(failure, words=words)
     remedy = LARGER_CONTEXT if is_too_long(error) else ""
-    return Trouble(reason=f"the model server refused the request: {words}", of_task=True, remedy=remedy)
+    return UpstreamError(reason=f"the model server refused the request: {words}", of_task=True, remedy=remedy)
 
 
 def words_of(message: object, key: str) -> str:

@@ -11,7 +11,7 @@ import httpx
 import trio
 from msgspec.structs import replace
 
-from mesh.agents.gateway.billing import Billing, Pace
+from mesh.agents.gateway.billing import Billing, OutputRate
 from mesh.agents.gateway.budget import Budget
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
@@ -25,7 +25,7 @@ from mesh.agents.gateway.failures import (
     is_too_long,
     words_of,
 )
-from mesh.agents.gateway.messages import Access, Trouble
+from mesh.agents.gateway.messages import Access, UpstreamError
 from mesh.agents.gateway.meter import BYTES_PER_TOKEN, Meter
 from mesh.agents.gateway.model_server import ModelServer
 from mesh.agents.gateway.prices import MAX_NAME, Prices
@@ -39,12 +39,12 @@ MAX_REQUESTS = 8  # under way for one run; more wait
 MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # that are reported for one run
 USUAL_IMAGE = 1600  # tokens
-USED_UP = Trouble(reason="what this task may spend is used up", limit=True)
+USED_UP = UpstreamError(reason="what this task may spend is used up", limit=True)
 
 _ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
 _HEADERS = (b"content-type", b"retry-after", b"retry-after-ms", b"x-should-retry")  # others name the account
 
-_Note = Callable[[Trouble | Ending], None]
+_Note = Callable[[UpstreamError | Ending], None]
 
 
 class Inference:
@@ -55,8 +55,8 @@ class Inference:
         access: Access,
         budget: Budget,
         client: httpx.AsyncClient,
-        on_failed: Callable[[Trouble], None],
-        pace: Pace | None = None,
+        on_failed: Callable[[UpstreamError], None],
+        pace: OutputRate | None = None,
         on_wait: Callable[[Wait], None] = lambda _: None,
     ) -> None:
         self.models: list[str] = []  # that the run has spent tokens on
@@ -65,12 +65,12 @@ class Inference:
         self._access = access
         self._budget = budget
         self._prices = Prices(access.url, access.prices)
-        self._billing = Billing(self._prices, pace or Pace())
+        self._billing = Billing(self._prices, pace or OutputRate())
         self._server = ModelServer(client)
         self._under_way = trio.Semaphore(MAX_REQUESTS)
 
     @property
-    def trouble(self) -> Trouble | None:
+    def trouble(self) -> UpstreamError | None:
         """Why the run must not count as done if it ends now."""
         return self.progress.trouble
 
@@ -85,31 +85,31 @@ class Inference:
                 raise
             if self.progress.final:
                 raise Refused(self.progress.final.reason)
-            if upstream.most_tokens and (trouble := self._lacks_price(upstream.model)):
-                raise self._refusal(upstream, trouble)
+            if upstream.most_tokens and (failure := self._lacks_price(upstream.model)):
+                raise self._refusal(upstream, failure)
             async with connection.while_awaited():
                 if not await self._budget.reserve(most := self._billing.most(upstream)):
                     raise self._refusal(upstream, USED_UP)
                 await self._forward(upstream, most, connection)
 
-    def _refusal(self, upstream: Upstream, trouble: Trouble) -> Refused:
+    def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
         """No retry mends `trouble`. It ends the run, unless the request was a helper: the work may be done."""
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
-        self.progress.failed(asked, trouble)
+        self.progress.failed(asked, failure)
         if asked.is_work:
-            self.progress.give_up(trouble)
-        return Refused(trouble.reason)
+            self.progress.give_up(failure)
+        return Refused(failure.reason)
 
-    def _lacks_price(self, model: str) -> Trouble | None:
+    def _lacks_price(self, model: str) -> UpstreamError | None:
         """A limit in dollars cannot hold a model without a price."""
         unknown = f"the lender knows no price for the model {model[:MAX_NAME]!r}"
         if self._prices.of(model) is not None:
             return None
         if self._budget.account.limits.need_a_price:
             remedy = "name it with `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT`"
-            return Trouble(reason=f"{unknown}, and has a quota in dollars", remedy=remedy, retry_after_s=MEND_S)
+            return UpstreamError(reason=f"{unknown}, and has a quota in dollars", remedy=remedy, retry_after_s=MEND_S)
         if self._budget.limit.need_a_price:
-            return Trouble(reason=f"{unknown}, so --max-usd cannot hold; use --max-tokens", of_task=True)
+            return UpstreamError(reason=f"{unknown}, so --max-usd cannot hold; use --max-tokens", of_task=True)
         return None
 
     async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
@@ -117,13 +117,13 @@ class Inference:
         meter = Meter(size.text_bytes + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
         billed = bool(upstream.most_tokens)  # a request that is cut costs tokens, too
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
-        failure: Trouble | None = None
+        failure: UpstreamError | None = None
 
-        def note(result: Trouble | Ending) -> None:
+        def note(result: UpstreamError | Ending) -> None:
             nonlocal failure
             if not upstream.most_tokens:  # many servers cannot count tokens, and agents do without
                 return
-            if isinstance(result, Trouble):
+            if isinstance(result, UpstreamError):
                 self.progress.failed(asked, failure := result)
             else:
                 self.progress.answered(asked, result)
@@ -158,7 +158,7 @@ class Inference:
         await connection.end()
 
     async def _pass_answer(self, answer: httpx.Response, meter: Meter, connection: Connection, note: _Note) -> None:
-        def result() -> Trouble | Ending:
+        def result() -> UpstreamError | Ending:
             return failure_of(200, meter.error, {}, self._access.key) if meter.error else meter.ending
 
         async def write(data: bytes) -> None:  # only errors: the key of a local server may be a common word
@@ -183,12 +183,12 @@ class Inference:
     ) -> None:
         body = await answer.aread()
         error = error_in(body)
-        trouble = failure_of(answer.status_code, error, answer.headers, self._access.key)
-        if trouble.of_task and not is_too_long(error) and await self._refuses_everything(upstream):
-            trouble = replace(REFUSES_ALL, words=words_of(error.get("message"), self._access.key))
-        note(trouble)
+        failure = failure_of(answer.status_code, error, answer.headers, self._access.key)
+        if failure.of_task and not is_too_long(error) and await self._refuses_everything(upstream):
+            failure = replace(REFUSES_ALL, words=words_of(error.get("message"), self._access.key))
+        note(failure)
         if answer.status_code in (401, 403):  # such an answer quotes a part of the key
-            raise Refused(trouble.reason, answer.status_code)
+            raise Refused(failure.reason, answer.status_code)
         await connection.begin(answer.status_code, _passed(answer))
         await connection.write(self._without_key(body))
 

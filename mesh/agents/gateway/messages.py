@@ -11,7 +11,7 @@ from mesh.protocol.task_events import Wait
 SOCKET = "socket"  # its name in the directory of a run
 
 
-class Trouble(msgspec.Struct, frozen=True, kw_only=True):
+class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     """Why a run could not use its model. The borrower reads `reason`. Only the lender reads `words` and `remedy`."""
 
     reason: str
@@ -31,7 +31,7 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
         return self.told + (f". To mend it: {self.remedy}" if self.remedy else "")
 
 
-NOT_ASKED = Trouble(reason="the agent ended its turn without an answer from its model", of_task=True)
+NOT_ASKED = UpstreamError(reason="the agent ended its turn without an answer from its model", of_task=True)
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,7 +98,7 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The gateway refuses all further requests of the run."""
 
     run: str
-    trouble: Trouble
+    trouble: UpstreamError
 
 
 class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -112,7 +112,7 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The last report about a run. `trouble` is a failure that no later request recovered from."""
 
     run: str
-    trouble: Trouble | None = None
+    trouble: UpstreamError | None = None
     accepted: bool = False  # the model server has answered a request
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.failures import CUT
-from mesh.agents.gateway.messages import NOT_ASKED, Access, Trouble
+from mesh.agents.gateway.messages import NOT_ASKED, Access, UpstreamError
 
 MAX_FAILURES = 5  # of the lender's server, one after the other, before the run ends
 MAX_REFUSALS = 8  # of a coding agent's work; Claude Code takes a few to learn what a server accepts
@@ -22,7 +22,7 @@ PATIENCE_S = 30  # the run also ends if the server asks for a longer pause
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class PendingRequest:
     """A request under way."""
 
     is_work: bool
@@ -33,20 +33,20 @@ class Asked:
 class Progress:
     """The results of one run's requests. `on_failed` is called once, when the run cannot go on."""
 
-    def __init__(self, access: Access, on_failed: Callable[[Trouble], None]) -> None:
-        self.final: Trouble | None = None  # why the run cannot go on
+    def __init__(self, access: Access, on_failed: Callable[[UpstreamError], None]) -> None:
+        self.final: UpstreamError | None = None  # why the run cannot go on
         self.accepted = False  # the server has answered a request
         self._takes_turns = access.takes_turns
         self._uses_tools = access.preset  # the work of a program without tools is all that it asks
         self._on_failed = on_failed
         self._answered = False  # the last request of the work got an answer that can end a turn
-        self._of_work: Trouble | None = NOT_ASKED if access.takes_turns else None
-        self._of_helper: Trouble | None = None
+        self._of_work: UpstreamError | None = NOT_ASKED if access.takes_turns else None
+        self._of_helper: UpstreamError | None = None
         self._failed_model = ""
         self._failures = self._in_a_row = self._helpers_in_a_row = 0
 
     @property
-    def trouble(self) -> Trouble | None:
+    def trouble(self) -> UpstreamError | None:
         """Why the run must not count as done if it ends now."""
         if self.final or self._answered or self._of_helper is None:
             return self.final or self._of_work
@@ -54,16 +54,16 @@ class Progress:
             return self._of_helper  # such as a summary that the work needed
         return self._of_work
 
-    def begin(self, *, offers_tools: bool, model: str) -> Asked:
+    def begin(self, *, offers_tools: bool, model: str) -> PendingRequest:
         """A request starts."""
         self._uses_tools |= offers_tools
-        return Asked(offers_tools or not self._uses_tools, model, self._failures)
+        return PendingRequest(offers_tools or not self._uses_tools, model, self._failures)
 
-    def answered(self, asked: Asked, ending: Ending) -> None:
+    def answered(self, asked: PendingRequest, ending: Ending) -> None:
         """The server has answered a request without an error."""
         self.accepted = True
         if self._takes_turns and asked.is_work and (ending.flaw or not ending.reason):
-            self.failed(asked, Trouble(reason=ending.flaw, of_task=True) if ending.reason else CUT)
+            self.failed(asked, UpstreamError(reason=ending.flaw, of_task=True) if ending.reason else CUT)
         elif asked.is_work:
             self._answered, self._of_helper = not ending.calls_tool, None
             self._in_a_row = self._helpers_in_a_row = 0
@@ -73,31 +73,33 @@ class Progress:
             ):  # only a retry shows that the server works
                 self._of_work = None
 
-    def failed(self, asked: Asked, trouble: Trouble) -> None:
+    def failed(self, asked: PendingRequest, failure: UpstreamError) -> None:
         """A request has no answer that the agent can use."""
-        if trouble.of_task and not self._takes_turns:  # other programs answer for their own requests
+        if failure.of_task and not self._takes_turns:  # other programs answer for their own requests
             return
         if not asked.is_work:
-            self._of_helper = trouble
+            self._of_helper = failure
             self._helpers_in_a_row += 1
             if self._helpers_in_a_row >= MAX_HELPER_FAILURES:
-                self.give_up(trouble)
+                self.give_up(failure)
             return
         self._in_a_row += asked.failures_before == self._failures  # requests that fail together count once
         self._failures += 1
-        self._answered, self._of_work, self._failed_model = False, trouble, asked.model
+        self._answered, self._of_work, self._failed_model = False, failure, asked.model
         if (
-            self._in_a_row >= (MAX_REFUSALS if trouble.of_task else MAX_FAILURES)
-            or trouble.retry_after_s > PATIENCE_S
+            self._in_a_row >= (MAX_REFUSALS if failure.of_task else MAX_FAILURES)
+            or failure.retry_after_s > PATIENCE_S
         ):
-            self.give_up(trouble)
+            self.give_up(failure)
 
     def refused(self, why: str) -> None:
         """The gateway itself has refused a request. It cannot tell what for, so that counts as a helper."""
-        self.failed(Asked(False, "", 0), Trouble(reason=f"the lender refused a request: {why}", of_task=True))
+        self.failed(
+            PendingRequest(False, "", 0), UpstreamError(reason=f"the lender refused a request: {why}", of_task=True)
+        )
 
-    def give_up(self, trouble: Trouble) -> None:
+    def give_up(self, failure: UpstreamError) -> None:
         """End the run."""
         if not self.final:
-            self.final = trouble
-            self._on_failed(trouble)
+            self.final = failure
+            self._on_failed(failure)

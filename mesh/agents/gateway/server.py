@@ -15,7 +15,7 @@ import msgspec
 import trio
 from msgspec.structs import asdict, replace
 
-from mesh.agents.gateway.billing import Pace
+from mesh.agents.gateway.billing import OutputRate
 from mesh.agents.gateway.budget import Account, Budget
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.control import json_lines
@@ -69,7 +69,7 @@ async def serve() -> None:
     """Follow the node's orders until its pipe closes."""
     runs: dict[str, _Run] = {}
     accounts: defaultdict[str, Account] = defaultdict(Account)  # one for each borrower
-    pace = Pace()
+    pace = OutputRate()
 
     def account_of(quota: Quota | None) -> Account:
         if quota is None:
@@ -109,7 +109,7 @@ def _report(report: Report) -> None:
         os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
 
 
-async def _serve_run(state: _Run, pace: Pace) -> None:
+async def _serve_run(state: _Run, pace: OutputRate) -> None:
     order, run, scope = state.order, state.order.run, state.scope
     try:
         client = _client(order.access.url.startswith("https:"))
@@ -123,7 +123,7 @@ async def _serve_run(state: _Run, pace: Pace) -> None:
         order.access,
         state.budget,
         client,
-        lambda trouble: _report(Failed(run=run, trouble=trouble)),
+        lambda failure: _report(Failed(run=run, trouble=failure)),
         pace,
         lambda wait: _report(Waiting(run=run, wait=wait)),
     )

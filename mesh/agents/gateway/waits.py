@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from mesh.agents.gateway.messages import Trouble
+from mesh.agents.gateway.messages import UpstreamError
 from mesh.protocol.task_events import Wait
 
 
@@ -22,18 +22,18 @@ class Waits:
         self._under_way += 1
         self._set(Wait(what="model"))
 
-    def end(self, trouble: Trouble | None) -> None:
+    def end(self, failure: UpstreamError | None) -> None:
         """A request has ended. After the lender's `trouble`, agents pause and ask again."""
         self._under_way -= 1
         if self._under_way:
             return
-        if trouble is None or trouble.of_task:
+        if failure is None or failure.of_task:
             self._set(None)
-        elif trouble.rate_limit:
-            pause = f", and asks for {trouble.retry_after_s} s" if trouble.retry_after_s else ""
-            self._set(Wait(what="rate_limit", text=trouble.reason + pause))
+        elif failure.rate_limit:
+            pause = f", and asks for {failure.retry_after_s} s" if failure.retry_after_s else ""
+            self._set(Wait(what="rate_limit", text=failure.reason + pause))
         else:
-            self._set(Wait(what="model", text=trouble.reason))
+            self._set(Wait(what="model", text=failure.reason))
 
     def close(self) -> None:
         """The run asks no more."""

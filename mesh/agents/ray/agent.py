@@ -13,11 +13,11 @@ from contextlib import suppress
 import msgspec
 import trio
 
+from mesh.agents.context import LOGGER, AgentContext, Backoff, first_error
 from mesh.agents.gateway.messages import Close
 from mesh.agents.gateway.refused import with_refused
 from mesh.agents.lines import PROVED_S, RUN_ENDED, Move
 from mesh.agents.log import escaped
-from mesh.agents.place import LOGGER, Backoff, Place, first_error
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.cluster import AVOID_S, Cluster
 from mesh.agents.ray.messages import (
@@ -69,8 +69,8 @@ class RayAgent:
     _nursery: trio.Nursery
     _reports: trio.MemorySendChannel[msgspec.Struct]
 
-    def __init__(self, place: Place, cluster: Cluster) -> None:
-        self.place = place
+    def __init__(self, place: AgentContext, cluster: Cluster) -> None:
+        self.context = place
         self.run: RemoteRun | None = None
         self.ready: AgentReady | None = None  # what to report while it is free
         self.started = False  # a worker has accepted it
@@ -87,7 +87,7 @@ class RayAgent:
 
     def begin(self, order: RunTask) -> None:
         """Take a task; it is free."""
-        self.run, self.ready = RemoteRun(order, self.place, self._channel, self._nursery), None
+        self.run, self.ready = RemoteRun(order, self.context, self._channel, self._nursery), None
         self._runs.append(order.run)
         self._channel.send(order)
 
@@ -102,7 +102,7 @@ class RayAgent:
                 self._move = Move.DROPPED
                 self._reports.send_nowait(order)  # the worker reports no end of a dropped run
         self._channel.send(order)
-        self.place.changes.notify()
+        self.context.changes.notify()
 
     def check(self, order: CheckDependencies) -> None:
         """Ask the worker what it lacks; it has started."""
@@ -113,19 +113,19 @@ class RayAgent:
         """Start again after the present run, if its program has changed, or if it lacks a worker or a sandbox."""
         with suppress(OSError, ZenmeshError):
             fit = self.started and not self.sandbox_problem
-            if fit and await in_thread(pack_programs, self.place) == self._programs:
+            if fit and await in_thread(pack_programs, self.context) == self._programs:
                 return
         self._cluster.avoid_none()
-        self.place.retire()
+        self.context.retire()
 
     # actors
 
     async def live(self) -> None:
-        """Keep an actor until the place is retired."""
-        backoff, place = Backoff(), self.place
-        await in_thread(place.workspace.reset)
-        self._gone(f"{WAITS} the Ray cluster at {place.pool.address}")
-        while not place.retired:
+        """Keep an actor until the agent is retired."""
+        backoff, context = Backoff(), self.context
+        await in_thread(context.workspace.reset)
+        self._gone(f"{WAITS} the Ray cluster at {context.pool.address}")
+        while not context.retired:
             began = trio.current_time()
             self._placed, self._failure = None, ""
             try:
@@ -135,13 +135,13 @@ class RayAgent:
             proved = self.started and (self.run is not None or trio.current_time() - began > PROVED_S)
             await self._after_actor()
             if self._failure:
-                await place.pause(backoff.pause(proved=proved))
+                await context.pause(backoff.pause(proved=proved))
 
     async def _use_actor(self) -> None:
-        programs_of(self.place)  # a refusal here is no fault of a worker
-        pool, avoided = self.place.pool, self._cluster.avoided()
+        programs_of(self.context)  # a refusal here is no fault of a worker
+        pool, avoided = self.context.pool, self._cluster.avoided()
         async with await self._cluster.connect() as stream, trio.open_nursery() as self._nursery:
-            self._channel = Channel(stream, self.place.host.chunks)
+            self._channel = Channel(stream, self.context.host.chunks)
             self._reports, reports = trio.open_memory_channel[msgspec.Struct](math.inf)
             self._channel.send(StartActor(pool.cpus, pool.gpus, tuple(avoided)))
             self._nursery.start_soon(self._pass_reports, reports)
@@ -155,12 +155,12 @@ class RayAgent:
                 self._fail(self._cluster.why_ended())
 
     async def _end_when_retired(self) -> None:
-        await self.place.changes.until(lambda: self.place.retired and self.run is None)
+        await self.context.changes.until(lambda: self.context.retired and self.run is None)
         self._nursery.cancel_scope.cancel()
 
     async def _end_when_stuck(self) -> None:
         """Ray watches the actor, but not the worker process behind it."""
-        changes = self.place.changes
+        changes = self.context.changes
         while True:
             await changes.until(lambda: self.run and self.run.reason)
             if not await changes.within(STUCK_S, lambda: not (self.run and self.run.reason)):
@@ -175,41 +175,41 @@ class RayAgent:
 
     async def _after_actor(self) -> None:
         """Answer all that the worker has left open."""
-        place = self.place
+        context = self.context
         if self._failure:
-            LOGGER.warning("agent %s: %s", place.name, self._failure)
-            place.log.note(self._failure)
+            LOGGER.warning("agent %s: %s", context.name, self._failure)
+            context.log.note(self._failure)
             if self._placed and not self.started:
                 self._cluster.avoid(self._placed.node, self._failure)
         self.ready, self.started, self.sandbox_problem = None, False, ""
         while self._checks:
             check, order = self._checks.popitem()
-            place.report(DependenciesChecked(check=check, missing=order.dependencies))
+            context.report(DependenciesChecked(check=check, missing=order.dependencies))
         if (run := self.run) is not None:  # the node has all of a frozen run, so its move can still succeed
-            await place.changes.until(lambda: self._move is not Move.FROZEN or run.reason)
+            await context.changes.until(lambda: self._move is not Move.FROZEN or run.reason)
             await run.close()
             if self._move is not Move.DROPPED:
-                place.report(RunEnded(run=run.order.run, error=run.reason or LOST, lost=not run.reason))
+                context.report(RunEnded(run=run.order.run, error=run.reason or LOST, lost=not run.reason))
             if self._move is Move.FREEZING:
-                place.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
+                context.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
             self.run, self._move = None, Move.NONE
-        if self._failure or place.retired:
+        if self._failure or context.retired:
             self._gone(self._failure or "it starts again with new settings")
 
     def _gone(self, reason: str) -> None:
-        self.place.report(AgentGone(agent=self.place.name, reason=reason))
+        self.context.report(AgentGone(agent=self.context.name, reason=reason))
 
     async def _start_agent(self) -> None:
-        place = self.place
+        context = self.context
         try:
-            self._programs = await in_thread(pack_programs, place)
-            names = map(os.fsencode, place.pool.environment)
+            self._programs = await in_thread(pack_programs, context)
+            names = map(os.fsencode, context.pool.environment)
             order = StartAgent(
-                name=place.name,
-                pool=place.pool,
-                directory=str(place.host.directory),
+                name=context.name,
+                pool=context.pool,
+                directory=str(context.host.directory),
                 programs=self._programs,
-                hidden=tuple(map(str, place.setup.sandbox.hidden)),
+                hidden=tuple(map(str, context.setup.sandbox.hidden)),
                 environment={name: os.environb[name] for name in names if name in os.environb},
             )
             self.sandbox_problem, self.started = await self._channel.ask(order), True
@@ -219,14 +219,14 @@ class RayAgent:
     # what the bridge and the worker say
 
     def _take(self, message: msgspec.Struct) -> None:
-        pool = self.place.pool
+        pool = self.context.pool
         match message:
             case Queued():
                 waits = f"{WAITS} a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}"
                 self._gone("; not ".join([waits, *self._cluster.avoided().values()][:2]))
             case Placed():
                 self._placed, self._nursery.cancel_scope.deadline = message, math.inf
-                self.place.log.note(f"it starts on {message.host}, Ray node {message.node}")
+                self.context.log.note(f"it starts on {message.host}, Ray node {message.node}")
                 self._gone(f"{WAITS} its start on {escaped(message.host)}")
             case Hello() if message.schema != SCHEMA:
                 self._fail("its Ray worker has another version of zenmesh")
@@ -235,7 +235,7 @@ class RayAgent:
             case Lost():
                 self._fail(message.reason)
             case Logged():
-                self.place.log.write(message.text)
+                self.context.log.write(message.text)
             case Disconnect() if self.run:
                 self.run.connections.close(message.connection)
             case _ if self._is_its_own(message):
@@ -245,7 +245,7 @@ class RayAgent:
         """A worker reports on its agent and its run only. Tokens and calls never come from it."""
         match report:
             case AgentReady() | AgentGone():
-                return report.agent == self.place.name
+                return report.agent == self.context.name
             case DependenciesChecked():
                 return report.check in self._checks
             case RunProgress() | RunOutput() | EffectAsked() | EffectDone() | RunCopied() | RunEnded() | RunSaved():
@@ -263,13 +263,13 @@ class RayAgent:
         """Tell the node, in the worker's order."""
         async for report in reports:
             match report:
-                case AgentReady() if self.run or self.place.retired:
+                case AgentReady() if self.run or self.context.retired:
                     continue
                 case AgentReady():
                     self.ready = report
                 case AgentGone():
                     report = AgentGone(agent=report.agent, reason=self._with_host(report.reason))
-                    LOGGER.warning("agent %s: %s", self.place.name, report.reason)
+                    LOGGER.warning("agent %s: %s", self.context.name, report.reason)
                     self.ready = None
                 case DependenciesChecked():
                     self._checks.pop(report.check, None)
@@ -290,13 +290,13 @@ class RayAgent:
                 case DropRun():
                     await self._forget(report.run)
                     continue
-            self.place.report(report)
+            self.context.report(report)
 
     async def _fetch(self, *roots: bytes | None) -> bool:
         try:
             await self._channel.fetch(*roots)
         except ZenmeshError as error:
-            LOGGER.error("agent %s: %s: %s", self.place.name, NOT_COPIED, error)
+            LOGGER.error("agent %s: %s: %s", self.context.name, NOT_COPIED, error)
             return False
         return True
 
@@ -304,4 +304,4 @@ class RayAgent:
         if self.run is not None and self.run.order.run == run:
             await self.run.close()
             self.run, self._move = None, Move.NONE
-            self.place.changes.notify()
+            self.context.changes.notify()

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from mesh.agents.place import LOGGER, Place
+from mesh.agents.context import LOGGER, AgentContext
 from mesh.agents.ray.messages import RemoteError
 from mesh.agents.sandbox import is_below
 from zenmesh import files
 
 
-def programs_of(place: Place) -> dict[str, Path]:
+def programs_of(place: AgentContext) -> dict[str, Path]:
     """Return them by name. Raises RemoteError if one holds a secret, which a local sandbox would only cover."""
     paths = [path for path in map(Path, place.pool.readable) if path.parent == place.host.directory]
     found = {path.name: path.resolve() for path in paths if path.exists()}
@@ -22,6 +22,6 @@ def programs_of(place: Place) -> dict[str, Path]:
     return found
 
 
-def pack_programs(place: Place) -> bytes:
+def pack_programs(place: AgentContext) -> bytes:
     """Store them, and return their root. This blocks. Raises OSError and ZenmeshError."""
     return files.snapshot(programs_of(place), place.host.chunks, LOGGER.warning)

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import trio
 
+from mesh.agents.context import Host, PoolContext
 from mesh.agents.gateway.control import Gateway
-from mesh.agents.gateway.messages import SOCKET, Close, Failed, Trouble
-from mesh.agents.place import Host, Shared
+from mesh.agents.gateway.messages import SOCKET, Close, Failed, UpstreamError
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import GetKnows, OpenGateway, RemoteError
 from mesh.agents.ray.tunnel import Forwarder, listen
@@ -28,12 +28,14 @@ class GatewayProxy(Gateway):
         self._channel = channel
         self._forwarder = forwarder
         self._nursery = nursery
-        self._open: dict[str, tuple[trio.CancelScope, Callable[[Trouble], object]]] = {}
+        self._open: dict[str, tuple[trio.CancelScope, Callable[[UpstreamError], object]]] = {}
 
     async def serve(self) -> None:
         """There is no process to keep."""
 
-    async def open(self, run: str, directory: Path, *, on_trouble: Callable[[Trouble], object], **_: object) -> None:
+    async def open(
+        self, run: str, directory: Path, *, on_trouble: Callable[[UpstreamError], object], **_: object
+    ) -> None:
         """Have the node open its gateway, and put a socket into `directory`. Raises OSError."""
         scope = trio.CancelScope()
         self._open[run] = scope, on_trouble
@@ -44,13 +46,13 @@ class GatewayProxy(Gateway):
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(listen(directory / SOCKET)))
         self._nursery.start_soon(self._forward, listener, scope)
 
-    async def close(self, run: str) -> Trouble | None:
+    async def close(self, run: str) -> UpstreamError | None:
         """Close both ends. Return the reason why the run must not count as done."""
         if run not in self._open:
             return None
         self._open.pop(run)[0].cancel()
-        trouble = await self._channel.ask(Close(run=run))
-        return msgspec.convert(trouble, Trouble) if trouble else None
+        failure = await self._channel.ask(Close(run=run))
+        return msgspec.convert(failure, UpstreamError) if failure else None
 
     def fail(self, failed: Failed) -> None:
         """Tell a run that the gateway refuses it from now on."""
@@ -62,7 +64,7 @@ class GatewayProxy(Gateway):
             await self._forwarder.serve(listener, "gateway")
 
 
-class SharedProxy(Shared):
+class SharedProxy(PoolContext):
     """What the agents of a pool have in common, as one of them sees it from a worker."""
 
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox, *, channel: Channel, gateway: Gateway) -> None:

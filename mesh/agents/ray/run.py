@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import trio
 
-from mesh.agents.gateway.messages import SOCKET, Close, Failed, Trouble
-from mesh.agents.place import Place
+from mesh.agents.context import AgentContext
+from mesh.agents.gateway.messages import SOCKET, Close, Failed, UpstreamError
 from mesh.agents.program import TASK_SOCKET
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import Connect, GetKnows, OpenGateway, Read, RemoteError, Write
@@ -18,7 +18,7 @@ from mesh.protocol.agent_io import RunTask, StopRun, TellRun
 class RemoteRun(Run):
     """The worker has a `Run` of its own for the files, the process and the limits."""
 
-    def __init__(self, order: RunTask, place: Place, channel: Channel, nursery: trio.Nursery) -> None:
+    def __init__(self, order: RunTask, place: AgentContext, channel: Channel, nursery: trio.Nursery) -> None:
         super().__init__(order, place)
         self.connections = Connections()
         self._channel = channel
@@ -37,7 +37,7 @@ class RemoteRun(Run):
 
     async def serve(self, request: msgspec.Struct) -> object:
         """Answer a request of the worker. Raises OSError and ZenmeshError."""
-        shared, sockets = self._place.shared, self._place.workspace.sockets
+        shared, sockets = self._context.shared, self._context.workspace.sockets
         match request:
             case Read() | Write():
                 return await self.connections.serve(request)
@@ -75,5 +75,5 @@ class RemoteRun(Run):
             async with self._serving:
                 await self.socket.serve()
 
-    def _on_trouble(self, trouble: Trouble) -> None:
-        self._channel.send(Failed(run=self.order.run, trouble=trouble))
+    def _on_upstream_error(self, failure: UpstreamError) -> None:
+        self._channel.send(Failed(run=self.order.run, trouble=failure))

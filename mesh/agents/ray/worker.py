@@ -15,8 +15,8 @@ import msgspec
 import trio
 
 from mesh.agents.calls import CallServer
+from mesh.agents.context import LOGGER, SPARE_DISK
 from mesh.agents.gateway.messages import Failed
-from mesh.agents.place import LOGGER, SPARE_DISK
 from mesh.agents.pool import Agents
 from mesh.agents.processes import obstacle
 from mesh.agents.ray.channel import Channel

@@ -24,8 +24,8 @@ from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.runs import Runs
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.migration.departures import Departures
 from mesh.protocol.work.migration.draining import Draining
 from mesh.protocol.work.migration.retries import MoveRetries
@@ -44,7 +44,7 @@ def work_services(context: Context, memory: Mapping[type, OnCommand], archive: T
     """`memory` has the operations on the shared memory, which tasks may call."""
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
-    parts = Parts(context, direct, files, ledger)
+    parts = LenderState(context, direct, files, ledger)
     runs = Runs(context, direct, parts)
     lending = Lending(context, direct, parts, runs)
     borrowing, *borrower = borrower_services(context, direct, lending, files, ledger, memory, archive)

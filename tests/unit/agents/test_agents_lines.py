@@ -128,7 +128,7 @@ for line in heard():
 
 
 async def test_tasks_that_end_an_agent_cause_no_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.agents.place.Backoff.FIRST_S", 3600.0)
+    monkeypatch.setattr("mesh.agents.context.Backoff.FIRST_S", 3600.0)
     code = """
 for line in heard():
     if line["op"] == "task": say("result", task=line["id"], value=len(line["input"]))

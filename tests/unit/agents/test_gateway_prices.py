@@ -14,7 +14,7 @@ from decimal import Decimal
 import pytest
 from genai_prices.data_snapshot import get_snapshot
 
-from mesh.agents.gateway.billing import Billing, Pace
+from mesh.agents.gateway.billing import Billing, OutputRate
 from mesh.agents.gateway.meter import Meter
 from mesh.agents.gateway.named_prices import named_price
 from mesh.agents.gateway.prices import Prices, priced
@@ -46,7 +46,7 @@ def cost_of(model, usage, *, url="http://127.0.0.1", cut_after_s=0, pace=None, *
     meter = Meter(3000)
     meter.feed(json.dumps(usage).encode())
     meter.finish()
-    billing = Billing(Prices(url, ["mine=3,7,0.5,4"]), pace or Pace())
+    billing = Billing(Prices(url, ["mine=3,7,0.5,4"]), pace or OutputRate())
     return billing.cost(upstream, meter, cut_after_s or 10, cut=bool(cut_after_s))
 
 
@@ -179,7 +179,7 @@ def test_a_malformed_price_says_how_to_write_one(text):
 
 
 def test_a_cut_answer_counts_at_the_pace_that_its_server_has_shown():
-    pace = Pace()
+    pace = OutputRate()
     assert cost_of("local", {}, cut_after_s=300, pace=pace) == Usage(1000, 0)
     cost_of("local", {"usage": CHAT | {"completion_tokens": 20}}, pace=pace)  # in 10 s
     assert cost_of("local", {}, cut_after_s=300, pace=pace) == Usage(1000, 600)

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.agents.gateway.connection import Refused
-from mesh.agents.gateway.failures import error_in, trouble_of
+from mesh.agents.gateway.failures import error_in, upstream_error_of
 from mesh.agents.gateway.messages import Access
 from mesh.agents.gateway.meter import Meter
 from mesh.agents.gateway.requests import check_request
@@ -212,7 +212,7 @@ def test_any_json_is_handled_as_a_request_and_as_an_answer(body):
     meter.feed(encoded := json.dumps(body).encode())
     meter.finish()
     assert min(meter.tokens()) >= 0
-    assert trouble_of(500, error_in(encoded), {}) is not None
+    assert upstream_error_of(500, error_in(encoded), {}) is not None
 
 
 @given(st.integers(1, 80), st.sampled_from(["\n", "\r\n"]))

@@ -60,9 +60,9 @@ def test_only_a_whole_answer_ends_a_turn(open_turn, model, api, path, streamed):
         model.queue.extend(answers)
         for _ in answers:
             run.http.post(path + "?alt=sse" * streamed, json={**WORK, "stream": streamed})
-        trouble = run.close()
-        assert trouble is None or trouble.of_task
-        return trouble.reason if trouble else "done"
+        failure = run.close()
+        assert failure is None or failure.of_task
+        return failure.reason if failure else "done"
 
     assert reason_after(Say("whole")) == reason_after(Call("bash", {"reason": "length"})) == "done"
     assert "length limit" in reason_after(Say("half", "cut"))
@@ -111,8 +111,8 @@ def test_a_helper_beyond_the_limit_ends_only_unfinished_work(open_turn, model, a
     run = open_turn(max_tokens=1)
     model.queue.append(answer)
     assert [run.http.post(CHAT, json=body).status_code for body in (WORK, HELPER)] == [200, 400]
-    trouble = run.close()
-    assert trouble is None if done else trouble.limit
+    failure = run.close()
+    assert failure is None if done else failure.limit
 
 
 def test_a_sub_agent_that_gets_no_answer_does_not_spoil_the_turn(open_turn, model):

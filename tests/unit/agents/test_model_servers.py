@@ -10,7 +10,7 @@ import h11
 import pytest
 
 from mesh.agents.gateway.apis import APIS
-from mesh.agents.gateway.failures import BAD_KEY, NO_CREDIT, NO_HEADER, error_in, failure_of, trouble_of
+from mesh.agents.gateway.failures import BAD_KEY, NO_CREDIT, NO_HEADER, error_in, failure_of, upstream_error_of
 from mesh.agents.gateway.keys import read_key
 from mesh.agents.gateway.messages import Access
 from mesh.agents.gateway.requests import check_request
@@ -104,7 +104,7 @@ def test_the_lenders_first_model_answers_for_those_that_a_preset_chooses():
 
 
 @pytest.mark.parametrize(
-    ("status", "error", "trouble"),
+    ("status", "error", "failure"),
     [
         (200, {"code": "credit_balance_exhausted"}, NO_CREDIT),
         (429, {"code": "project_spend_limit_exceeded"}, NO_CREDIT),
@@ -115,18 +115,18 @@ def test_the_lenders_first_model_answers_for_those_that_a_preset_chooses():
         (400, {"message": "prompt is too long"}, None),
     ],
 )
-def test_the_lenders_troubles_are_told_apart(status, error, trouble):
-    assert trouble_of(status, error, {}) == trouble
+def test_the_lenders_troubles_are_told_apart(status, error, failure):
+    assert upstream_error_of(status, error, {}) == failure
 
 
 def test_a_forbidden_model_is_no_bad_key_and_a_pause_may_be_a_date():
-    assert "this model" in trouble_of(403, {"code": "model_not_found"}, {}).reason
+    assert "this model" in upstream_error_of(403, {"code": "model_not_found"}, {}).reason
     date = format_datetime(datetime.now(UTC) + timedelta(minutes=10), usegmt=True)
-    assert 300 < trouble_of(429, {"code": "rate_limit_exceeded"}, {"retry-after": date}).retry_after_s <= 600
+    assert 300 < upstream_error_of(429, {"code": "rate_limit_exceeded"}, {"retry-after": date}).retry_after_s <= 600
 
 
 @pytest.mark.parametrize("form", ['{"error": {"message": "%s"}}', '{"error": "%s"}', '{"detail": "%s"}', "%s"])
 def test_the_lender_reads_the_servers_words_without_the_key(form):
     body = form % f"Incorrect key {KEY[:8]}***{KEY[-4:]} given\u202e"
-    trouble = failure_of(401, error_in(body.encode()), {}, KEY)
-    assert (trouble.reason, trouble.words) == (BAD_KEY.reason, "Incorrect key *** given?")
+    failure = failure_of(401, error_in(body.encode()), {}, KEY)
+    assert (failure.reason, failure.words) == (BAD_KEY.reason, "Incorrect key *** given?")

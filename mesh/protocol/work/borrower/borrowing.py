@@ -25,7 +25,7 @@ from mesh.protocol.work.borrower.notices import (
     LeaseLost,
     LeaseMoved,
 )
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, unknown_swarm
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, unknown_swarm
 from mesh.protocol.work.borrower.requests import LeaseRequests
 from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.messages import (
@@ -69,7 +69,7 @@ class Borrowing(Service):
         self._offers = offers
         self.requests = requests
         self._woke: Instant | None = None
-        self._loans: dict[bytes, BorrowedLease] = {}
+        self._leases: dict[bytes, BorrowedLease] = {}
         self._spare: BorrowedLease | None = None  # it lingers for the next task
         self._series_until: Instant = 0
 
@@ -90,37 +90,37 @@ class Borrowing(Service):
         )
 
     def _lends(self, peer: PeerId, state: LeaseState) -> bool:
-        return state.lease in self._loans and self._loans[state.lease].lender == peer
+        return state.lease in self._leases and self._leases[state.lease].lender == peer
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is not RecordKind.LEASE:
             return False
         held = cbor.decode_as(body, HeldLease)
-        self._loans.pop(held.lease.id, None)
+        self._leases.pop(held.lease.id, None)
         if held.ends_ms:
             started = self._context.started
             loan = BorrowedLease(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
-            self._loans[held.lease.id] = loan
+            self._leases[held.lease.id] = loan
         return True
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        held = (loan.held for loan in self._loans.values())
+        held = (loan.held for loan in self._leases.values())
         return [(RecordKind.LEASE, cbor.encode_struct(one)) for one in held if one is not None]
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        for loan in list(self._loans.values()):
+        for loan in list(self._leases.values()):
             loan.step(BorrowedState.IDLE, out)
             self._renew(loan, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Whatever was on its way when the last link broke is asked about."""
         self._context.timers.cancel(("lender", link.peer))
-        for loan in self.loans_of(link.peer):
+        for loan in self.leases_of(link.peer):
             self._renew(loan, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Agents that work for us are given some time to come back."""
-        if self.loans_of(link.peer):
+        if self.leases_of(link.peer):
             self._await_link(link.peer, now)
 
     def _await_link(self, peer: PeerId, now: Instant) -> None:
@@ -130,22 +130,22 @@ class Borrowing(Service):
             if self.just_woke(then):  # its network may not be up yet
                 self._await_link(peer, then)
                 return
-            for loan in self.loans_of(peer):
-                if loan.run and loan.lease.id in self._loans:
+            for loan in self.leases_of(peer):
+                if loan.run and loan.lease.id in self._leases:
                     self._lose(loan, "its node cannot be reached", then, out)
 
         self._context.timers.set(("lender", peer), now + self._context.config.profile.contact_window, gone)
 
-    def loans_of(self, peer: PeerId) -> list[BorrowedLease]:
-        return [loan for loan in self._loans.values() if loan.lender == peer]
+    def leases_of(self, peer: PeerId) -> list[BorrowedLease]:
+        return [loan for loan in self._leases.values() if loan.lender == peer]
 
     # what there is
 
-    def offers(self, want: Want) -> list[tuple[PeerId, Offer]]:
+    def offers(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
         """Pools that could do it, whether they are busy or not."""
         return self._offers.matching(want)
 
-    def why_waiting(self, want: Want) -> str:
+    def why_waiting(self, want: Requirements) -> str:
         """Why no agent can be had now, with the problem of an own agent if it has one."""
         own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""
         return "; ".join(filter(None, [self._offers.why_waiting(want), own]))
@@ -153,11 +153,11 @@ class Borrowing(Service):
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
         """Say what is offered instead, if nobody offers agents of this type."""
         unknown = None if swarm is None else unknown_swarm(self._context, swarm)
-        return unknown or self._offers.refusal(Want("", type_, swarm=swarm), now)
+        return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
 
     def held(self) -> list[BorrowedLease]:
         """The leases that are kept while they are idle."""
-        return [loan for loan in self._loans.values() if loan.held is not None]
+        return [loan for loan in self._leases.values() if loan.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
         """The lease held by name whose id begins so."""
@@ -166,17 +166,17 @@ class Borrowing(Service):
 
     def loan(self, lease: bytes | None) -> BorrowedLease | None:
         """An agent that this node has."""
-        return None if lease is None else self._loans.get(lease)
+        return None if lease is None else self._leases.get(lease)
 
     # for tasks
 
-    def idle(self, want: Want) -> BorrowedLease | None:
+    def idle(self, want: Requirements) -> BorrowedLease | None:
         """An agent that is held by name or lingers, fits, and does nothing."""
-        held = (loan for loan in self._loans.values() if loan.held is not None and not loan.run)
+        held = (loan for loan in self._leases.values() if loan.held is not None and not loan.run)
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
         return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
 
-    def fits(self, loan: BorrowedLease, want: Want, *, asked: bool = False) -> bool:
+    def fits(self, loan: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
         """Return True if this agent may get the task. `asked`: the lender granted it for this task."""
         if loan.type != want.type or want.lease not in (None, loan.lease.id) or not self._direct.reaches(loan.lender):
             return False
@@ -193,7 +193,7 @@ class Borrowing(Service):
         others = any(offer.free for peer, offer in candidates.items() if peer != loan.lender)
         return loan.lender != want.avoid or not others
 
-    def ask(self, want: Want, now: Instant, out: Outbox) -> bool:
+    def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Ask a lender that has a free agent; return False if none has. `Granted` or `Declined` follows."""
         self.release_spare(now, out)
         return self.requests.ask(want, now, out)
@@ -210,10 +210,10 @@ class Borrowing(Service):
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
         """Ask `lender` about a run that should be there: after a restart, a broken link or a move."""
-        loan = self._loans.get(lease)
+        loan = self._leases.get(lease)
         if loan is None:
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
-            loan = self._loans[lease] = BorrowedLease(unknown, lender, type_, now, now, now)
+            loan = self._leases[lease] = BorrowedLease(unknown, lender, type_, now, now, now)
             loan.step(BorrowedState.IDLE, out)
         if run not in loan.runs:
             self.start(loan, run, out)
@@ -277,10 +277,10 @@ class Borrowing(Service):
     def _on_grant(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
         request, loans = self.requests.granted(grant), []
         for lease in grant.leases[: request.count]:
-            if lease.id in self._loans:
+            if lease.id in self._leases:
                 continue
             loan = BorrowedLease(lease, peer, request.want.type, request.sent, request.sent, now)
-            self._loans[lease.id], loan.in_series = loan, request.sent < self._series_until
+            self._leases[lease.id], loan.in_series = loan, request.sent < self._series_until
             loan.step(BorrowedState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
             self._plan_renewal(loan, now)
             loans.append(loan)
@@ -291,16 +291,16 @@ class Borrowing(Service):
     def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
         """The request was given up, or its answer was repeated."""
         for lease in grant.leases:
-            if lease.id not in self._loans:
+            if lease.id not in self._leases:
                 self._direct.send(peer, MessageType.LEASE_RELEASE, LeaseRelease(lease=lease.id), now, out)
 
     # keeping it
 
     def just_woke(self, now: Instant) -> bool:
         """Return True for the time of a lease after this node stood still. An overdue renewal shows that it did."""
-        if any(now - loan.asked > SLEPT for loan in self._loans.values()):
+        if any(now - loan.asked > SLEPT for loan in self._leases.values()):
             self._woke = now
-            for loan in self._loans.values():
+            for loan in self._leases.values():
                 loan.renewed = loan.asked = now
         return self._woke is not None and now - self._woke < LEASE_LOST
 
@@ -314,7 +314,7 @@ class Borrowing(Service):
 
     def _renew(self, loan: BorrowedLease, now: Instant, out: Outbox, only: str = "") -> None:
         """Ask for more time, and about each run; or see that there is none."""
-        if loan.lease.id not in self._loans:
+        if loan.lease.id not in self._leases:
             return
         if not self.just_woke(now) and now - loan.renewed >= LEASE_LOST:
             self._lose(loan, "its node was silent for too long", now, out)
@@ -325,7 +325,7 @@ class Borrowing(Service):
         self._plan_renewal(loan, now)
 
     def _on_lease_state(self, peer: PeerId, state: LeaseState, now: Instant, out: Outbox) -> None:
-        loan = self._loans[state.lease]
+        loan = self._leases[state.lease]
         if state.moved_to not in ("", peer) and not state.alive and loan.run:
             if not loan.ahead:  # else TASK_MOVED says which run it is
                 out.notify(LeaseMoved(loan, PeerId(state.moved_to)))
@@ -340,7 +340,7 @@ class Borrowing(Service):
 
     def _forget(self, loan: BorrowedLease, why: str, out: Outbox) -> None:
         loan.step(BorrowedState.ENDED, out, why=why)
-        self._loans.pop(loan.lease.id, None)
+        self._leases.pop(loan.lease.id, None)
         self._unspare(loan)
         self._context.timers.cancel(("renew", loan.lease.id))
         if loan.held is not None:

@@ -63,7 +63,7 @@ class Deadlocks:
         runs = {parent.run for parent in blocked.values()}
         pools = [(peer, offer) for peer, offer in self._offers.matching(group.want) if offer.total]
         for peer, offer in pools:
-            loans = self._tasks.borrowing.loans_of(peer)
+            loans = self._tasks.borrowing.leases_of(peer)
             at_limit = self._offers.denies(peer, task.type) and loans and all(loan.run in runs for loan in loans)
             if held[peer, task.type] < offer.total and not at_limit:
                 return False

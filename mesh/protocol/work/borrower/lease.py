@@ -11,7 +11,7 @@ from consensus.governance.proposals import ProposalId
 from mesh.protocol.messages import Bytes16, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.borrower.offers import Want
+from mesh.protocol.work.borrower.offers import Requirements
 from mesh.protocol.work.messages import (
     Lease,
 )
@@ -28,7 +28,7 @@ class BorrowedState(StrEnum):
     ENDED = "ENDED"
 
 
-LOANS = Transitions[BorrowedState](
+LEASES = Transitions[BorrowedState](
     TraceKind.LEASE,
     {
         None: (BorrowedState.IDLE,),
@@ -43,7 +43,7 @@ class Request:
     """A LEASE_REQUEST that was sent."""
 
     peer: PeerId
-    want: Want
+    want: Requirements
     sent: Instant
     count: int = 1
     command: int | None = None  # the request id of the `zenmesh request` that it serves
@@ -95,4 +95,4 @@ class BorrowedLease:
             self.ahead.remove(run)
 
     def step(self, state: BorrowedState, out: Outbox, **fields: str) -> None:
-        self.state = LOANS.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)
+        self.state = LEASES.step(self.lease.id.hex(), self.state, state, out, side="borrower", **fields)

@@ -31,8 +31,8 @@ OFFERS_WITHIN = seconds(3)  # after a link is made; a member that lends nothing 
 NAMED_AT_MOST = 4  # lenders in one sentence
 
 
-class Want(NamedTuple):
-    """The agent that somebody needs."""
+class Requirements(NamedTuple):
+    """The requirements that an agent must meet for a task or a request."""
 
     name: str  # of the task, if it is for one
     type: str
@@ -133,7 +133,7 @@ class ReceivedOffers:
         """Return True if this lender refused another agent although it may have a free one."""
         return (peer, type_) in self._denied
 
-    def allows(self, want: Want, peer: PeerId, cost_milli: int) -> bool:
+    def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
         """Return True if an agent of this lender meets every demand. No task is sent without this check."""
         return (
             self._is_named(want, peer)
@@ -143,14 +143,14 @@ class ReceivedOffers:
             and not self._unmet(want, peer)
         )
 
-    def _unmet(self, want: Want, peer: PeerId) -> str:
+    def _unmet(self, want: Requirements, peer: PeerId) -> str:
         """What the agents of this lender lack of a task's choices."""
         if want.choices is None:
             return ""
         offer = self.of(peer, want.type) or Offer(want.type, 0, 0, 0, 0)
         return want.choices.unmet(offer.abilities, offer.models, offer.efforts)
 
-    def why_unmet(self, want: Want) -> str:
+    def why_unmet(self, want: Requirements) -> str:
         """Say what is on offer, if lenders have agents of the type, and none has what a task has chosen."""
         if want.choices is None or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
             return ""
@@ -165,7 +165,7 @@ class ReceivedOffers:
         offer = self.of(peer, type_)
         return "" if offer is None else offer.coding_agent
 
-    def _is_named(self, want: Want, peer: PeerId) -> bool:
+    def _is_named(self, want: Requirements, peer: PeerId) -> bool:
         context = self._context
         return (
             want.keeper in ("", peer)
@@ -173,7 +173,7 @@ class ReceivedOffers:
             and (not want.swarms or context.swarm_of(peer) in want.swarms)
         )
 
-    def matching(self, want: Want) -> list[tuple[PeerId, Offer]]:
+    def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
         """Pools that could do it, busy or not."""
         return [
             (peer, offers[want.type])
@@ -181,7 +181,7 @@ class ReceivedOffers:
             if want.type in offers and self.allows(want, peer, offers[want.type].cost_milli)
         ]
 
-    def candidates(self, want: Want) -> dict[PeerId, Offer]:
+    def candidates(self, want: Requirements) -> dict[PeerId, Offer]:
         """Those of them that take work, without failing ones if a better one remains."""
         found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
@@ -190,7 +190,7 @@ class ReceivedOffers:
             return found
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
-    def choose(self, want: Want, without: PeerId | None = None) -> PeerId | None:
+    def choose(self, want: Requirements, without: PeerId | None = None) -> PeerId | None:
         """This node, if it has a free agent; else the better of two random lenders that have one."""
         found = [peer for peer, offer in self.candidates(want).items() if offer.free and peer != without]
         found = [peer for peer in found if peer != want.avoid] or found
@@ -199,7 +199,7 @@ class ReceivedOffers:
         two = self._context.rng.sample(found, min(2, len(found)))
         return min(two, key=lambda peer: self.terms(peer, want.type))
 
-    def has_better(self, want: Want, lender: PeerId) -> bool:
+    def has_better(self, want: Requirements, lender: PeerId) -> bool:
         """Return True if this node or a cheaper lender has a free agent."""
         me, candidates = self._context.me.peer, self.candidates(want)
         ranks = {peer: (peer != me, offer.cost_milli) for peer, offer in candidates.items()}
@@ -213,7 +213,7 @@ class ReceivedOffers:
 
     # sentences for people
 
-    def why_waiting(self, want: Want) -> str:
+    def why_waiting(self, want: Requirements) -> str:
         """Why no agent can be had now."""
         matching, candidates = dict(self.matching(want)), self.candidates(want)
         if not matching:
@@ -235,7 +235,7 @@ class ReceivedOffers:
             why.append(f"passed over after failures: {self._names(skipped)}")
         return "; ".join(why)
 
-    def _why_none(self, want: Want) -> str:
+    def _why_none(self, want: Requirements) -> str:
         if want.keeper and not self._direct.reaches(PeerId(want.keeper)):
             return f"its conversation is at {self._names([PeerId(want.keeper)])}, which is not reachable"
         if away := self._away_with(want):
@@ -250,7 +250,7 @@ class ReceivedOffers:
             return unmet
         return self._too_old(want) or f"{self._nobody(want, 'nobody in reach')} agents of type {want.type}{there}"
 
-    def _types(self, want: Want) -> list[str]:
+    def _types(self, want: Requirements) -> list[str]:
         return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
 
     def are_complete(self, now: Instant) -> bool:
@@ -262,12 +262,12 @@ class ReceivedOffers:
         links = map(context.links.get, others)
         return all(link and link.established and now - link.since >= OFFERS_WITHIN for link in links)
 
-    def _too_old(self, want: Want) -> str:
+    def _too_old(self, want: Requirements) -> str:
         old = [peer for peer, _ in self.matching(want._replace(needs=(), budget_milli=None, coding_agent=""))]
         needs = ", ".join(want.needs)
         return f"this task needs a newer zenmesh at {self._names(old)} (features: {needs})" if old else ""
 
-    def refusal(self, want: Want, now: Instant) -> Failure | None:
+    def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Why such a task could never run. A node that has just started cannot know that, and refuses nothing."""
         context = self._context
         if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
@@ -294,7 +294,7 @@ class ReceivedOffers:
             if (old := [peer for peer in peers if not self._direct.knows(peer, feature)])
         )
 
-    def _away_with(self, want: Want) -> list[PeerId]:
+    def _away_with(self, want: Requirements) -> list[PeerId]:
         """Members that offered such agents, and may come back."""
         return [
             peer
@@ -305,7 +305,7 @@ class ReceivedOffers:
             and self._is_named(want, peer)
         ]
 
-    def _nobody(self, want: Want, otherwise: str) -> str:
+    def _nobody(self, want: Requirements, otherwise: str) -> str:
         names = [want.swarm] if want.swarm else [self._context.name_of(SwarmId(swarm)) for swarm in want.swarms]
         names = [self._names([PeerId(want.keeper)])] if want.keeper else names
         return f"{', '.join(names)} {'offers' if len(names) == 1 else 'offer'} no" if names else f"{otherwise} offers"

@@ -9,7 +9,7 @@ from bisect import bisect_left, insort
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from mesh.protocol.work.borrower.offers import Want
+from mesh.protocol.work.borrower.offers import Requirements
 from mesh.protocol.work.borrower.task import Task
 
 _NUMBER = attrgetter("number")
@@ -19,7 +19,7 @@ _NUMBER = attrgetter("number")
 class Group:
     """Tasks of one priority with the same demands, the oldest first."""
 
-    want: Want
+    want: Requirements
     tasks: list[Task] = field(default_factory=list)
     reason: str = ""  # why they wait
     revision: int = 0  # counts the changes of `reason`, and adds to the revision of each task
@@ -30,13 +30,13 @@ class Queue:
     """Tasks that could start now. A task that backs off is not in it."""
 
     def __init__(self) -> None:
-        self._groups: dict[Want, Group] = {}
+        self._groups: dict[Requirements, Group] = {}
         self._group_of: dict[str, Group] = {}
 
     def __len__(self) -> int:
         return len(self._group_of)
 
-    def put(self, task: Task, want: Want) -> None:
+    def put(self, task: Task, want: Requirements) -> None:
         """Add a task, or move it to another group."""
         self.discard(task)
         group = self._group_of[task.id] = self._groups.setdefault(want, Group(want))
@@ -66,9 +66,9 @@ def _rank(group: Group) -> tuple[int, bool, int]:
     return urgency, bool(group.want.failed and task.lost), number
 
 
-def want_of(task: Task, *, picky: bool = False) -> Want:
+def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
     """The agent that a task needs. A `picky` task waits for a lender that has not failed it yet."""
-    return Want(
+    return Requirements(
         name="",
         type=task.type,
         budget_milli=task.budget_milli,

@@ -91,14 +91,14 @@ class Reports(Service):
 
     def _was_given(self, peer: PeerId, run: str) -> bool:
         task = self._store.get(task_of(run))
-        return task is not None and any((stay.run, stay.lender) == (run, peer) for stay in task.attempts)
+        return task is not None and any((attempt.run, attempt.lender) == (run, peer) for attempt in task.attempts)
 
     def _held(self, peer: PeerId, run: str) -> tuple[Task, Attempt] | None:
         """The whole task and the stay of the run, if `peer` is the last node that got it."""
         found = self._store.get(task_of(run))
         task = None if found is None else self._store.whole(found)
-        stay = None if task is None else task.stay_of(run)
-        return (task, stay) if task is not None and stay is not None and stay.lender == peer else None
+        attempt = None if task is None else task.attempt_of(run)
+        return (task, attempt) if task is not None and attempt is not None and attempt.lender == peer else None
 
     def _is_current(self, run: str) -> bool:
         """Return True if a task counts on this run. News of its move may still be on their way."""
@@ -110,24 +110,24 @@ class Reports(Service):
     def _on_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
         if (held := self._held(peer, progress.run)) is None:
             return
-        task, stay = held
-        self._book(task, stay, progress.usage, now, out)
+        task, attempt = held
+        self._book(task, attempt, progress.usage, now, out)
         if task.state is TaskState.RUNNING and task.run == progress.run:
             live = self._store.live(task)
             live.permille, live.note = progress.permille, progress.note
             self._tasks.changed(task, now, out)
             if progress.checkpoint is not None:
                 self._checkpoints.of_running(peer, progress.run, progress.checkpoint, now, out)
-        elif not stay.answered and not self._is_current(progress.run):
+        elif not attempt.answered and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
         self._limit_tokens(task, now, out)
 
-    def _book(self, task: Task, stay: Attempt, usage: Usage, now: Instant, out: Outbox) -> None:
+    def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox) -> None:
         """Count the tokens that are new: for the task, its ancestors and the ledger, in one write."""
-        more = usage - stay.usage
+        more = usage - attempt.usage
         if not more.total:
             return
-        stay.usage, task.usage = stay.usage + more, task.usage + more
+        attempt.usage, task.usage = attempt.usage + more, task.usage + more
         self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
         self._store.save(task, now)
         for ancestor in self._store.ancestors(task):
@@ -135,7 +135,7 @@ class Reports(Service):
             ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
             self._store.save(ancestor, now)
         self._store.commit(now, out)
-        self._ledger.borrowed(PeerId(stay.lender), task.type, more, now, out)
+        self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """A lender limits one run. Only this node sees what a task and its subtasks spend together."""
@@ -178,9 +178,9 @@ class Reports(Service):
         if (held := self._held(peer, result.run)) is None:
             self._turn_away_result(peer, result, now, out)
             return
-        task, stay = held
-        self._book(task, stay, result.usage, now, out)
-        if stay.answered:
+        task, attempt = held
+        self._book(task, attempt, result.usage, now, out)
+        if attempt.answered:
             self._acknowledge(peer, result, now, out)
         elif task.ended:
             self._checkpoints.of_ended(peer, result, partial(self._acknowledge, peer, result), now, out)
@@ -190,27 +190,34 @@ class Reports(Service):
             made = () if result.lost else (result.files, result.output_files)
             saved = () if result.checkpoint is None else result.checkpoint.roots
             live.fetching = list(dict.fromkeys(filter(None, (*made, *saved))))
-            self._fetch(task, stay, result, live.fetching, FETCHES, now, out)
+            self._fetch(task, attempt, result, live.fetching, FETCHES, now, out)
 
     def _fetch(
-        self, task: Task, stay: Attempt, result: TaskResult, roots: list[bytes], tries: int, now: Instant, out: Outbox
+        self,
+        task: Task,
+        attempt: Attempt,
+        result: TaskResult,
+        roots: list[bytes],
+        tries: int,
+        now: Instant,
+        out: Outbox,
     ) -> None:
         """Bring the directories of a result here, one after another. Then take it."""
-        peer = PeerId(stay.lender)
+        peer = PeerId(attempt.lender)
 
         def arrived(error: str, then: Instant, late: Outbox) -> None:
             if not error or task.ended:
-                self._fetch(task, stay, result, roots[1:], tries, then, late)
+                self._fetch(task, attempt, result, roots[1:], tries, then, late)
             elif not self._direct.reaches(peer):
                 self._postpone(task, error, then, late)
             elif tries > 1:
-                self._fetch(task, stay, result, roots, tries - 1, then, late)
+                self._fetch(task, attempt, result, roots, tries - 1, then, late)
             elif result.lost or roots[0] not in (result.files, result.output_files):
-                self._take(task, stay, _without(roots, result), then, late)
+                self._take(task, attempt, _without(roots, result), then, late)
             else:
                 why = "; ".join(filter(None, (result.error, f"its files did not come: {error}")))
                 failed = replace(result, error=why, files=None, output_files=None, checkpoint=None)
-                self._take(task, stay, failed, then, late)
+                self._take(task, attempt, failed, then, late)
 
         if task.ended:
             with suppress(StoreError):
@@ -218,7 +225,7 @@ class Reports(Service):
         elif roots:
             self._files.fetch(roots[0], peer, arrived, now, out)
         else:
-            self._take(task, stay, result, now, out)
+            self._take(task, attempt, result, now, out)
 
     def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
         """The lender is away. It sends its result again on the next link."""
@@ -227,13 +234,13 @@ class Reports(Service):
         self._tasks.changed(task, now, out)
         self._check_lease(task, live.note, now, out)
 
-    def _take(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+    def _take(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._store.live(task).fetching = []
-        self._tasks.finish(task, stay, result, now, out)
+        self._tasks.finish(task, attempt, result, now, out)
         self._check_lease(task, "its lease has ended", now, out)
         self._limit_tokens(task, now, out)
         # Many results share one sync, and the acknowledgement shares a frame with the next task.
-        self._store.commit_soon(now, partial(self._acknowledge, PeerId(stay.lender), result))
+        self._store.commit_soon(now, partial(self._acknowledge, PeerId(attempt.lender), result))
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         """`Tasks` ignores the loss of a lease while the files of a result arrive."""

@@ -22,7 +22,7 @@ from mesh.protocol.work.borrower.notices import (
     Declined,
     OffersChanged,
 )
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements
 from mesh.protocol.work.borrower.task import YEAR_S
 from mesh.protocol.work.messages import (
     AgentOffers,
@@ -74,7 +74,7 @@ class LeaseRequests(Service):
 
     # for tasks
 
-    def ask(self, want: Want, now: Instant, out: Outbox) -> bool:
+    def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Ask a lender that has a free agent. Return False if none has."""
         refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
         peer = (
@@ -94,14 +94,14 @@ class LeaseRequests(Service):
             self._context.timers.set(("silent", correlation), now + SILENT, silent)
         return True
 
-    def wait(self, want: Want, now: Instant, out: Outbox) -> None:
+    def wait(self, want: Requirements, now: Instant, out: Outbox) -> None:
         """No agent seems free. Ask some lenders all the same: they send offers as soon as one is."""
         lenders = [PeerId(want.keeper)] if want.keeper else list(self._offers.candidates(want))[:TOLD_AT_MOST]
         for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
             if self._tell_priority(peer, want):
                 self._request_one(peer, want, now, out)
 
-    def _tell_priority(self, peer: PeerId, want: Want) -> bool:
+    def _tell_priority(self, peer: PeerId, want: Requirements) -> bool:
         """Note that the lender knows that we wait. Return True if that is news, or more urgent than before."""
         told = self._waits_at.get((peer, want.type, want.conversation), -1)
         self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
@@ -124,7 +124,7 @@ class LeaseRequests(Service):
 
     # from a request to its answer
 
-    def _request_one(self, peer: PeerId, want: Want, now: Instant, out: Outbox) -> bytes:
+    def _request_one(self, peer: PeerId, want: Requirements, now: Instant, out: Outbox) -> bytes:
         offer = self._offers.of(peer, want.type)
         duration_s = YEAR_S if offer is None else max(1, min(YEAR_S, offer.max_duration_s))
         return self.send(Request(peer, want, now), duration_s, now, out)

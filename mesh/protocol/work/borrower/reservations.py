@@ -23,7 +23,7 @@ from mesh.protocol.work.borrower.notices import (
     LeaseLost,
     OffersChanged,
 )
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want, milli
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli
 from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
 from wire.ids import PeerId, SwarmId
@@ -41,9 +41,9 @@ class _Order:
     refusals: list[str] = field(default_factory=list)
 
     @property
-    def want(self) -> Want:
+    def want(self) -> Requirements:
         wanted = self.operation
-        return Want("", wanted.type, milli(wanted.budget), wanted.swarm)
+        return Requirements("", wanted.type, milli(wanted.budget), wanted.swarm)
 
 
 class Reservations(Service):
@@ -111,7 +111,7 @@ class Reservations(Service):
             offered = lender is not None and self._offers.of(lender.peer, details.agent_type) is not None
             if lender is not None and offered and left_ms >= 1000 and held < details.count and not asked:
                 request = Request(
-                    lender.peer, Want("", details.agent_type), now, details.count - held, decision=proposal
+                    lender.peer, Requirements("", details.agent_type), now, details.count - held, decision=proposal
                 )
                 self._requests.send(request, left_ms // 1000, now, out)
 

@@ -17,7 +17,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
-from mesh.protocol.work.borrower.queue import want_of
+from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task, no_history
 from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
@@ -132,7 +132,7 @@ class Submission(Service):
                 continue
             task.reuses_key, tasks[step.name] = known is not None, task
             new.append(task)
-            if (demands := (want_of(task), *_names(step.options))) not in admitted:
+            if (demands := (requirements_of(task), *_names(step.options))) not in admitted:
                 try:
                     self._admit(step.options, [task], now)
                     admitted.add(demands)
@@ -264,10 +264,12 @@ class Submission(Service):
             raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
         if first.continues:
             self._find_conversation(first, now)
-        want = want_of(first)
+        want = requirements_of(first)
         if not first.keeper:  # else only the keeper knows where the conversation can go on
             _refuse(self._offers.refusal(want, now))
-        elif unmet := self._offers.why_unmet(want_of(replace(first, keeper="")) if first.has_history else want):
+        elif unmet := self._offers.why_unmet(
+            requirements_of(replace(first, keeper="")) if first.has_history else want
+        ):
             raise Refused(FailureKind.REJECTED, unmet)
         self._check_room(tasks)
         warning = self._offers.warning(first, (peer for peer, _ in self._offers.matching(want)))

@@ -35,7 +35,7 @@ TASKS = Transitions[TaskState](
 
 
 class Attempt(Struct, array_like=True, kw_only=True):
-    """The stay of one run at one lender. A run that moves gets another entry."""
+    """One run at one lender. A run that moves gets another entry."""
 
     run: str
     lender: str
@@ -259,15 +259,15 @@ class Task(Struct, array_like=True, kw_only=True):
 
     def keep_work(self, result: TaskResult) -> None:
         """Take what the next attempt or turn needs of a result."""
-        stay = self.stay_of(result.run)
-        assert stay is not None, "its lender was given the run"
+        attempt = self.attempt_of(result.run)
+        assert attempt is not None, "its lender was given the run"
         self.attempts[-1].checkpoint = LAST
         if result.checkpoint is not None:
             self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
         elif result.value is not None and not result.error:  # an earlier version has the only history with this turn
             self.checkpoint = None
         if result.conversation_s and (result.checkpoint is not None or self.ended):
-            self.conversation, self.keeper = self.conversation or self.id, stay.lender
+            self.conversation, self.keeper = self.conversation or self.id, attempt.lender
 
     def start_from(self, turn: Task) -> None:
         """Begin with the work of an earlier turn. Its changes are in `files`, unless both have the same."""
@@ -298,16 +298,16 @@ class Task(Struct, array_like=True, kw_only=True):
         """Return True if its agent may read and write this key of the shared memory."""
         return self.memory_prefix is not None and key.startswith(self.memory_prefix)
 
-    def stay_of(self, run: str) -> Attempt | None:
+    def attempt_of(self, run: str) -> Attempt | None:
         """Where a run is, or was last."""
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
     def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
         """Note that the current run is at this lender from now on."""
-        before = self.stay_of(self.run)
+        before = self.attempt_of(self.run)
         usage = NO_USAGE if before is None else before.usage
-        stay = Attempt(run=self.run, lender=lender, swarm=swarm, agent=agent, started_ms=wall_ms, usage=usage)
-        self.attempts = (*self.attempts, stay)[-MAX_ATTEMPTS:]
+        attempt = Attempt(run=self.run, lender=lender, swarm=swarm, agent=agent, started_ms=wall_ms, usage=usage)
+        self.attempts = (*self.attempts, attempt)[-MAX_ATTEMPTS:]
         self.lender, self.at, self.agent = lender, swarm, agent
 
     def leave(self, cause: str, wall_ms: int) -> None:

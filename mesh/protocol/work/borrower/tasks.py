@@ -37,11 +37,11 @@ from mesh.protocol.work.borrower.notices import (
     TaskBlocked,
     TaskEnded,
 )
-from mesh.protocol.work.borrower.offers import ReceivedOffers, Want
-from mesh.protocol.work.borrower.queue import Group, Queue, want_of
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements
+from mesh.protocol.work.borrower.queue import Group, Queue, requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Task, no_history, task_of
-from mesh.protocol.work.borrower.waiters import Attendance, Waiters
+from mesh.protocol.work.borrower.waiters import AttachedClients, Waiters
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, TaskCancel, TaskResult
@@ -59,9 +59,9 @@ LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
 CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients and the next turn wait no longer for it
 SKIPPED_TURNS = 100  # in a row that no agent ever had
-KEEPER_AWAY = seconds(6)  # before a conversation leaves a lender that is not reachable
-KEEPER_FAILURES = 2  # attempts of one turn there, before it leaves the lender that has its workspace
-KEEPER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
+LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
+LEAVE_LENDER_FAILURES = 2  # attempts of one turn there, before it leaves the lender that has its workspace
+LENDER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
 # A task may be what ends its agents. It is given up when its attempts in a row without an answer add up to MAX_LOST.
 MAX_LOST = 20
 NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
@@ -88,7 +88,7 @@ class Tasks(Service):
         self.borrowing = borrowing
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
-        self.attendance = Attendance()
+        self.attendance = AttachedClients()
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before anybody is told of an end
         self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
         self._unchecked: list[str] = []  # tasks that were submitted before this node knew all offers
@@ -198,7 +198,7 @@ class Tasks(Service):
         def again(then: Instant, out: Outbox) -> None:
             self._enqueue(task, then, picky=delay > 0)
             if (group := self.queue.group_of(task)) is not None and (why := self._why_elsewhere(group)):
-                self._leave_keeper(task, why, then, out)
+                self._leave_lender(task, why, then, out)
             self.changed(task, then, out)
             self.may_begin(then, out)
 
@@ -209,7 +209,7 @@ class Tasks(Service):
             self._context.timers.set(("queue", task.id), now + delay, again)
             return
         self._context.timers.cancel(("queue", task.id))
-        task.not_before_ms, want = 0, want_of(task, picky=picky)
+        task.not_before_ms, want = 0, requirements_of(task, picky=picky)
         self.queue.put(task, want)
         if want.failed:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
@@ -246,15 +246,15 @@ class Tasks(Service):
             group.absent = group.absent + LOOK_AGAIN if self._lender_is_away(group.want) else 0
             if group.tasks and (why := self._why_elsewhere(group)):
                 for task in list(group.tasks):
-                    self._leave_keeper(task, why, now, out)
-            if group.tasks and (why := self._hopeless(group)):
+                    self._leave_lender(task, why, now, out)
+            if group.tasks and (why := self._why_impossible(group)):
                 for task in list(group.tasks):
                     self.terminate(task, TaskState.FAILED, why, now, out)
         self._check_types(now, out)
         self.borrowing.requests.look_again()
         self.may_begin(now, out)
 
-    def _lender_is_away(self, want: Want) -> bool:
+    def _lender_is_away(self, want: Requirements) -> bool:
         """Return True if no lender is in reach that can go on with a task's work, but others may be."""
         if want.keeper:
             return not self._direct.reaches(PeerId(want.keeper))
@@ -267,7 +267,7 @@ class Tasks(Service):
         if self._unchecked and self._context.links.established and self._offers.are_complete(now):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
-                if not task.attempts and (refusal := self._offers.refusal(want_of(task), now)):
+                if not task.attempts and (refusal := self._offers.refusal(requirements_of(task), now)):
                     self.terminate(task, TaskState.FAILED, refusal.message, now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
@@ -281,29 +281,29 @@ class Tasks(Service):
         swarm = self._context.swarm_of(keeper)
         if swarm is None or not task.admits(swarm):
             return "has left the federation" if swarm is None else "is not named by --to"
-        others = self._offers.candidates(want_of(replace(task, keeper="")))
+        others = self._offers.candidates(requirements_of(replace(task, keeper="")))
         if not others.keys() - {keeper, *want.failed}:
             return ""
         if not self._direct.reaches(keeper):
-            return "is not reachable" if group.absent >= KEEPER_AWAY else ""
-        if sum(stay.answered and stay.lender == keeper for stay in task.attempts) >= KEEPER_FAILURES:
+            return "is not reachable" if group.absent >= LEAVE_LENDER_AFTER else ""
+        if sum(attempt.answered and attempt.lender == keeper for attempt in task.attempts) >= LEAVE_LENDER_FAILURES:
             return "has failed it"
         return "" if self._offers.candidates(want) else "cannot take it now"
 
-    def _leave_keeper(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
+    def _leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         name = self._context.name_of_peer(PeerId(task.keeper))
         task.keeper, task.warning = "", f"{name} {why}, so the conversation goes on from its checkpoint elsewhere"
         self._enqueue(task, now)
         self._store.save(task, now)
         self.changed(task, now, out)
 
-    def _hopeless(self, group: Group) -> str:
+    def _why_impossible(self, group: Group) -> str:
         context, task = self._context, group.tasks[0]
         if task.lease is not None and self.borrowing.loan(task.lease) is None:
             return "the lease that it was for has ended"
         if task.swarms and not self._allowed_names(task):
             return "the swarms that --to named have left the federation"
-        gone = group.absent >= KEEPER_GONE and task.deadline_ms is None
+        gone = group.absent >= LENDER_GONE and task.deadline_ms is None
         if not task.keeper:
             return f"{self._offers.why_waiting(group.want)}: continue it later, or start a new one" if gone else ""
         swarm, name = context.swarm_of(PeerId(task.keeper)), context.name_of_peer(PeerId(task.keeper))
@@ -357,7 +357,7 @@ class Tasks(Service):
         if notice.request.for_task:
             self.declined(notice.request.want, notice.refusal, now, out)
 
-    def granted(self, loan: BorrowedLease, want: Want, now: Instant, out: Outbox) -> None:
+    def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
         """Run the task that the agent was asked for, or the next one that fits. Without one, give it back."""
         if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
             self.borrowing.release(loan, now, out)
@@ -370,14 +370,14 @@ class Tasks(Service):
                 return True
         return False
 
-    def declined(self, want: Want, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
+    def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
         task = self._store.active(want.name)
         waits = task is not None and task.state is TaskState.QUEUED and task.keeper == want.keeper
         if task is not None and waits and want.keeper and refusal is not None:
             if refusal.moved_to:
                 self.relocate(task, PeerId(refusal.moved_to), now)
             elif refusal.gone and task.has_history:
-                self._leave_keeper(task, "no longer has it", now, out)
+                self._leave_lender(task, "no longer has it", now, out)
             elif refusal.gone:
                 name = self._context.name_of_peer(PeerId(want.keeper))
                 why = f"its conversation has ended at {name}: start a new one, without --continue"
@@ -481,12 +481,12 @@ class Tasks(Service):
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         task.warning = f"{task.at} moved it to {self._context.name_of_peer(to)}, against --to or --budget"
-        if (loan := self._loan_of(task)) is not None:
+        if (loan := self._lease_of(task)) is not None:
             self.borrowing.release(loan, now, out)
             self.give_up(task, task.warning, now, out)
             self.lost(loan, "its lease has moved", now, out)
 
-    def _loan_of(self, task: Task) -> BorrowedLease | None:
+    def _lease_of(self, task: Task) -> BorrowedLease | None:
         loan = self.borrowing.loan(task.on)
         return loan if loan is not None and task.run in loan.runs else None
 
@@ -515,7 +515,7 @@ class Tasks(Service):
             return
         elif not result.trouble:
             self._offers.attempt_failed(task, PeerId(stay.lender), now)
-        loan, run = self._loan_of(task), task.run
+        loan, run = self._lease_of(task), task.run
         task.log = result.log or (task.log if result.lost else "")
         if not current:
             self._overtake(task, stay, now, out)
@@ -623,7 +623,7 @@ class Tasks(Service):
         """End a task here, and tell the lender that works on it."""
         if task.ended:
             return
-        loan = self._loan_of(task)
+        loan = self._lease_of(task)
         self._end(task, state, error, now, out)
         if loan is not None:
             self._store.commit(now, out)
@@ -654,7 +654,7 @@ class Tasks(Service):
         self.waiters.changed(task, now, out)
 
 
-def _keep_result(task: Task, stay: Attempt, result: TaskResult) -> None:
+def _keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
     task.value, task.exit_status, task.check = result.value, result.exit_status, result.check
     task.result_files = result.files or (task.result_files if task.checkpoint or task.given else None)
     task.heard = result.heard
@@ -663,4 +663,4 @@ def _keep_result(task: Task, stay: Attempt, result: TaskResult) -> None:
     if result.warning:
         task.warning = "; ".join(filter(None, (task.warning, f"its lender says: {result.warning}")))
     if result.conversation_s:
-        task.conversation, task.keeper = task.conversation or task.id, stay.lender
+        task.conversation, task.keeper = task.conversation or task.id, attempt.lender

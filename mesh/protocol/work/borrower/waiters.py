@@ -74,7 +74,7 @@ class Waiters:
         self._waiters.pop(request_id).answer(now, out)
 
 
-class Attendance:
+class AttachedClients:
     """The conversations at which somebody is attached. So a turn that follows at once may ask too."""
 
     def __init__(self) -> None:

@@ -88,7 +88,7 @@ class Availability:
             None if quota is None or quota.limits.tokens is None else max(0, quota.limits.tokens - quota.spent.total)
         )
 
-    def troubled(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
+    def pause_after_error(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
         """Pause after a run failed through no fault of its task."""
         pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
         return pause

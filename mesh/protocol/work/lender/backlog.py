@@ -30,11 +30,11 @@ class Backlogs:
         self._timers = context.timers
         self._roster = roster
         self._results = results
-        self._loan_of: dict[str, LentLease] = {}  # by the name of a waiting run
+        self._lease_of: dict[str, LentLease] = {}  # by the name of a waiting run
 
     def has(self, name: str) -> bool:
         """Return True if this run waits."""
-        return name in self._loan_of
+        return name in self._lease_of
 
     def room_after(self, run: Run, now: Instant) -> int:
         """How many tasks may wait on the lease of a run that has just ended."""
@@ -43,11 +43,11 @@ class Backlogs:
 
     def add(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> bool:
         """Let a task wait for the run on its lease. Return False if it may not."""
-        full = len(loan.backlog) >= MAX_AHEAD or len(self._loan_of) >= IN_ALL
+        full = len(loan.backlog) >= MAX_AHEAD or len(self._lease_of) >= IN_ALL
         if full or now >= _stalls_at(loan) or not order.may_wait():
             return False
         name = run_name(loan.borrower, order.run)
-        loan.backlog[name], self._loan_of[name] = order, loan
+        loan.backlog[name], self._lease_of[name] = order, loan
         if self._timers.when(("backlog", loan.lease.id)) is None:
             self._watch(loan, now, out)
         return True
@@ -55,12 +55,12 @@ class Backlogs:
     def take(self, loan: LentLease) -> TaskOrder:
         """Remove the oldest task, and return it."""
         name = next(iter(loan.backlog))
-        return self._loan_of.pop(name).backlog.pop(name)
+        return self._lease_of.pop(name).backlog.pop(name)
 
     def cancel(self, name: str) -> None:
         """Drop a task if it waits."""
-        if name in self._loan_of:
-            del self._loan_of.pop(name).backlog[name]
+        if name in self._lease_of:
+            del self._lease_of.pop(name).backlog[name]
 
     def give_back(self, loan: LentLease, now: Instant, out: Outbox) -> None:
         """Return all waiting tasks to the borrower."""

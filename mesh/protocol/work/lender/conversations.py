@@ -61,7 +61,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
         return TaskMoved(self.permit, self.epoch, "", self.token)
 
 
-class Absent(NamedTuple):
+class Unavailable(NamedTuple):
     """Why the next turn cannot start here now."""
 
     reason: str
@@ -106,23 +106,23 @@ class Conversations(Service):
         here = [one for one in self._kept.values() if one.state is not None]
         return [one for one in here if not self._roster.has_turn(one.borrower, one.id)]
 
-    def absent(self, borrower: PeerId, id_: str, type_: str) -> Absent | None:
+    def absent(self, borrower: PeerId, id_: str, type_: str) -> Unavailable | None:
         """Return None if the next turn can start from the kept state."""
         one, pool, me = self._kept.get((borrower, id_)), self._roster.pools.get(type_), self._context.me.name
         if self._roster.has_turn(borrower, id_):
-            return Absent(ANOTHER_TURN)
+            return Unavailable(ANOTHER_TURN)
         if one is not None and one.state is not None:
             if one.type == type_ and pool is not None and pool.preset == one.preset:
                 return None
-            return Absent(f"{me} no longer lends the agent that had this conversation", gone=True)
+            return Unavailable(f"{me} no longer lends the agent that had this conversation", gone=True)
         if any((work.borrower, work.conversation) == (borrower, id_) for work in self._roster.arriving.values()):
-            return Absent(f"the conversation is on its way to {me}")
+            return Unavailable(f"the conversation is on its way to {me}")
         if one is not None:
             name = self._context.name_of_peer(PeerId(one.moved_to))
-            return Absent(f"the conversation has moved to {name}", moved_to=one.moved_to)
+            return Unavailable(f"the conversation has moved to {name}", moved_to=one.moved_to)
         days = CONVERSATION_S // (24 * 3600)
         rule = f"it keeps your last {MAX_CONVERSATIONS} within a disk quota, for {days} days after their last turns"
-        return Absent(f"{me} no longer has the conversation: {rule}", gone=True)
+        return Unavailable(f"{me} no longer has the conversation: {rule}", gone=True)
 
     def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox, size: int = 0) -> bool:
         """Keep the new state, or else that of the turn before. Return False if there is neither."""

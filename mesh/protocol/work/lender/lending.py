@@ -40,9 +40,9 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.availability import DRAINS
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Agent, LentLease, LentState, Run
 from mesh.protocol.work.lender.runs import Runs
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.lender.unfinished import RESTARTED
 from mesh.protocol.work.messages import (
     LEASE_TTL,
@@ -70,10 +70,10 @@ class Lending(Service):
 
     name = "lending"
 
-    def __init__(self, context: Context, direct: Direct, parts: Parts, runs: Runs) -> None:
+    def __init__(self, context: Context, direct: Direct, parts: LenderState, runs: Runs) -> None:
         self._context = context
         self._direct = direct
-        self._parts = parts
+        self._lender = parts
         self._roster = parts.roster
         self._entitlement = parts.entitlement
         self._offers = parts.offers
@@ -136,7 +136,7 @@ class Lending(Service):
 
     @property
     def draining(self) -> bool:
-        return self._parts.availability.draining
+        return self._lender.availability.draining
 
     def offers_for(self, peer: PeerId, now: Instant) -> AgentOffers:
         """The pools that `peer` may borrow from."""
@@ -207,7 +207,7 @@ class Lending(Service):
     def _answer(self, peer: PeerId, request: LeaseRequest, now: Instant, out: Outbox) -> LeaseGrant | LeaseRefusal:
         entitlement, refusal = self._entitlement, partial(LeaseRefusal, request.correlation)
         if request.conversation and (
-            absent := self._parts.conversations.absent(peer, request.conversation, request.type)
+            absent := self._lender.conversations.absent(peer, request.conversation, request.type)
         ):
             busy = not (absent.gone or absent.moved_to)
             return refusal(busy=busy, reason=absent.reason, moved_to=absent.moved_to, gone=absent.gone)
@@ -218,7 +218,7 @@ class Lending(Service):
         if room <= 0:
             return refusal(busy=False, reason="you have as many agents of this swarm as one member may have at once")
         pool = self._roster.pools[request.type]
-        if (pause := self._parts.availability.pause(peer, pool, now)) is not None:
+        if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
             cost_milli = entitlement.cost_milli(peer, pool)
             return refusal(busy=False, reason=pause.reason, resumes_ms=pause.until_ms, cost_milli=cost_milli)
         free = self._roster.free(request.type, peer, request.conversation)
@@ -355,9 +355,9 @@ class Lending(Service):
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         """Take new pools. Running tasks go on; other leases end if the new configuration forbids them."""
         self._roster.configure(notice.pools)
-        self._parts.availability.reconfigured()
-        self._parts.metering.share(now, out)
-        self._parts.destinations.publish(now, out)
+        self._lender.availability.reconfigured()
+        self._lender.metering.share(now, out)
+        self._lender.destinations.publish(now, out)
         for loan in list(self._roster.loans.values()):
             if not self._entitlement.may_keep(loan) and (loan.run is None or not loan.run.started):
                 self.end(loan, "its agent is no longer lent", now, out)

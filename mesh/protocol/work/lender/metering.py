@@ -84,4 +84,4 @@ class Metering:
         pool = self._meters[run.name].pool
         why = "the quota was used up, and has been renewed since"
         pause = self._availability.pause(run.borrower, pool, now)
-        return pause or self._availability.troubled(run.borrower, pool, why, SHARED_PAUSE_S, now)
+        return pause or self._availability.pause_after_error(run.borrower, pool, why, SHARED_PAUSE_S, now)

@@ -34,7 +34,7 @@ class LentState(StrEnum):
     ENDED = "ENDED"
 
 
-LOANS: Transitions[LentState] = Transitions(
+LEASES: Transitions[LentState] = Transitions(
     TraceKind.LEASE,
     {
         None: (LentState.IDLE, LentState.RESERVED),
@@ -242,7 +242,7 @@ class Roster:
         loan.run = loan.agent.loan = None
 
     def _step(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
-        loan.state = LOANS.step(
+        loan.state = LEASES.step(
             loan.lease.id.hex(),
             loan.state,
             state,

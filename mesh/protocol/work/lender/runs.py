@@ -46,10 +46,10 @@ from mesh.protocol.work.lender.conversations import ANOTHER_TURN
 from mesh.protocol.work.lender.history import LentStop
 from mesh.protocol.work.lender.offers import unmet_by
 from mesh.protocol.work.lender.output import LiveOutput
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.questions import Questions
 from mesh.protocol.work.lender.results import Results
 from mesh.protocol.work.lender.roster import LentLease, Run, run_name
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.lender.steering import Steering
 from mesh.protocol.work.lender.unfinished import Turn, Unfinished
 from mesh.protocol.work.messages import (
@@ -74,7 +74,7 @@ from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
 
-TROUBLE_PAUSE_S = 15  # unless the model's server names a time
+UPSTREAM_PAUSE_S = 15  # unless the model's server names a time
 MAX_RETRY_AFTER_S = 24 * 3600
 RECENT = 200  # runs that `agents` lists
 MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
@@ -90,10 +90,10 @@ class Runs(Service):
 
     name = "runs"
 
-    def __init__(self, context: Context, direct: Direct, parts: Parts) -> None:
+    def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context
         self._direct = direct
-        self._parts = parts
+        self._lender = parts
         self._roster = parts.roster
         self._results = Results(context, direct, parts.files)
         self._backlogs = Backlogs(context, parts.roster, self._results)
@@ -177,7 +177,7 @@ class Runs(Service):
 
     def knows(self, name: str) -> bool:
         """Return True while a run waits or works here, stops, or has a result that is not acknowledged."""
-        return self._under_way(name) or self._results.has(name) or self._parts.metering.has(name)
+        return self._under_way(name) or self._results.has(name) or self._lender.metering.has(name)
 
     def _under_way(self, name: str) -> bool:
         return name in self._roster.runs or name in self._roster.stopping or self._backlogs.has(name)
@@ -211,7 +211,7 @@ class Runs(Service):
             "outcome": None,
         }
         self._recent.append(run.row)
-        self._parts.history.began(run, now, out)
+        self._lender.history.began(run, now, out)
         if run.moved is not None:
             self._direct.send(run.borrower, MessageType.TASK_MOVED, run.moved, now, out)
         self.start(run, now, out)
@@ -222,7 +222,7 @@ class Runs(Service):
         if run.started or run.awaited or not agent.ready:
             return
         run.started, agent.ready, agent.worked = True, False, True
-        before = self._parts.conversations.held(run.borrower, order.conversation) if order.resumes else None
+        before = self._lender.conversations.held(run.borrower, order.conversation) if order.resumes else None
         run.confined |= bool(run.pool.knows or agent.pool.knows)
         start = order.checkpoint or Checkpoint(run.pool.coding_agent)
         state = start.state or (None if before is None else before.state)
@@ -248,7 +248,7 @@ class Runs(Service):
             state=state if run.checkpoint is None else None,
             max_tokens=run.limits.tokens,
             max_micro_usd=run.limits.micro_usd,
-            quota=self._parts.metering.open(run, now, out),
+            quota=self._lender.metering.open(run, now, out),
             exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
             calls=order.calls,
             saves=turn is not None,
@@ -271,7 +271,7 @@ class Runs(Service):
         if not (run.order.takes_checkpoints and pool.coding_agent):
             return None
         turn = Turn(
-            conversation=self._parts.conversations.after(run, None, now),
+            conversation=self._lender.conversations.after(run, None, now),
             lease=run.order.lease,
             coding_agent=pool.coding_agent,
             private=run.confined or (pool.move_to is not None and "*" not in pool.move_to),
@@ -290,7 +290,7 @@ class Runs(Service):
             out.add(Instruct(order=StopRun(run=run.name)))
         if self._unfinished.get(run.name) is not None:
             self._unfinished.stop(run.name, why or LEASE_ENDED, expired=now >= run.loan.ends)
-        self._parts.conversations.turn_ended(run, None, now, out)
+        self._lender.conversations.turn_ended(run, None, now, out)
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "stopped", now, out)
 
@@ -298,9 +298,9 @@ class Runs(Service):
         """Forget a run that goes on at another node."""
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.left()
-        self._parts.metering.close(run.name, now, out)
+        self._lender.metering.close(run.name, now, out)
         self._unfinished.close(run.name, out)
-        self._parts.conversations.turn_moved(run, to, now, out)
+        self._lender.conversations.turn_moved(run, to, now, out)
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "moved", now, out)
 
@@ -317,7 +317,7 @@ class Runs(Service):
         if len({(run.borrower, run.order.task) for run in runs}) > 1:
             why = f"several tasks begin with {asked.task}: give more of the id, or its borrower with --swarm"
             return Failure(kind=FailureKind.USAGE, message=why)
-        shown = self._parts.history.shown(runs[0], now)
+        shown = self._lender.history.shown(runs[0], now)
         error = "the lender stopped it" + (f": {asked.reason}" if asked.reason else "")
         self._stopped[runs[0].borrower, runs[0].order.task] = error
         if len(self._stopped) > MAX_STOPPED:
@@ -356,15 +356,15 @@ class Runs(Service):
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
         pool, roots = loan.agent.pool, _directories(order)
-        run = Run(order, loan, pool, self._parts.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
+        run = Run(order, loan, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
         # It inherits this now: a run can end or move before it starts, and its conversation is then written anew.
-        before = self._parts.conversations.held(peer, order.conversation) if order.resumes else None
+        before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
         run.confined = before is not None and before.confined
         self._context.counters["runs_started"] += 1
         self.admit(run, now, out)
         for root in roots:
             limit = MAX_ATTACHMENT if root in order.attachments else self._roster.disk_limit(pool.type)
-            self._parts.files.fetch(root, peer, partial(self._fetched, run), now, out, limit)
+            self._lender.files.fetch(root, peer, partial(self._fetched, run), now, out, limit)
         if roots:  # most are here within a second
             slow = RunProgress(run=run.name, permille=0, note="its directory is on the way")
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
@@ -377,12 +377,12 @@ class Runs(Service):
             return TaskResult(order.run, None, "the id of a task may have only letters, digits, '_', '.' and '-'")
         if stopped := self._stopped.get((peer, order.task)):
             return TaskResult(order.run, None, stopped)
-        if not self._parts.entitlement.may_keep(loan):
+        if not self._lender.entitlement.may_keep(loan):
             return later("this agent is no longer lent to you")
         if pool.coding_agent and order.conversation and self._roster.has_turn(peer, order.conversation):
             return later(ANOTHER_TURN)  # which may end last, and leave the older history
         needs_state = order.resumes and (order.checkpoint is None or order.checkpoint.state is None)
-        absent = self._parts.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
+        absent = self._lender.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
         if absent is not None:
             return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
         if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
@@ -392,8 +392,8 @@ class Runs(Service):
             return TaskResult(order.run, None, why)
         if lack := unmet_by(pool, order):
             return TaskResult(order.run, None, lack)
-        if (pause := self._parts.availability.pause(peer, pool, now)) is not None:
-            return later(pause.reason, retry_after_s=TROUBLE_PAUSE_S)
+        if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
+            return later(pause.reason, retry_after_s=UPSTREAM_PAUSE_S)
         return None
 
     def _fetched(self, run: Run, error: str, now: Instant, out: Outbox) -> None:
@@ -446,18 +446,18 @@ class Runs(Service):
         number = run.saved[-1].number + 1 if run.saved else 1
         run.saved.append(Checkpoint(turn.coding_agent, notice.files, notice.state, number))
         for root in run.saved[-1].roots:
-            self._parts.files.offer(root, run.borrower)
+            self._lender.files.offer(root, run.borrower)
         self._withdraw_saved(run, OFFERED_CHECKPOINTS)
         self._tell_progress(run, now, out)
 
     def _withdraw_saved(self, run: Run, kept: int) -> None:
         while len(run.saved) > kept:
             for root in run.saved.pop(0).roots:
-                self._parts.files.withdraw(root, run.borrower)
+                self._lender.files.withdraw(root, run.borrower)
 
     def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
-        if (counted := self._parts.metering.book(notice, now, out)) is not None:
-            self._parts.history.used(counted, notice, now, out)
+        if (counted := self._lender.metering.book(notice, now, out)) is not None:
+            self._lender.history.used(counted, notice, now, out)
             self._unfinished.count(counted.name, counted.usage)
         if (run := self._roster.runs.get(notice.run)) is not None:
             self._tell_progress(run, now, out)
@@ -477,7 +477,7 @@ class Runs(Service):
             self._finish(run, notice, now, out)
         elif (turn := self._unfinished.get(notice.run)) is not None:
             self._conclude_turn(turn, notice, now, out)
-        self._parts.metering.close(notice.run, now, out)
+        self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
         """An agent reports the end of its run first. If it has not, the work of that run is gone."""
@@ -494,7 +494,7 @@ class Runs(Service):
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
             result = replace(result, value=ended.value, error=ended.error, lost=False, check=ended.check)
             result = replace(result, files=ended.files, output_files=ended.output_files, heard=_heard(ended))
-        if self._parts.conversations.keep_state(turn.conversation, ended.state, ended.state_size, now, out):
+        if self._lender.conversations.keep_state(turn.conversation, ended.state, ended.state_size, now, out):
             result = replace(result, conversation_s=CONVERSATION_S)
         if turn.moved is not None:
             self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
@@ -514,7 +514,7 @@ class Runs(Service):
         if (turn := self._unfinished.get(run.name)) is not None:
             result = _with_checkpoint(result, turn, ended)
         state = None if result.lost and turn is None else ended.state
-        kept = self._parts.conversations.turn_ended(run, state, now, out, ended.state_size)
+        kept = self._lender.conversations.turn_ended(run, state, now, out, ended.state_size)
         if kept and (turn is None or state is not None):  # else the borrower may have a newer history
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
@@ -532,13 +532,13 @@ class Runs(Service):
             self._results.flush(now, out)
 
     def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:
-        availability = self._parts.availability
+        availability = self._lender.availability
         wait_s = math.ceil(min(ended.retry_after_s, MAX_RETRY_AFTER_S)) if ended.retry_after_s > 0 else 0
         error, pause = ended.error, None
         if ended.out_of_tokens:
-            error, pause = _own_limit(run), self._parts.metering.ran_out(run, now)
+            error, pause = _own_limit(run), self._lender.metering.ran_out(run, now)
         elif ended.trouble:
-            pause = availability.troubled(run.borrower, run.pool, error, wait_s or TROUBLE_PAUSE_S, now)
+            pause = availability.pause_after_error(run.borrower, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
         if pause is not None:
             return replace(result, error=pause.reason, lost=True, trouble=True)
@@ -560,18 +560,18 @@ class Runs(Service):
 
     def _wanted_back(self, loan: LentLease, now: Instant) -> bool:
         """Return True if the borrower should not send its next task on this lease."""
-        parts, pool = self._parts, loan.agent.pool
+        lender, pool = self._lender, loan.agent.pool
         return (
-            parts.offers.others_wait(loan.borrower, pool.type)
-            or parts.availability.draining
-            or parts.availability.pause(loan.borrower, pool, now) is not None
-            or not parts.entitlement.may_keep(loan)
+            lender.offers.others_wait(loan.borrower, pool.type)
+            or lender.availability.draining
+            or lender.availability.pause(loan.borrower, pool, now) is not None
+            or not lender.entitlement.may_keep(loan)
         )
 
     def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:
         """Release all that a run holds, however it left this node."""
         run.row.update(ended_ms=self._context.wall_ms(now), outcome=outcome)
-        self._parts.history.ended(run, outcome, error, now, out)
+        self._lender.history.ended(run, outcome, error, now, out)
         self._context.timers.cancel(("on its way", run.name))
         self._output.close(run, now, out)
         self._withdraw_saved(run, 0)

@@ -17,8 +17,8 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.features import Feature
 from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.conversations import Conversation
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.messages import CONVERSATION_S, Lease, Offer, TaskOrder
 from mesh.protocol.work.migration.messages import MoveRequest
 from mesh.protocol.work.permits import Permit, open_permit
@@ -34,7 +34,7 @@ NOBODY = "no other node that can be reached lends agents of this type to the bor
 class Departures:
     """Judges moves at their source; it keeps nothing."""
 
-    def __init__(self, context: Context, direct: Direct, parts: Parts) -> None:
+    def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context
         self._direct = direct
         self._roster = parts.roster

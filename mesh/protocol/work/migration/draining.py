@@ -21,9 +21,9 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.commands import Drain
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.offers import LOOK_AT_CLOCK
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import LentState, Run
 from mesh.protocol.work.lender.runs import Runs
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.migration.departures import Work
 from mesh.protocol.work.migration.source import Move, Moves, MoveState
 from wire import cbor
@@ -68,9 +68,9 @@ class Draining(Service):
 
     name = "draining"
 
-    def __init__(self, context: Context, parts: Parts, runs: Runs, lending: Lending, moves: Moves) -> None:
+    def __init__(self, context: Context, parts: LenderState, runs: Runs, lending: Lending, moves: Moves) -> None:
         self._context = context
-        self._parts = parts
+        self._lender = parts
         self._availability = parts.availability
         self._runs = runs
         self._lending = lending
@@ -116,7 +116,7 @@ class Draining(Service):
         out.add(Instruct(order=AllowWarm(allowed=operation.undo)))
         self._earlier = {move.id for move in self._moves.all() if move.state in (MoveState.DONE, MoveState.ABORTED)}
         self._attempts.clear()
-        for run in [] if operation.undo else list(self._parts.roster.runs.values()):
+        for run in [] if operation.undo else list(self._lender.roster.runs.values()):
             self._start(run, self._attempts.setdefault(run, _Attempts()), now, out)  # a failed move is listed too
         if operation.wait:
             self._waiters.append(request_id)
@@ -130,8 +130,8 @@ class Draining(Service):
 
     def _look(self, now: Instant, out: Outbox) -> None:
         """Start the moves that are due, and answer those who wait for the end."""
-        self._parts.offers.publish(now, out)
-        everything: list[Work] = [*self._parts.roster.runs.values(), *self._parts.conversations.between_turns()]
+        self._lender.offers.publish(now, out)
+        everything: list[Work] = [*self._lender.roster.runs.values(), *self._lender.conversations.between_turns()]
         self._attempts = {
             work: self._attempts.get(work) or _Attempts() for work in everything if self._must_leave(work, now)
         }
@@ -146,14 +146,14 @@ class Draining(Service):
                 if not attempts.obstacle:
                     self._start(work, attempts, now, out)
                     room -= 1
-        if not self._availability.draining or not (self._parts.roster.runs or self._moving()):
+        if not self._availability.draining or not (self._lender.roster.runs or self._moving()):
             for request_id in self._waiters:
                 self._reply(request_id, out)
             self._waiters.clear()
         self._look_later(now)
 
     def _look_later(self, now: Instant) -> None:
-        changes = [self._availability.changes_ms(pool, now) for pool in self._parts.roster.pools.values()]
+        changes = [self._availability.changes_ms(pool, now) for pool in self._lender.roster.pools.values()]
         wall_ms = self._context.wall_ms(now)
         waits = [min(LOOK_AT_CLOCK, (at_ms - wall_ms) * MILLISECOND) for at_ms in changes if at_ms is not None]
         if self._attempts or self._availability.draining:
@@ -162,7 +162,7 @@ class Draining(Service):
             self._context.timers.set("draining", now + min(waits), self._look)
 
     def _must_leave(self, work: Work, now: Instant) -> bool:
-        pool = self._parts.roster.pools.get(work.pool.type if isinstance(work, Run) else work.type)
+        pool = self._lender.roster.pools.get(work.pool.type if isinstance(work, Run) else work.type)
         closed = pool is not None and not self._availability.is_open(work.borrower, pool, now)
         return closed or self._availability.draining
 
@@ -175,7 +175,7 @@ class Draining(Service):
     def _moving(self) -> int:
         """Moves that are under way in either direction, or wait for their turn."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
-        coming = sum(loan.state is LentState.RESERVED for loan in self._parts.roster.loans.values())
+        coming = sum(loan.state is LentState.RESERVED for loan in self._lender.roster.loans.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
     def _reply(self, request_id: int, out: Outbox) -> None:
@@ -192,7 +192,7 @@ class Draining(Service):
         result = {
             "draining": self._availability.draining,
             "migrations": [self._moves.row(move) for move in self._moves.all() if move.id not in self._earlier],
-            "working": len(self._parts.roster.runs),
+            "working": len(self._lender.roster.runs),
             "moving": self._moving(),
             "staying": staying,
             "results": self._runs.unfetched(),

@@ -40,11 +40,11 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.borrowing import Borrowing
-from mesh.protocol.work.borrower.offers import Want
+from mesh.protocol.work.borrower.offers import Requirements
 from mesh.protocol.work.commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
 from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.messages import Offer
 from mesh.protocol.work.migration.departures import Departures, Work
 from mesh.protocol.work.migration.messages import (
@@ -166,7 +166,7 @@ class Moves(Service):
     name = "moves"
 
     def __init__(
-        self, context: Context, direct: Direct, parts: Parts, lending: Lending, borrowing: Borrowing
+        self, context: Context, direct: Direct, parts: LenderState, lending: Lending, borrowing: Borrowing
     ) -> None:
         self._context = context
         self._direct = direct
@@ -312,7 +312,7 @@ class Moves(Service):
     def _offers(self, request: MoveRequest, wanted: str | None) -> list[tuple[PeerId, Offer]]:
         """Pools of the type that are lent to the borrower by name, or to this node."""
         offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
-        offers.update(self._borrowing.offers(Want("", request.type)))
+        offers.update(self._borrowing.offers(Requirements("", request.type)))
         return [row for row in offers.items() if wanted in (None, self._context.name_of_peer(row[0]))]
 
     def _ask_next(self, move: Move, now: Instant, out: Outbox) -> None:

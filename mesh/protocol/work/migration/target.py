@@ -38,8 +38,8 @@ from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.conversations import MAX_CONVERSATIONS, Conversation
 from mesh.protocol.work.lender.lending import OWNER_GRACE, Lending
 from mesh.protocol.work.lender.offers import unmet_by
-from mesh.protocol.work.lender.parts import Parts
 from mesh.protocol.work.lender.roster import Agent, Arriving, LentState, Run
+from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.messages import CONVERSATION_S, LEASE_TTL, TaskMoved
 from mesh.protocol.work.migration.messages import (
     MoveAbort,
@@ -124,10 +124,10 @@ class Arrivals(Service):
 
     name = "arrivals"
 
-    def __init__(self, context: Context, direct: Direct, parts: Parts, lending: Lending, moves: Moves) -> None:
+    def __init__(self, context: Context, direct: Direct, parts: LenderState, lending: Lending, moves: Moves) -> None:
         self._context = context
         self._direct = direct
-        self._parts = parts
+        self._lender = parts
         self._roster = parts.roster
         self._lending = lending
         self._moves = moves
@@ -269,7 +269,7 @@ class Arrivals(Service):
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
         if leaving or lease in self._roster.arriving or lease in self._roster.loans:
             return "an earlier move of this agent is not over here"
-        if request.state is not None and self._parts.conversations.held(borrower, request.order.conversation):
+        if request.state is not None and self._lender.conversations.held(borrower, request.order.conversation):
             return "it has this conversation already"
         if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
             return "too many moves are under way"
@@ -289,7 +289,7 @@ class Arrivals(Service):
     def _refusal(self, request: MoveRequest, now: Instant) -> str:
         """Apply the borrower's demands, and the rules that hold for any lease here."""
         borrower, permit = PeerId(request.borrower), self._permit(request)
-        entitlement, availability = self._parts.entitlement, self._parts.availability
+        entitlement, availability = self._lender.entitlement, self._lender.availability
         if why := entitlement.refusal(borrower, request.type, request.budget_milli):
             return why
         pool = self._roster.pools[request.type]
@@ -334,7 +334,7 @@ class Arrivals(Service):
             ended=partial(self._forget, arrival, "its run has ended"),
             left=partial(self._remove, arrival),  # the record of the next HANDOFF says so after a restart
         )
-        longest_s = self._parts.entitlement.longest_s(arrival.source, request.lease.duration_s)
+        longest_s = self._lender.entitlement.longest_s(arrival.source, request.lease.duration_s)
         self._context.timers.set(("expected", request.move), now + longest_s * SECOND, partial(self._late, arrival))
 
     # before HANDOFF
@@ -353,13 +353,13 @@ class Arrivals(Service):
         if arrival.stage is not Stage.RESERVED or arrival.root != copy.root:
             return
         if (state := arrival.request.state) is not None:
-            arrival.state_size = max(arrival.state_size, self._parts.files.size(state))
+            arrival.state_size = max(arrival.state_size, self._lender.files.size(state))
         if roots and not error:
             then, limit = (
                 partial(self._fetch, arrival, copy, roots[1:]),
                 self._roster.disk_limit(arrival.request.type),
             )
-            self._parts.files.fetch(roots[0], arrival.source, then, now, out, limit)
+            self._lender.files.fetch(roots[0], arrival.source, then, now, out, limit)
             return
         arrival.has_extras = not error
         if copy.final and not error:
@@ -437,7 +437,7 @@ class Arrivals(Service):
 
     def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
         """Keep the state of the last whole turn. If a turn that moved with it is lost, it begins anew from there."""
-        request, conversations = arrival.request, self._parts.conversations
+        request, conversations = arrival.request, self._lender.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):
             return
         conversation = Conversation(

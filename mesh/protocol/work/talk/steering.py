@@ -31,7 +31,7 @@ from mesh.protocol.task_events import Plan, Question
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.notices import Attached, RunMoved
 from mesh.protocol.work.borrower.offers import ReceivedOffers
-from mesh.protocol.work.borrower.queue import want_of
+from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task import Task
@@ -174,7 +174,7 @@ class Steering(Service):
             raise Refused(
                 FailureKind.REJECTED, f"task {short} takes no more than {MAX_ATTACHED} attachments: {later}"
             )
-        lenders = dict(self._offers.matching(want_of(task)))
+        lenders = dict(self._offers.matching(requirements_of(task)))
         if task.state is TaskState.RUNNING:
             lenders = {peer: offer for peer, offer in lenders.items() if peer == task.lender}
         coders = (peer for peer, offer in lenders.items() if offer.coding_agent)

@@ -145,7 +145,10 @@ def test_a_run_that_moved_while_its_borrower_was_away_is_not_lost_for_its_backlo
     world.run_until(lambda: any(task.at == "gamma" for task in active(town)))
     world.heal()
     moved = finished(town)[60]
-    assert (moved.attempt, [(stay.swarm, stay.cause) for stay in moved.attempts[1:]]) == (1, [("gamma", "done")])
+    assert (moved.attempt, [(attempt.swarm, attempt.cause) for attempt in moved.attempts[1:]]) == (
+        1,
+        [("gamma", "done")],
+    )
 
 
 def test_a_borrower_cannot_fill_the_lender():

@@ -1,4 +1,4 @@
-"""What the lender's services share: leases, runs, moves and the drain all read and use these parts."""
+"""The state that the services of a lender share: leases, runs, moves and the drain all use it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from mesh.protocol.work.lender.roster import Roster
 from mesh.protocol.work.usage import Ledger
 
 
-class Parts:
+class LenderState:
     """Each part knows only those before it."""
 
     def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:

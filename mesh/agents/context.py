@@ -1,4 +1,4 @@
-"""What an agent lives with: the `Host` of all agents, what is `Shared` in its pool, and its own `Place`.
+"""The context of agents: `Host` for all, `PoolContext` for one pool, `AgentContext` for one agent.
 
 agents/NAME/                   the agent's directories (`workspace.py`)
 agents/NAME.log
@@ -34,7 +34,7 @@ from mesh.agents.sandbox import Sandbox
 from mesh.agents.threads import in_thread
 from mesh.agents.trash import Trash
 from mesh.agents.warm import WarmWorkspaces
-from mesh.agents.workspace import Keeps, Workspace
+from mesh.agents.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Pool, RunEnded
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
@@ -51,7 +51,7 @@ SPARE_DISK = 256 * 1024 * 1024  # bytes that agents leave free
 Report = Callable[[msgspec.Struct], None]
 
 
-class Changes:
+class Notifier:
     """Lets tasks wait for conditions on plain attributes. Whoever changes such an attribute calls `notify`."""
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class Host:
         self.warm = WarmWorkspaces()
         self.recovered: list[RunEnded] = []  # runs from before the start: the node may not have listened yet
 
-    def workspace(self, name: str, keeps: Keeps) -> Workspace:
+    def workspace(self, name: str, keeps: Retention) -> Workspace:
         """The directories of the agent `name`."""
         side = self.private / "agents" / name
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
@@ -107,13 +107,13 @@ class Host:
             if side.name in recovering and has_note(side):
                 continue
             with suppress(OSError, ZenmeshError):  # an agent that needs this place says what is wrong with it
-                workspace = self.workspace(side.name, Keeps.WORK)
+                workspace = self.workspace(side.name, Retention.WORK)
                 workspace.keep_attempt(self.interrupted)
                 workspace.reset()
                 self.trash.take(side)
 
 
-class Shared:
+class PoolContext:
     """What the agents of one pool have in common."""
 
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox) -> None:
@@ -152,10 +152,10 @@ class Shared:
             return await in_thread(files.snapshot, self.setup.knows, self.host.chunks, LOGGER.debug)
 
 
-class Place:
-    """Where one agent lives. Making one raises OSError."""
+class AgentContext:
+    """The directories, log and pool of one agent. Making one raises OSError."""
 
-    def __init__(self, name: str, shared: Shared, workspace: Workspace | None = None) -> None:
+    def __init__(self, name: str, shared: PoolContext, workspace: Workspace | None = None) -> None:
         shared.prepare()
         self.name = name
         self.shared, self.host, self.setup, self.pool = shared, shared.host, shared.setup, shared.setup.pool
@@ -163,7 +163,7 @@ class Place:
         self.workspace = workspace or self.host.workspace(name, self.setup.keeps)
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
-        self.changes = Changes()  # of this place, its agent, its process and its run
+        self.changes = Notifier()  # of this context, its agent, its process and its run
         self.retired = False  # it takes no more runs
 
     def retire(self) -> None:
@@ -172,7 +172,7 @@ class Place:
         self.changes.notify()
 
     async def pause(self, seconds: float) -> None:
-        """Sleep, unless the place is retired."""
+        """Sleep, unless the agent is retired."""
         await self.changes.within(seconds, lambda: self.retired)
 
     async def start(self, **variables: str) -> Process:
