@@ -1,1 +1,1 @@
-"""The node as a value: it eats events and emits effects, and knows neither sockets nor clocks."""
+"""The node as a state machine: it takes events and returns effects, and uses neither sockets nor clocks."""

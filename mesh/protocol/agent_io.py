@@ -1,11 +1,10 @@
-"""What a node and the agents on its machine say to each other.
+"""The orders and reports between a node and the agents on its machine.
 
-The node's services decide who works on what; the runtime (`mesh.agents`) starts processes and talks with them. They
-meet in these values alone: orders leave as `Instruct` effects, reports come back as `Notice` events.
+The node's services assign the work; the runtime (`mesh.agents`) starts processes and talks with them. They share only
+these values: orders leave as `Instruct` effects, and reports come back as `Notice` events.
 
-An agent is one place to work: `indexer-1` is the first of the pool `indexer`. It does one run at a time. A run is one
-attempt at a task, named by whoever lends the agent; everything about a run repeats its name, so that a report that
-comes late is known as such.
+An agent is one slot of a pool: `indexer-1` is the first of the pool `indexer`. It does one run at a time. A run is
+one attempt at a task, and the lender names it. Every report repeats that name, so a late one can be recognised.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
 KEEP_MIB = 20 * 1024  # that each borrower may leave in a pool between its tasks
 WARM_S = 300  # that a coding agent waits for the next turn
 REVIEW_DAYS = 7
-HISTORY_SHARE = 4  # histories take one part in so many of that, and workspaces the rest
+HISTORY_SHARE = 4  # histories get 1/4 of that space, and workspaces the rest
 _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters: the end of what a check has printed
 MAX_CHECK_ROUNDS = 20
@@ -95,7 +94,7 @@ class Pool:
     usd_per_day: float = 0  # for each other swarm; 0: no limit
     unpriced_quota: int = 0  # beside `usd_per_day`, for models without a price; 0: these are refused
     prices: tuple[str, ...] = ()  # "MODEL=INPUT,OUTPUT", in dollars for a million tokens
-    premium_tiers: bool = False  # a request may choose a faster and dearer tier
+    premium_tiers: bool = False  # a request may choose a faster and more expensive tier
     keep_mib: int = KEEP_MIB  # for the workspaces and histories of each borrower
     warm_s: int = WARM_S  # that a coding agent's process waits, paused, for the next turn; 0: it ends with its turn
     efforts: tuple[str, ...] = ()  # that a task may choose, the default first. Empty: all of its preset
@@ -106,7 +105,7 @@ class Pool:
 
     @property
     def confined(self) -> bool:
-        """Whether it belongs into the closed sandbox."""
+        """Return True if it must run in the closed sandbox."""
         return self.closed or self.runs_code or self.mode is Mode.ACP
 
     @property
@@ -121,12 +120,11 @@ class Pool:
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
 
     def agents(self) -> tuple[str, ...]:
-        """The names of its agents."""
         return tuple(f"{self.type}-{number}" for number in range(1, self.count + 1))
 
 
 class Ability(StrEnum):
-    """What a borrower can do with a coding agent. One that cannot `steer` gets words as its next prompt."""
+    """A feature that a coding agent offers its borrower. One that cannot `steer` gets words as its next prompt."""
 
     STEER = "steer"  # words reach the model in the running turn
     QUESTIONS = "questions"
@@ -201,7 +199,7 @@ class After(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def size(self) -> int:
-        """About the bytes that it takes."""
+        """Return its approximate size in bytes."""
         return sum(len(one.answer) + len(one.diff) + 64 for one in self.earlier)
 
 
@@ -257,8 +255,9 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
-    """Say `AgentReady` again for each agent that is free, and `AgentGone` for each that cannot work: the node has
-    just begun to listen."""
+    """Repeat `AgentReady` for each free agent, and `AgentGone` for each broken one. The node sends this at its
+    start.
+    """
 
 
 class RunTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -324,7 +323,7 @@ class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StopRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Nobody wants this run any more: end it, politely at first."""
+    """End a run that is no longer needed, gracefully at first."""
 
     run: str
 
@@ -342,19 +341,19 @@ class FreezeRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ThawRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The frozen run goes on here after all."""
+    """Resume the frozen run here."""
 
     run: str
 
 
 class DropRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The frozen run goes on elsewhere: forget it. The agent is free again, and says so."""
+    """Forget the frozen run, which continues elsewhere. The agent then reports that it is free."""
 
     run: str
 
 
 class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
-    """May the agent do its once-only thing `key`? `before`: what an earlier attempt made of it, done or unknown."""
+    """Grants or refuses the once-only effect `key`. `before`: its outcome in an earlier attempt, done or unknown."""
 
     run: str
     key: str
@@ -419,7 +418,7 @@ class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunProgress(msgspec.Struct, frozen=True, kw_only=True):
-    """How far a run is, in thousandths, and in the agent's own words."""
+    """The progress of a run, in thousandths and as the agent's own text."""
 
     run: str
     permille: int
@@ -443,7 +442,7 @@ class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
-    """All that it has used since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
+    """The run's total usage since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
 
     run: str
     input_tokens: int
@@ -470,7 +469,7 @@ class RunCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
-    """The copy of a run: its root and size. `final`: no process of the agent is left. `error`: it cannot be had."""
+    """The copy of a run: its root and size. `final`: no process of the agent is left. `error`: the copy failed."""
 
     run: str
     root: bytes = b""
@@ -487,7 +486,7 @@ class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent has done it."""
+    """The agent has performed the effect."""
 
     run: str
     key: str
@@ -501,12 +500,12 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may do better
     files: bytes | None = None  # root of what it made, in the chunk store
-    log: str = ""  # the end of what it wrote that was no message
+    log: str = ""  # the end of its output, without protocol messages
     exit_status: int | None = None  # of a plain program; negative: the signal that ended it
     output: bytes | None = None  # exact bytes where `value` does not give them; both together take at most 1 MiB
     output_files: bytes | None = None  # root of a directory with the single file `output`, for larger output
     retry_after_s: float = 0  # the next attempt should wait so long
-    trouble: bool = False  # the error is the lender's own: a 429, a bad key, a model server that is down
+    trouble: bool = False  # an upstream error at the lender: a 429, a bad key, a model server that is down
     out_of_tokens: bool = False  # a limit of its spending ended it; the node knows whose limit that was
     state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there
     warning: str = ""  # for the borrower

@@ -67,7 +67,7 @@ class Search(Struct, frozen=True, kw_only=True):
 
 
 class Totals(Struct, frozen=True, kw_only=True):
-    """What the archive holds."""
+    """The counts and sizes of the archived tasks."""
 
     tasks: Mapping[str, int] = field(default_factory=dict)  # by state
     sizes: tuple[int, ...] = (0,) * len(Retention)  # bytes, by retention
@@ -107,13 +107,9 @@ class TaskArchive(Protocol):
         """The heads of the newest tasks that match, the newest first."""
         ...
 
-    def body(self, id_: str) -> bytes | None:
-        """The body of one task."""
-        ...
+    def body(self, id_: str) -> bytes | None: ...
 
-    def effect(self, task_key: str, key: str) -> bytes | None:
-        """The record of one effect."""
-        ...
+    def effect(self, task_key: str, key: str) -> bytes | None: ...
 
     def roots(self, since_ms: int) -> list[bytes]:
         """The directories of the tasks that ended since then."""

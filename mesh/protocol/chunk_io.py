@@ -1,4 +1,4 @@
-"""What a node and the disk with its chunks say to each other, so that the node never waits for a disk.
+"""The orders and reports between a node and its chunk store, so that the node never waits for a disk.
 
 Orders leave as `Instruct` effects; each but `DropChunks` is answered by one `Notice`.
 """
@@ -12,14 +12,14 @@ from wire.manifest import MAX_SIZE
 
 
 class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
-    """What lacks of the directory `root`? What is there is durable by the time of the answer, `MissingFound`."""
+    """Find the missing chunks of the directory `root`. The present ones are durable before `MissingFound` answers."""
 
     root: bytes
     limit: int = MAX_SIZE  # bytes of its files; more is an error
 
 
 class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
-    """These chunks lack; there may be more behind them. None: the directory is whole. `error`: it can never be."""
+    """The missing chunks; more may follow. None: the directory is complete. `error`: it can never be complete."""
 
     root: bytes
     names: tuple[bytes, ...] = ()
@@ -37,7 +37,7 @@ class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChunkStored(msgspec.Struct, frozen=True, kw_only=True):
-    """The chunk is stored. `wrong`: it was not what its name says. `error`: the disk refused it."""
+    """The chunk is stored. `wrong`: its hash did not match its name. `error`: the write failed."""
 
     peer: PeerId
     root: bytes
@@ -64,7 +64,7 @@ class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropChunks(msgspec.Struct, frozen=True, kw_only=True):
-    """Remove what belongs to none of these directories and was not used for a while."""
+    """Remove the chunks that belong to none of these directories and were not used for a while."""
 
     keep: tuple[bytes, ...]
 

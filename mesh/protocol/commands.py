@@ -1,4 +1,4 @@
-"""What a local user may ask of a running node, and what it answers.
+"""The commands that a local user sends to a running node, and their outcomes.
 
 Operations come from the control API (and so from the CLI); every one gets exactly one outcome. A `Success` carries a
 JSON object whose fields are the ones of the published schema; a `Failure` carries a sentence that says what
@@ -50,7 +50,7 @@ Outcome = Success | Failure
 
 
 def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) -> Failure:
-    """A refusal that may pass. `what` says what did not happen."""
+    """Return a temporary refusal. `what` says what did not happen."""
     return Failure(kind=kind, message=f"{what}: {reason}", retry_after_s=1.0)
 
 
@@ -147,7 +147,7 @@ class Invite(ServiceOperation):
 @operation("join")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Join(ServiceOperation):
-    """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through whoever is on the LAN."""
+    """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through any member on the LAN."""
 
     ticket: str | None = None
     peer: str | None = None
@@ -191,13 +191,13 @@ class Vote(ServiceOperation):
 @operation("members")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetMembers(ServiceOperation):
-    """Who belongs and who did, what each weighs, and whether a quorum is in reach."""
+    """The current and former members, their weights, and whether a quorum is reachable."""
 
 
 @operation("proposals")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetProposals(ServiceOperation):
-    """What is open, and how the ballots stand."""
+    """The open proposals and their ballots."""
 
 
 @operation("decisions")
@@ -226,7 +226,7 @@ class Leave(ServiceOperation):
 @operation("renew")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Renew(ServiceOperation):
-    """A certificate of the present term by the root key, in hex, replaces that of this swarm: it may name backups."""
+    """Replace this swarm's certificate by another of the current term (root-signed, in hex). It may name backups."""
 
     certificate: str
 
@@ -234,13 +234,15 @@ class Renew(ServiceOperation):
 @operation("takeover/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DraftTakeover(ServiceOperation):
-    """The block by which the members that are ready take over from a creator that is lost: for root keys to sign."""
+    """Draft the block by which the ready members take over from a lost creator. Their root keys must sign it."""
 
 
 @operation("takeover/submit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TakeOver(ServiceOperation):
-    """That block, in hex, and who signed it: each the id of a swarm, then the signature of its root key, in hex."""
+    """Submit the takeover block and its signatures, in hex. Each signature is a swarm's id, then its root key's
+    signature.
+    """
 
     block: str
     signatures: tuple[str, ...]

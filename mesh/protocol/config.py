@@ -27,29 +27,29 @@ class ProfileName(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """How fast a node probes, speaks and gives up."""
+    """The intervals and timeouts of a node."""
 
     probe: int  # one ping to each member per period; a lost one is noticed after one period
     missed_probes: int  # in a row: then a member is suspected, and after twice as many its link is dialled anew
     pings_per_second: int  # of one node; with more links the period over each is longer
     heartbeat: int  # signed digest on gossip
-    announce: int  # DISCOVERY on gossip, though nothing changed: each new link is told anyway
+    announce: int  # repeat DISCOVERY on gossip without a change; each new link gets it anyway
     contact_window: int  # members silent for longer do not count as reachable
     redial_cap: int  # longest pause between two dials of one member
     sync_round: int  # periodic anti-entropy with a few random members
-    fence: int  # a queen with backups that reached no quorum for so long stops: it may have been replaced
-    rank_delay: int  # a backup gives each that goes before it so much time
+    fence: int  # a queen with backups stops after so long without a quorum: it may have been replaced
+    rank_delay: int  # a backup waits this long for each backup ranked before it
 
     def period_of(self, links: int) -> int:
-        """Between two pings over one link of so many, of which every other is ours."""
+        """Return the ping interval of one link, given the number of links. Every other ping is ours."""
         return max(self.probe, links * SECOND // (2 * self.pings_per_second))
 
     def fence_of(self, members: int) -> int:
-        """The fence in a federation of so many, where it takes longer to ping everyone."""
+        """Return the fence timeout for a federation of this size. Pinging all members of a large one takes longer."""
         return max(self.fence, 3 * self.period_of(members))
 
     def guard_of(self, members: int) -> int:
-        """How long a backup that took over waits for the fence of the queen before it: its clock may run slow."""
+        """Return how long a backup that took over waits for the old queen to fence itself. Its clock may run slow."""
         return self.fence_of(members) * 21 // 20
 
 
@@ -93,24 +93,25 @@ PROFILES: dict[ProfileName, Profile] = {
 }
 
 
-ROUTINE = ("allocate_agents", "preempt_lease", "set_priority")  # who belongs, and who votes, never is
+ROUTINE = ("allocate_agents", "preempt_lease", "set_priority")  # changes of membership or weight are never routine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VotingPolicy:
-    """How a queen votes without being asked: by action, else by `default`; None leaves it to its operator. With
-    `routine` that does not hold for agents and priorities, which are approved within the federation's policies."""
+    """A queen's automatic votes: by action, else by `default`; None leaves the vote to the operator. With `routine`,
+    proposals about agents and priorities are instead approved if they are within the federation's policies.
+    """
 
     rules: Mapping[str, Choice | None] = field(default_factory=dict)
     default: Choice | None = None
     routine: bool = False
 
     def choice(self, action: str) -> Choice | None:
-        """What the rules say; None: the operator, unless it is routine."""
+        """Return the configured vote. None leaves it to the operator, unless the action is routine."""
         return self.rules.get(action, self.default)
 
     def is_routine(self, action: str) -> bool:
-        """Whether nobody needs to be asked."""
+        """Return True if the action is approved without asking anybody."""
         return self.routine and self.default is None and action in ROUTINE and action not in self.rules
 
 
@@ -128,12 +129,12 @@ class NodeConfig:
     flush_bytes: int = 240 * 1024
 
     direct_members: int = 16  # up to so many members, batches also go straight to each
-    seek_pause: int = seconds(1)  # between two questions to new links after members that cannot be reached
-    gossip_interval: int = seconds(0.5)  # two gossip messages a second per owner: gossip is dear
+    seek_pause: int = seconds(1)  # between two SEEK messages to new links
+    gossip_interval: int = seconds(0.5)  # two gossip messages a second per owner: gossip is expensive
     gossip_batch_limit: int = 200 * 1024  # bytes; larger batches go to all links instead
 
     dial_base: int = seconds(0.25)
-    refused_cap: int = seconds(10)  # between two dials of a peer that refuses us, by when it may have thought better
+    refused_cap: int = seconds(10)  # the longest pause between two dials of a peer that refuses us
     dial_yield: int = seconds(0.3)  # the higher peer id lets the lower one dial first
     direct_again: int = seconds(60)  # between two dials of a member whose link is carried
     stranger_deadline: int = seconds(10)
@@ -142,14 +143,14 @@ class NodeConfig:
     full_mesh: int = 128  # up to so many others, each is a neighbour
     neighbours: int = 64  # beyond that: so many, on average
     probed_links: int = 8  # with more, most links rest (`mesh.protocol.failover.watchlist`)
-    few_links: int = 4  # with fewer, a node that misses neighbours calls on any member
+    few_links: int = 4  # with fewer, a node that misses neighbours dials any member
     max_book: int = 1024  # peers with addresses
     max_addresses: int = 16  # per peer
     book_interval: int = seconds(5)
 
     sync_sessions: int = 4
     sync_deadline: int = seconds(30)  # without progress
-    sync_stall: int = seconds(2)  # a session that brings nothing for so long takes no place from others
+    sync_stall: int = seconds(2)  # a session idle for so long does not count against the session limit
     sync_pause: int = seconds(1)  # between two sessions with one peer
     sync_fanout: int = 3
 
@@ -157,20 +158,20 @@ class NodeConfig:
     forward_deadline: int = seconds(8)
     promote_retry: int = seconds(2)
     admission_deadline_s: int = 24 * 3600  # how long the members may vote on a stranger
-    decision_patience_s: int = 30  # who waits for a decision waits so much longer than the deadline
+    decision_patience_s: int = 30  # a request waits for a decision this much longer than its deadline
     roll_call_patience: int = seconds(20)  # with the wait for a decision, less than the 60 s of the control API
     indirect_probes: int = 3  # how many others are asked to probe a member that does not answer
-    accuse_again: int = seconds(30)  # a failed member is accused anew, since words against it grow old
+    accuse_again: int = seconds(30)  # a failed member is accused again, since accusations expire
     suspend_after: int = seconds(60)  # how long a member stays failed before it is suspended
     submit_retry: int = seconds(1)  # a transaction that is not ordered is sent again, to all
     rules: int = RULES  # the newest version of the federation's rules that this node knows
     govern: bool = True  # this node is ready to govern with the others; else it holds that back
     govern_patience: int = seconds(60)  # the creator waits so long for the last ones to be ready
-    checkpoint_every: int = 100  # heights; who is far behind leaps to the last checkpoint but one, or the last
-    leap_from: int = 256  # so many blocks are replayed rather than leapt over
+    checkpoint_every: int = 100  # heights; state sync goes to the last checkpoint but one, or the last
+    leap_from: int = 256  # up to this many blocks are replayed instead of using state sync
     replica: ReplicaConfig = field(default_factory=ReplicaConfig)
     voting: VotingPolicy = field(default_factory=VotingPolicy)
-    claim_patience: int = seconds(10)  # how long a few members' claim counts that they do not show
+    claim_patience: int = seconds(10)  # how long a few members' unproven claim is believed
     startup_patience: int = seconds(3)  # how long an unclean but whole log waits for a majority to confirm it
     replicated_deadline: int = seconds(10)
 

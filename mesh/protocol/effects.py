@@ -1,4 +1,4 @@
-"""What a node wants done: the closed set of effects that an interpreter carries out, strictly in list order.
+"""The effects of a node: a closed set, which an interpreter carries out, strictly in list order.
 
 `Persist`, `SaveFile(durable=True)` and `Compact` are durable before any later effect of the same list is released:
 nothing is sent that could be forgotten.
@@ -112,15 +112,16 @@ class Trust(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reply(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to the command `request_id`. After `until`, on the node's clock, it is not to be given: who stood
-    still for so long may have been replaced (`mesh.protocol.replication.quorum_contact`)."""
+    """The answer to the command `request_id`. It must not be delivered after `until` on the node's clock: a node that
+    was suspended for so long may have been replaced (`mesh.protocol.replication.quorum_contact`).
+    """
 
     request_id: int
     outcome: Outcome
     until: Instant | None = None
 
     def at(self, now: Instant) -> Outcome:
-        """What is answered at `now`."""
+        """Return the outcome to deliver at `now`."""
         if self.until is None or now <= self.until:
             return self.outcome
         message = (
@@ -130,7 +131,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Deliberate(msgspec.Struct, frozen=True, kw_only=True):
-    """This queen has a vote on `proposal`, and its policy leaves that to the operator: ask whoever speaks for it.
+    """Ask the operator's hook how to vote on `proposal`, since the queen's policy leaves that open.
 
     `proposal` has the fields that `zenmesh proposals` shows. The answer is a `Vote` command, or none.
     """
@@ -139,7 +140,7 @@ class Deliberate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Conclude(msgspec.Struct, frozen=True, kw_only=True):
-    """What `Deliberate` asked about `proposal` (its id, hex) needs no answer any more: it is decided, or expired."""
+    """Withdraw the `Deliberate` for `proposal` (its id, hex): it is decided or expired."""
 
     proposal: str
 
@@ -167,14 +168,13 @@ class Joined(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Instruct(msgspec.Struct, frozen=True, kw_only=True):
-    """Hand `order` to whatever the interpreter runs for orders of its type: agents, files. The outcome comes
-    back as a `Notice`."""
+    """Hand `order` to the interpreter's worker for its type (agents, files). The outcome comes back as a `Notice`."""
 
     order: msgspec.Struct
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
-    """Others have confirmed that nothing this node signed is missing on disk: the store may forget its doubt."""
+    """Mark the store as trusted again: other members have confirmed that it has all that this node signed."""
 
 
 class Halt(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,8 +1,8 @@
-"""What happens to a node: the closed set of events that an interpreter (runtime or simulated world) hands to it.
+"""The events of a node: a closed set, which an interpreter (the runtime or the simulator) hands to it.
 
-Addresses are multiaddr strings without their `/p2p/…` part; the peer is named beside them. Times are not in events:
-`Node.handle(event, now)` gets the instant as an argument. Events, as effects, are Structs because these are made in a
-third of a dataclass's time, and everything that happens makes some.
+Addresses are multiaddr strings without their `/p2p/…` part; the peer is named beside them. Events carry no time:
+`Node.handle(event, now)` gets it as an argument. Events and effects are Structs, which take a third of a dataclass's
+time to create.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from wire.types import Channel
 
 
 class PeerUp(msgspec.Struct, frozen=True, kw_only=True):
-    """The first secured connection to `peer` stands; the link has proven the peer id."""
+    """The first secured connection to `peer` is up; the link has proven the peer id."""
 
     peer: PeerId
     address: str
@@ -94,14 +94,14 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DamageFound(msgspec.Struct, frozen=True, kw_only=True):
-    """The background scrub found bytes on disk that are not what was written."""
+    """The background scrub found corrupt data on disk."""
 
     path: str
     detail: str
 
 
 class Notice(msgspec.Struct, frozen=True, kw_only=True):
-    """What the interpreter runs for a service tells it (see `mesh.protocol.effects.Instruct`)."""
+    """A report from one of the interpreter's workers to a service (see `mesh.protocol.effects.Instruct`)."""
 
     body: msgspec.Struct
 
@@ -121,7 +121,7 @@ InEvent = NetworkEvent | WallClock | Command | DamageFound
 
 
 def culprit(event: InEvent) -> PeerId | None:
-    """Who is to blame for a RemoteError that `event` led to."""
+    """Return the peer to blame for a RemoteError that `event` caused."""
     match event:
         case MessageReceived(peer=peer):
             return peer

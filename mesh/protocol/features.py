@@ -18,7 +18,7 @@ class Feature(StrEnum):
     BYTES = "bytes"  # exact input and output, as files when they are large
     REPOSITORIES = "repositories"
     LIVE_OUTPUT = "live-output"
-    TOKENS = "tokens"  # counts and limits tokens, and tells a lender's trouble from a task's failure
+    TOKENS = "tokens"  # counts and limits tokens, and distinguishes upstream errors from a task's failure
     CONVERSATIONS = "conversations"
     CALLS = "calls"  # of the task socket
     DEPENDENCIES = "dependencies"  # checks what a moving agent needs

@@ -1,8 +1,8 @@
-"""The order of durability: how a list of effects is carried out so that nothing is sent that could be forgotten.
+"""Group commit: carries out effects so that nothing is sent before the records that it depends on are durable.
 
-An interpreter does for each `Commit`, in this order: the compaction, the records with one fsync, the rest one by one.
-Earlier than asked is as durable, so all records up to the next compaction are written together: group commit. A
-compaction drops the journal, so records that stand behind it are written behind it.
+For each `Commit` an interpreter does the compaction, then writes the records with one fsync, then releases the other
+effects in order. Writing a record early is safe, so all records up to the next compaction are written together. A
+compaction drops the journal, so the records after it must be written after it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from mesh.protocol.effects import Compact, Effect, Persist
 
 
 class Commit(NamedTuple):
-    """What becomes durable together, and what may be released once it is."""
+    """Records that become durable together, and the effects to release afterwards."""
 
     compact: Compact | None
     records: tuple[Persist, ...]
@@ -25,15 +25,15 @@ _RECORDS = frozenset((Compact, Persist))
 
 
 def commits(effects: Sequence[Effect]) -> Iterator[Commit]:
-    """`effects` cut before each compaction."""
-    if _RECORDS.isdisjoint(map(type, effects)):  # as a rule
+    """Split `effects` before each compaction."""
+    if _RECORDS.isdisjoint(map(type, effects)):  # the common case
         if effects:
             yield Commit(None, (), tuple(effects))
         return
     cuts = [index for index, effect in enumerate(effects) if type(effect) is Compact]
     for start, end in zip([0, *cuts], [*cuts, len(effects)], strict=True):
         part = effects[start:end]
-        if part:  # nothing stands before a compaction that comes first
+        if part:  # empty if the list begins with a compaction
             first = part[0]
             yield Commit(
                 compact=first if isinstance(first, Compact) else None,

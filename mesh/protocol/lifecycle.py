@@ -32,7 +32,7 @@ class Lifecycle(StrEnum):
 
 
 class Surroundings(NamedTuple):
-    """What the lifecycle depends on."""
+    """The inputs of the lifecycle."""
 
     members: int  # of the federation, this one included
     linked: int  # other members with an established link
@@ -50,7 +50,7 @@ class Surroundings(NamedTuple):
 
 
 def lifecycle_of(seen: Surroundings) -> Lifecycle:
-    """The state that follows from what is seen."""
+    """Return the lifecycle state for these inputs."""
     if seen.gone:
         return Lifecycle.INIT
     if seen.fenced:

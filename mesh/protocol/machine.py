@@ -1,4 +1,4 @@
-"""What an interpreter drives: the shape shared by the node and by the joiner that precedes it."""
+"""The interface that an interpreter drives. The node and the joiner both implement it."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from wire.time import Instant
 
 
 class Machine(Protocol):
-    """Eats events, emits effects, says when it wants to be woken."""
+    """Takes events, returns effects, and says when it must be woken."""
 
     def handle(self, event: InEvent, now: Instant) -> list[Effect]:
-        """What follows from `event`."""
+        """Return the effects of `event`."""
         ...
 
     def tick(self, now: Instant) -> list[Effect]:
-        """What is due by `now`; legal at any time."""
+        """Return the effects that are due by `now`. It may be called at any time."""
         ...
 
     def next_deadline(self) -> Instant | None:
@@ -38,5 +38,5 @@ class Machine(Protocol):
         ...
 
     def clean_mark(self) -> bytes:
-        """What the clean-shutdown marker must say."""
+        """Return the content of the clean-shutdown marker."""
         ...

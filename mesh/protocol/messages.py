@@ -25,7 +25,7 @@ Addresses = Annotated[tuple[Address, ...], Meta(max_length=16)]
 PROTOCOL_VERSION = 1
 MAX_SOUGHT = 64
 MAX_REPORTED = 128  # rows of a list in a report
-MAX_CHUNKS = 8  # that one node asks another for, before it has any of them
+MAX_CHUNKS = 8  # chunks that one node may request from another before it receives any
 
 
 class HeldRow(Struct, frozen=True, array_like=True):
@@ -38,7 +38,7 @@ class HeldRow(Struct, frozen=True, array_like=True):
 
 
 class Hello(Struct, frozen=True, array_like=True):
-    """The first message on a link, in both directions. `yours`: what I hold of your swarm's log (start-up check)."""
+    """The first message on a link, in both directions. `yours`: how much of the receiver's log the sender holds."""
 
     protocol_version: Natural
     federation: Bytes32
@@ -56,7 +56,7 @@ class Hello(Struct, frozen=True, array_like=True):
 
 
 class Refusal(Struct, frozen=True, array_like=True):
-    """Why the sender is about to close the link; said once, politely: [code, sentence]."""
+    """The reason why the sender is about to close the link, sent once: [code, sentence]."""
 
     code: Annotated[str, Meta(max_length=32)]
     reason: Annotated[str, Meta(max_length=512)]
@@ -91,7 +91,7 @@ class Heartbeat(Struct, frozen=True, array_like=True):
 
 
 class Capabilities(Struct, frozen=True, array_like=True):
-    """What a swarm offers: worker types, workers at most, load in thousandths, free memory in bytes."""
+    """A swarm's capabilities: worker types, maximum workers, load in thousandths, free memory in bytes."""
 
     worker_types: Annotated[tuple[Name, ...], Meta(max_length=64)] = ()
     max_workers: Natural = 0
@@ -118,7 +118,7 @@ class Sought(Struct, frozen=True, array_like=True):
 
 
 class Seek(Struct, frozen=True, array_like=True):
-    """Where are these members? Each newer DISCOVERY that the receiver holds is the answer."""
+    """Asks for the addresses of these members. The receiver answers with each newer DISCOVERY that it holds."""
 
     members: Annotated[tuple[Sought, ...], Meta(max_length=MAX_SOUGHT)]
 
@@ -130,27 +130,27 @@ class RelayList(Struct, frozen=True, array_like=True):
 
 
 class ProbeRequest(Struct, frozen=True, array_like=True):
-    """Do you reach this member? The sender does not; the receiver pings it, and reports an answer."""
+    """Asks the receiver to ping a member that the sender cannot reach, and to report an answer."""
 
     swarm: Bytes16
 
 
 class ProbeReport(Struct, frozen=True, array_like=True):
-    """The member that was asked after has answered the sender since."""
+    """Reports that the member named in a PROBE_REQUEST has answered the sender since."""
 
     swarm: Bytes16
 
 
 class Leaps(IntEnum):
-    """Whether the asker takes the snapshot of a state in place of the blocks that made it."""
+    """Whether the asker accepts state sync: a snapshot in place of the blocks before it."""
 
     NONE = 0
-    FAR = 1  # where it lacks many
-    WANTED = 2  # it has leaped already, and stands on a snapshot that is light
+    FAR = 1  # only if it lacks many blocks
+    WANTED = 2  # it is in the middle of a state sync, and has only a light snapshot
 
 
 class ChainRequest(Struct, frozen=True, array_like=True):
-    """Send me blocks from `from_height` on, or what leads over them: over no more than the block of `pass_not`."""
+    """Requests the blocks from `from_height` on, or a state sync that does not skip past the block `pass_not`."""
 
     from_height: Natural
     leaps: Leaps = Leaps.NONE
@@ -194,7 +194,7 @@ class Held(Struct, frozen=True, array_like=True):
 
 
 class ChunkRequest(Struct, frozen=True, array_like=True):
-    """Send me these chunks of the directory `root`, which you offered me. Each is answered by one CHUNK."""
+    """Requests these chunks of the offered directory `root`. Each is answered by one CHUNK."""
 
     root: Bytes32
     names: Annotated[tuple[Bytes32, ...], Meta(min_length=1, max_length=MAX_CHUNKS)]
@@ -208,7 +208,7 @@ class Chunk(Struct, frozen=True, array_like=True):
     data: Annotated[bytes, Meta(max_length=CHUNK)] | None
 
     def encoded(self) -> bytes:
-        """As `cbor.encode_struct` makes it, but a large chunk takes a twentieth of the time."""
+        """Encode like `cbor.encode_struct`, but twenty times as fast for a large chunk."""
         data = b"\xf6" if self.data is None else cbor.head(2, len(self.data)) + self.data
         name_size = cbor.head(2, HASH_SIZE)
         return b"".join((cbor.head(4, 3), name_size, self.root, name_size, self.name, data))
@@ -221,7 +221,7 @@ class ReportParts(Struct, frozen=True, array_like=True):
 
 
 class ReportedStatus(Struct, frozen=True, array_like=True):
-    """What a node does now. Swarms are given by name."""
+    """A node's current activity. Swarms are given by name."""
 
     lifecycle: Name
     started_ms: Natural

@@ -1,4 +1,4 @@
-"""The list of effects under construction, with the few phrases that every machine of the node says.
+"""The list of effects under construction, with helpers for the common ones.
 
 One `Outbox` lives for one step of a node: one event or one timer. The services append to it in the order in which
 the interpreter must act.
@@ -24,7 +24,7 @@ def pack(kind: MessageType, body: msgspec.Struct | bytes) -> bytes:
 
 
 class Outbox:
-    """Effects in the order in which they must happen; and who is to be charged for what, once all is done."""
+    """Effects in execution order, and the offences to charge at the end of the step."""
 
     __slots__ = ("blamed", "effects", "grew", "notices")
 
@@ -61,7 +61,7 @@ class Outbox:
         self.effects.append(Disconnect(peer=peer, reason=reason))
 
     def blame(self, peer: PeerId | None, offence: Offence, detail: str) -> None:
-        """Charge `peer` for something that could be dealt with; what could not is raised as a RemoteError."""
+        """Charge `peer` for an offence that was handled. One that cannot be handled is raised as a RemoteError."""
         self.blamed.append((peer, offence, detail))
 
     def trace(self, kind: TraceKind, **fields: str | int | bool | None) -> None:

@@ -26,7 +26,6 @@ class Schedule:
     windows: tuple[tuple[int, int], ...]
 
     def is_open(self, local_s: int) -> bool:
-        """Return True inside a window."""
         return any((local_s - opens) % WEEK_S < length for opens, length in self.windows)
 
     def changes_in_s(self, local_s: int) -> int | None:

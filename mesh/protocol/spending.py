@@ -1,4 +1,4 @@
-"""What a model costs, and the limits on that. The node and its model gateway both count in these values.
+"""The cost of a model's use, and its limits. The node and its model gateway both count in these values.
 
 Money is counted in millionths of a US dollar, so sums are exact.
 """

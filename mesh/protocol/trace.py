@@ -1,4 +1,4 @@
-"""Trace records: what a node says about itself, as typed values.
+"""Trace records: a node's log entries, as typed values.
 
 Cores never log. The runtime turns these records into structured logs, the simulated world into a digest and a ring
 buffer; checkers and golden files read the same records. Nothing secret ever enters one.
@@ -12,7 +12,7 @@ from enum import StrEnum
 
 
 class TraceKind(StrEnum):
-    """What a record is about; the stable `event` field of logs and trace files."""
+    """The subject of a record; the stable `event` field of logs and trace files."""
 
     LIFECYCLE = "lifecycle"
     LINK_UP = "link_up"

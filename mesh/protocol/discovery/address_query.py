@@ -1,13 +1,15 @@
-"""Asking after members that cannot be reached: SEEK names them, each DISCOVERY that is news comes back.
+"""Finds the addresses of unreachable members: SEEK names them, and each newer DISCOVERY is the answer.
 
-Whoever starts, joins or moved tells each new link where it is itself (`mesh.protocol.discovery.announcing`). What it
-lacks of others it asks for: as long as some member has no address or could not be dialled, one random link is asked
-each probe period, and a new link at once. A question says how new the announcement is that the asker holds, so the
-answer to a node that merely waits for a partition to end is empty. In a federation at rest nobody asks anything; a
-newcomer with one link knows all after one answer. (Telling every new link of everyone is n³ messages when n nodes
-start.) In a large federation the members that a node has addresses of may not be its neighbours: with few links it
-calls on any. Who has no link at all calls on whoever its book names: a home whose disk was lost knows its creator
-alone, and if it was replaced meanwhile nobody looks for it.
+A node that starts, joins or moves tells each new link its own address (`mesh.protocol.discovery.announcing`). While a
+member has no address or cannot be dialled, the node asks one random link each probe period, and each new link at
+once. Telling every new link about all members would take n³ messages when n nodes start.
+
+SEEK carries the timestamp of the asker's announcement, so a node that only waits for a partition to end gets no
+answer. An idle federation sends no SEEK, and a newcomer with one link learns all addresses from one answer.
+
+In a large federation a node may know addresses only of members that are not its neighbours. So with few links it
+dials any member. With no link it dials any peer in its address book: a home that lost its disk knows only the
+creator, and nobody looks for a node that was replaced meanwhile.
 """
 
 from __future__ import annotations
@@ -52,12 +54,12 @@ class AddressQuery(Service):
         self._set_timer(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """A new link stands: it may know those whom nobody asked so far knew."""
+        """Ask a new link at once: it may know addresses that the others did not."""
         if self._last is None or now >= self._last + self._context.config.seek_pause:
             self._ask(link, now, out)
 
     def search(self, now: Instant, out: Outbox) -> None:
-        """Ask somebody, while there is something to ask."""
+        """Send SEEK to one link while a member is missing."""
         self._set_timer(now + 1)
         context = self._context
         if self._lost():
@@ -78,13 +80,14 @@ class AddressQuery(Service):
             context.timers.set(TIMER, now + (context.started - now) % context.config.profile.probe, self.search)
 
     def _lost(self) -> bool:
-        """No member is linked, and the book names peers that the chain held here does not."""
+        """Return True if no member is linked, and the address book has peers that our chain does not name."""
         context = self._context
         return not context.links.established and any(context.dialer.unwanted(None))
 
     def found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
-        """Discovery names a peer: its addresses are news if it is a member, or says that it belongs here. One that
-        was met where another member had been may be missed as well: containers change places when they start anew."""
+        """Learn the addresses of a discovered peer, if it is a member or claims to be one. A peer found at another
+        member's old address may be missing too: restarted containers swap addresses.
+        """
         context, peer = self._context, found.peer
         ours = found.attributes.get("zm.fed", "") == context.federation.hex()
         if context.swarm_of(peer) is None and not ours and found.source != "bootstrap":
@@ -96,7 +99,7 @@ class AddressQuery(Service):
             self._set_timer(now)
 
     def on_seek(self, link: Link, seek: Seek, now: Instant, out: Outbox) -> None:
-        """Answer with what is newer than what the asker holds, a link's questions at a steady pace at most."""
+        """Answer with the announcements that are newer than the asker's. Each link is rate-limited."""
         if link.sought is not None and now < link.sought + self._context.config.seek_pause // 2:
             self._context.counters["seeks_too_often"] += 1
             return

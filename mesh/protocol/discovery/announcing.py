@@ -1,16 +1,15 @@
-"""What a swarm says about itself: DISCOVERY (where and with what) and HEARTBEAT (how far), both signed.
+"""A swarm's signed announcements: DISCOVERY (addresses and capabilities) and HEARTBEAT (a digest of its state).
 
-DISCOVERY goes to each new link and on gossip when something changed, else now and then (`Profile.announce`); while
-the federation is small also straight to each member. What it heard of others a node tells who asks
+DISCOVERY goes to each new link, and on gossip after a change or at intervals (`Profile.announce`). In a small
+federation it also goes directly to each member. Those of other swarms are sent on request
 (`mesh.protocol.discovery.address_query`).
 
-HEARTBEAT is the digest of a swarm's state on gossip: who misses something sees it there. It goes out at the profile's
-pace while the swarm has news, and one that would say the same again as rarely as an announcement: gossip passes each
-through every node several times, and a hundred swarms that are at rest have nothing to say. A HEARTBEAT
-that refutes accusations cannot wait for that: it goes straight to each member, and later to each new link.
+HEARTBEAT goes on gossip, so that other nodes see what they are missing. It is sent at the profile's pace while the
+state changes, and otherwise as rarely as DISCOVERY, because gossip passes each message through every node several
+times. A HEARTBEAT that refutes accusations is urgent: it goes directly to each member, and later to each new link.
 
-A HEARTBEAT speaks for the swarm's log, so only a node that may sign sends one. DISCOVERY speaks for the node alone:
-whoever the chain names as queen says where it is, though it has to wait for others to confirm its log.
+A HEARTBEAT describes the swarm's log, so only a node that may sign sends one. DISCOVERY describes only the node, so
+the queen that the chain names sends it even before others have confirmed its log.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ from wire.types import REGISTRY, Channel, ContentType, MessageType
 FUTURE_TOLERANCE_MS = 5_000
 _P2P = "/p2p/"
 MAX_HELD = 64
-_TWICE = 256  # bodies kept: what is judged before it is relayed is read again at once, where it is booked
+_TWICE = 256  # bodies cached: each is read once for relaying, and again to record it
 ANNOUNCED_FOR = seconds(60)
 _GATHER = seconds(3)  # changes within this time go out as one DISCOVERY
 _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
@@ -75,7 +74,7 @@ class Announcement:
 
 
 class Announcing(Service):
-    """Speaks for this swarm, listens to the others."""
+    """Sends this swarm's announcements, and records those of others."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -84,8 +83,8 @@ class Announcing(Service):
         self.heartbeats: dict[SwarmId, Heartbeat] = {}
         self._next_announce: Instant = context.started
         self._next_heartbeat: Instant = context.started
-        self._news: tuple[int, ...] = ()  # what the latest HEARTBEAT told of this swarm,
-        self._head: bytes | None = None  # and of the chain
+        self._news: tuple[int, ...] = ()  # this swarm's state in the latest HEARTBEAT
+        self._head: bytes | None = None  # the chain head in it
         self._repeat_at: Instant = context.started
         self._heard_at: Instant = context.started  # of the latest HEARTBEAT of another
         self._own: bytes | None = None
@@ -95,7 +94,7 @@ class Announcing(Service):
 
     @property
     def held(self) -> int:
-        """How many DISCOVERY of swarms wait that the chain does not name (yet)."""
+        """Return the number of held DISCOVERY messages from swarms that the chain does not name yet."""
         return len(self._held)
 
     def gossip(self) -> Mapping[MessageType, Gossip]:
@@ -114,7 +113,7 @@ class Announcing(Service):
             SigningChanged: lambda changed, now, out: self._set_timers(),
         }
 
-    # speaking
+    # sending
 
     def _on_announce(self, request_id: int, command: Announce, now: Instant, out: Outbox) -> None:
         configured, load = self._context.config.capabilities, round(1000 * command.current_load)
@@ -175,21 +174,21 @@ class Announcing(Service):
         return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
     def _told(self, body: Heartbeat, now: Instant) -> bool:
-        """The latest block was told, by us or by another: a block is news of all, and one of them is enough.
+        """Record that a HEARTBEAT of any member announced the latest block; one announcement is enough.
 
-        In a large federation all members together tell of one block a period.
+        In a large federation all members together announce one block per period.
         """
         if is_large(self._context) and now < self._heard_at + self._context.config.profile.heartbeat:
             return True
         return body.chain_head in {self._head, *(beat.chain_head for beat in self.heartbeats.values())}
 
     def _publish(self, kind: MessageType, raw: bytes, out: Outbox) -> None:
-        """Say it on gossip, if anybody is there: the first link makes a node announce itself anew."""
+        """Publish on gossip if there is a link. The first link triggers a new announcement."""
         if self._context.links.established:
             out.add(Publish(topic=state_topic(self._context.federation), message=pack(kind, raw)))
 
     def _after(self, period: int, now: Instant) -> Instant:
-        """About a period from now: a little sooner or later each time, so that swarms do not speak all at once."""
+        """Return a time about one period from now, with jitter, so that swarms do not all send at once."""
         return now + round(period * self._context.rng.uniform(0.9, 1.1))
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -202,10 +201,10 @@ class Announcing(Service):
         if self._refutation is not None:
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, self._refutation)
 
-    # listening
+    # receiving
 
     def on_discovery(self, raw: bytes, now: Instant, out: Outbox) -> None:
-        """Book a DISCOVERY and its addresses, if it is newer than what was known.
+        """Record a DISCOVERY and its addresses, if it is newer than what was known.
 
         One of a swarm that the chain does not name (yet) is held until the chain grows.
 
@@ -225,7 +224,7 @@ class Announcing(Service):
         own = envelope.kid == self._context.me.queen_key.public
         latest_ms = self._context.wall_ms(now) + FUTURE_TOLERANCE_MS
         if own or (known and body.timestamp_ms <= known.body.timestamp_ms <= latest_ms):
-            return  # what is from the future was heard when clocks were wrong, and holds back nothing
+            return  # a stored timestamp in the future came from a wrong clock, and blocks nothing
         if body.timestamp_ms > latest_ms:
             raise ProtocolViolation("DISCOVERY from the future", Offence.FUTURE_CLOCK)
         if known is not None:
@@ -239,7 +238,7 @@ class Announcing(Service):
         self._context.dialer.learn(PeerId(member.peer), addresses, "announcement", now)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """What could not be judged before may be now; what turns out forged is dropped."""
+        """Check the held announcements against the longer chain, and drop forged ones."""
         held, self._held = self._held, {}
         for raw in held.values():
             with suppress(RemoteError):
@@ -247,7 +246,7 @@ class Announcing(Service):
         self._set_timers()
 
     def on_heartbeat(self, raw: bytes, now: Instant, out: Outbox) -> None:
-        """Book a HEARTBEAT, if it is newer than what was known. Raises RemoteError when forged."""
+        """Record a HEARTBEAT, if it is newer than the known one. Raises RemoteError when forged."""
         envelope = self._open(raw, ContentType.HEARTBEAT, MessageType.HEARTBEAT)
         body = _heartbeat_of(envelope.payload)
         if body.federation != self._context.federation:
@@ -262,14 +261,12 @@ class Announcing(Service):
         out.notify(HeartbeatReceived(body, raw))
 
     def verify(self, kind: MessageType, raw: bytes) -> bool:
-        """A DISCOVERY or HEARTBEAT is authentic; books nothing (for relaying). Raises RemoteError when forged."""
+        """Check a DISCOVERY or HEARTBEAT for relaying, without recording it. Raises RemoteError when forged."""
         content = ContentType.DISCOVERY if kind is MessageType.DISCOVERY else ContentType.HEARTBEAT
         envelope = self._open(raw, content, kind)
         read = _discovery_of if kind is MessageType.DISCOVERY else _heartbeat_of
         body: Discovery | Heartbeat = read(envelope.payload)
         return self._by_queen(envelope, body.swarm, body.term)
-
-    # helpers
 
     def _open(self, raw: bytes, content: ContentType, kind: MessageType) -> cose.Envelope:
         context = self._context
@@ -277,7 +274,7 @@ class Announcing(Service):
         return cose.open_as(raw, content, context.federation, limit=limit, verify=context.verify)
 
     def _by_queen(self, envelope: cose.Envelope, swarm: bytes, term: int) -> bool:
-        """Signed by the current queen of a member; False when the chain held here cannot tell, or knows a newer term.
+        """Return True if a member's current queen signed it; False if our chain cannot tell, or has a newer term.
 
         Raises:
             BadSignature: signed by somebody else.
@@ -324,7 +321,7 @@ class Announcing(Service):
 
 
 def _age(body: Heartbeat) -> tuple[int, ...]:
-    """By what the newer of two heartbeats of a swarm is told."""
+    """Return the sort key that orders the heartbeats of one swarm."""
     return body.term, body.incarnation, body.hlc, body.seq, body.height
 
 

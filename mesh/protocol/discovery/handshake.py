@@ -108,7 +108,7 @@ class Handshake(Service):
             out.disconnect(peer, "banned")
             return
         if context.links.get(peer) is not None:
-            context.dialer.linked(peer, address, inbound, now)  # a dial crossed with another: the link stands already
+            context.dialer.linked(peer, address, inbound, now)  # two dials crossed: the link is already up
             return
         if self._too_many_strangers(peer) or len(context.links) >= context.config.max_links:
             out.disconnect(peer, "too many links")
@@ -164,13 +164,13 @@ class Handshake(Service):
         out.send(link.peer, Channel.PRIORITY, MessageType.HELLO, hello)
 
     def _introduce(self, link: Link, out: Outbox) -> None:
-        """Our home was made anew, and no block names this node: what the root key signed says whose it is."""
+        """Send our root-signed certificate if the home was recreated, and no block names this node yet."""
         me, federation = self._context.me, self._context.federation
         request = JoinRequest(federation, None, me.certificate, None, self._context.config.rules)
         out.send(link.peer, Channel.JOIN, MessageType.JOIN_REQUEST, request)
 
     def on_hello(self, link: Link, hello: Hello, now: Instant, out: Outbox) -> None:
-        """Book a HELLO; it may establish the link."""
+        """Record a HELLO; it may establish the link."""
         context = self._context
         if hello.protocol_version != PROTOCOL_VERSION:
             rule = f"this node speaks protocol version {PROTOCOL_VERSION}, not {hello.protocol_version}"
@@ -184,15 +184,15 @@ class Handshake(Service):
         if link.swarm is not None and hello.swarm != link.swarm:
             raise ProtocolViolation("HELLO names another swarm than the chain does")
         fresh = link.hello is None
-        # The other side lost the link and made it anew before we noticed: it knows nothing of what we said.
+        # The peer reconnected before we noticed the loss, so it has none of our earlier messages.
         anew = not fresh and now >= link.greeted_at + context.config.stranger_deadline // 2
         context.links.heard(link, hello)
         if anew or (fresh and link.greeted_early):
-            link.greeted = False  # to a joiner we spoke before it listened
+            link.greeted = False  # we greeted a joiner before it listened
         if hello.height > context.chain.height:
             self.request_chain(link, out)
         elif link.swarm is None and hello.height < context.chain.height and context.chain.belonged(link.peer):
-            self.greet(link, now, out)  # our height says that there are blocks; they say why it is a stranger now
+            self.greet(link, now, out)  # our height makes it fetch the blocks that show why it is no member
             return
         elif link.swarm is None and self._may_return(hello):
             return  # its certificate is on its way
@@ -204,7 +204,7 @@ class Handshake(Service):
             out.notify(Linked(link))
 
     def _may_return(self, hello: Hello) -> bool:
-        """Somebody speaks for a member in a term that is still to be ordered."""
+        """Return True if the peer claims a member's next term, which the chain does not have yet."""
         member = self._context.chain.member(SwarmId(hello.swarm))
         return member is not None and hello.term > member.term
 
@@ -217,8 +217,9 @@ class Handshake(Service):
         out.disconnect(link.peer, code)
 
     def on_refusal(self, link: Link, refusal: Refusal, now: Instant, out: Outbox) -> None:
-        """The other side closes the link and says why. Raises ProtocolViolation when it has done so before: what it
-        says is logged."""
+        """Log why the peer closes the link. Raises ProtocolViolation for a second refusal, since each one is
+        logged.
+        """
         if link.refused:
             raise ProtocolViolation("a second REFUSAL on one link")
         link.refused = True
@@ -241,14 +242,16 @@ class Handshake(Service):
             out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, ChainRequest(beat.height))
 
     def on_chain_request(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Serve blocks: to members freely, to a stranger that speaks of our federation just as well (no secret)."""
+        """Serve blocks to members, and to strangers that name our federation. The chain is not secret."""
         if link.swarm is None and link.asked_chain and not self._context.chain.belonged(link.peer):
             raise ProtocolViolation("a stranger asked for the chain twice")
         link.asked_chain = True
         self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """At once; who has asked for much gets the answer to its last request later: a few bytes ask for a MiB."""
+        """Answer at once, or delay and answer only the last request of a peer over its rate limit: a few bytes can
+        ask for a MiB.
+        """
         if self._context.links.get(link.peer) is not link:
             return
         if wait := link.blocks.wait(now):
@@ -260,7 +263,7 @@ class Handshake(Service):
         link.blocks.spend(LEAST_ANSWER + size, now)
 
     def send_blocks(self, link: Link, from_height: int, out: Outbox) -> int:
-        """As many blocks as a message takes; how many bytes these are."""
+        """Send as many blocks as fit into one message, and return their size in bytes."""
         blocks = self._context.chain.blocks(from_height, CHAIN_BYTES)
         return self._send_records(link, [Record(block, certificate) for block, certificate in blocks], out)
 
@@ -279,8 +282,9 @@ class Handshake(Service):
             self.refuse(link, NOT_A_MEMBER, "the federation's chain names no such member", out)
 
     def _append(self, link: Link, message: ChainBlocks, out: Outbox) -> bool:
-        """Append what is new, durably; True when the chain grew. Who is told of a later block asks first. Raises
-        RemoteError for a first block that may not be; a later one undoes nothing."""
+        """Append the new blocks durably, and return True if the chain grew. A gap triggers a request for the missing
+        blocks. Raises RemoteError if the first block is invalid; a later invalid block undoes nothing.
+        """
         chain = self._context.chain
         link.shows(message.height, chain.height)
         if self.state_sync.concerns(link.peer, message):
@@ -316,8 +320,9 @@ class Handshake(Service):
         return grew
 
     def _alarm(self, link: Link, record: BlockRecord, fork: Equivocation, out: Outbox) -> None:
-        """Two blocks are certified at one height: more lie than the rules can bear, and only people can tell which
-        chain is theirs. Nobody is blamed for showing it."""
+        """Report two certified blocks at one height. More members are Byzantine than the protocol tolerates, and only
+        the operators can choose a chain. The peer that shows the block is not blamed.
+        """
         height = cbor.decode_as(record.block, Block, MAX_BLOCK).height
         if self._context.forked_at is None:
             self._context.forked_at = height
@@ -325,7 +330,7 @@ class Handshake(Service):
             out.trace(TraceKind.CHAIN_FORKED, height=height, shown_by=shown_by, detail=fork.detail)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The chain changed: links may have become members' or strangers'."""
+        """Reclassify the links as members' or strangers' after the chain has changed."""
         context = self._context
         context.dialer.know_backups(PeerId(one.peer) for member in context.chain.members() for one in member.backups)
         context.dialer.want(self._wanted(), now)
@@ -339,7 +344,7 @@ class Handshake(Service):
                 continue
             out.add(Trust(peer=link.peer, trusted=swarm is not None))
             if swarm is None:
-                context.links.wait_on(link, now)  # for the blocks to arrive that say so; then its time is up
+                context.links.wait_on(link, now)  # leave time for the blocks that tell it so; then it times out
                 self.send_blocks(link, link.height + 1, out)
             elif was is None:
                 link.greeted_early = link.hello is None
@@ -350,7 +355,7 @@ class Handshake(Service):
     # probes
 
     def _ping(self, notice: PingsDue, now: Instant, out: Outbox) -> None:
-        """Ping who is due, close who fell silent or never said HELLO, send strangers off whose time is up."""
+        """Send the due pings, and close the links that are silent, never sent HELLO, or are expired strangers."""
         context = self._context
         due, lost = context.links.due_pings(now)
         for link in due:
@@ -377,7 +382,7 @@ class Handshake(Service):
 
     def on_pong(self, link: Link, pong: Ping, now: Instant, out: Outbox) -> None:
         if not self._context.links.pong(link, pong, self._context.wall_ms(now), now):
-            self._context.counters["late_pongs"] += 1  # the answer to a probe given up already is no offence
+            self._context.counters["late_pongs"] += 1  # a late answer is no offence
         self._compare(link, pong, out)
         out.notify(Probed(link, pong.state_root, pong=True))
 
@@ -398,8 +403,6 @@ class Handshake(Service):
             quorate=quorate(context, now),
         )
 
-    # helpers
-
     def _wanted(self) -> list[PeerId]:
         chain = self._context.chain
         if self._context.has_left():
@@ -412,11 +415,11 @@ class Handshake(Service):
         return self._context.chain.member_by_peer(peer) is not None
 
     def _place(self, link: Link) -> None:
-        """Whose link it is, and whether a queen's, by the chain."""
+        """Look up in the chain which swarm a link belongs to, and whether its peer is the queen."""
         self._context.links.belongs(link, self._context.swarm_of(link.peer), self._queen(link.peer))
 
     def _held_of(self, swarm: SwarmId | None) -> HeldRow | None:
-        """What we hold of the newest term of the peer's own log."""
+        """Return how much we hold of the newest term of the peer's log."""
         member = self._context.chain.member(swarm) if swarm is not None else None
         newest = self._context.replica.row(Author(member.swarm, member.term)) if member is not None else None
         if newest is None:  # of this term, nothing yet
@@ -427,7 +430,7 @@ class Handshake(Service):
         return HeldRow(swarm=newest.swarm, term=newest.term, seq=newest.seq, head=newest.hash)
 
     def _make_room(self, out: Outbox) -> None:
-        """The longest visit of a member that is no neighbour ends. Who was sent off now comes again."""
+        """Close the oldest link of a member that is no neighbour. That member will reconnect."""
         neighbours = frozenset(self._context.neighbours())
         visitor = next((link for link in self._context.links.members() if link.swarm not in neighbours), None)
         if visitor is not None:

@@ -28,7 +28,7 @@ from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
 FORGET_AFTER = seconds(24 * 3600)
-NEWS_PAUSE = seconds(1)  # between two changes by what members tell: each is a write to the disk and a dial
+NEWS_PAUSE = seconds(1)  # between two changes from members' lists: each costs a disk write and a dial
 
 
 def relay_list(relays: Iterable[RelayAddress]) -> RelayList:
@@ -37,7 +37,7 @@ def relay_list(relays: Iterable[RelayAddress]) -> RelayList:
 
 
 def _replaces(working: RelayAddress, other: RelayState) -> bool:
-    """The relay of `other` has a new token, or a new key."""
+    """Return True if this is the relay of `other` with a new token or key."""
     return other.error == REFUSED if working.peer == other.relay.peer else working.address == other.relay.address
 
 
@@ -144,8 +144,9 @@ class Relays(Service):
         self._context.timers.set("relay news", max(now, self._next_news), self._take_news)
 
     def _take_news(self, now: Instant, out: Outbox) -> None:
-        """Append what is new. It replaces the oldest relays that do not work, but never all of them: they may be
-        down for a moment."""
+        """Add new relays. They replace the oldest failing ones, but never all of them: those may be down only
+        briefly.
+        """
         known = [*self._configured, *self._learnt]
         news = list(dict.fromkeys(relay for told in self._news.values() for relay in told if relay not in known))
         self._news, self._next_news = {}, now + NEWS_PAUSE

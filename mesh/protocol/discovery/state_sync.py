@@ -1,14 +1,11 @@
-"""Catching up from far behind: the last checkpoint and what proves it, instead of every block.
+"""State sync: a node that is far behind fetches the last checkpoint and its proof, instead of every block.
 
-    behind ──CHAIN_REQUEST, leaps──► ahead
-           ◄──CHAIN_BLOCKS: the last block of each epoch that is lacking, with the state before it; the block behind a
-              checkpoint, with the whole state──
-           ──CHAIN_REQUEST──► …      until a copy of the chain is whole; only then it is durable, and the node's own
+The node sends CHAIN_REQUEST with `leaps`. CHAIN_BLOCKS then brings the last block of each missing epoch with the
+state before it, and the block after a checkpoint with the full state. The node asks again until it has all.
 
-What comes is appended to a copy, one for each of a few peers, and judged as `consensus.chain` judges any block. The
-first copy that is whole is adopted; so nothing that a peer begins and does not end costs more than memory, within
-bounds. A peer whose leap is refused has committed an offence, and is asked for plain blocks from then on; others are
-still asked for leaps.
+The records go into a copy of the chain, one for each of a few peers, and `consensus.chain` validates them like any
+block. The first complete copy is persisted and adopted, so an unfinished sync costs only bounded memory. A peer that
+sends an invalid record commits an offence, and is asked only for plain blocks from then on.
 """
 
 from __future__ import annotations
@@ -35,15 +32,18 @@ _REFUSED = 256  # peers
 
 @dataclass(slots=True)
 class Ahead:
-    """A copy of a chain on its way, and the records by which it went; `since` is the height at which it was made."""
+    """A copy of the chain during state sync, and the records applied to it. `since` is the height when it was
+    copied.
+    """
 
     chain: Chain
     since: int
     taken: list[BlockRecord] = field(default_factory=list)
 
     def take(self, records: tuple[BlockRecord, ...]) -> bool:
-        """Append what is new, up to rules that we do not know; True when something was. Raises RemoteError for what
-        may not be."""
+        """Append new records, up to unknown rules. Return True if any was new. Raises RemoteError for an invalid
+        one.
+        """
         grew = False
         for record in records:
             if self.chain.append(record.block, record.certificate, record.state):
@@ -55,37 +55,37 @@ class Ahead:
 
 
 def asked(chain: Chain, leaps: Leaps, pass_not: int | None) -> ChainRequest:
-    """The request of whoever stands at `chain`."""
+    """Build the request of a node that has `chain`."""
     need = leaps if chain.whole or leaps is Leaps.NONE else Leaps.WANTED
     anchor = None if pass_not is None or chain.height >= pass_not else pass_not
     return ChainRequest(from_height=chain.height + 1, leaps=need, pass_not=anchor)
 
 
 class StateSync:
-    """Both sides of it, for one node."""
+    """The client and the server of state sync."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._ahead: dict[PeerId, Ahead] = {}
         self._refused: dict[PeerId, None] = {}
 
-    # who is behind
+    # client
 
     def request(self, peer: PeerId) -> ChainRequest:
-        """What to ask `peer` for next."""
+        """Build the next request for `peer`."""
         ahead = self._ahead.get(peer)
         chain = self._context.chain if ahead is None else ahead.chain
         return asked(chain, Leaps.NONE if peer in self._refused else Leaps.FAR, chain.anchor_height)
 
     def concerns(self, peer: PeerId, message: ChainBlocks) -> bool:
-        """It leaps, or goes on behind a leap."""
+        """Return True if these blocks begin or continue a state sync."""
         return peer in self._ahead or any(record.state is not None for record in message.blocks)
 
     def take(self, peer: PeerId, message: ChainBlocks, out: Outbox) -> tuple[bool, bool]:
-        """Follow `peer` further: (our chain grew, there is more to ask for).
+        """Apply the records of `peer`. Return (our chain grew, there is more to ask for).
 
         Raises:
-            RemoteError: a record may not be; what `peer` had sent before is forgotten.
+            RemoteError: a record is invalid; the earlier records of `peer` are dropped.
         """
         ours = self._context.chain
         ahead = self._ahead.get(peer)
@@ -117,7 +117,7 @@ class StateSync:
         return False, grew and message.height > ahead.chain.height
 
     def _adopt(self, ahead: Ahead, out: Outbox) -> None:
-        """It is our chain from here on; all that it rests on is durable first."""
+        """Persist the copy's records, then make it this node's chain."""
         context = self._context
         for record in ahead.taken:
             out.persist(RecordKind.BLOCK, cbor.encode_struct(record))
@@ -126,10 +126,10 @@ class StateSync:
         context.chain.adopt(ahead.chain)
         self._ahead.clear()
 
-    # who is ahead
+    # server
 
     def course(self, request: ChainRequest) -> list[Record]:
-        """What leads who asks to a checkpoint of ours; nothing where blocks do as well."""
+        """Return the records that take the asker to one of our checkpoints; none if plain blocks do as well."""
         chain, stands = self._context.chain, request.from_height - 1
         far = chain.height - stands >= self._context.config.leap_from or request.from_height < chain.first
         if request.leaps is Leaps.NONE or (request.leaps is Leaps.FAR and not far):
@@ -138,7 +138,7 @@ class StateSync:
 
 
 def _astray(message: ChainBlocks, chain: Chain) -> bool:
-    """The answer to a question of another time, or news of a later block: it does not begin where `chain` stands."""
+    """Return True if the records do not continue `chain`: they answer an old request, or announce a later block."""
     if not message.blocks:
         return True
     first = cbor.decode_as(message.blocks[0].block, Block, MAX_BLOCK)

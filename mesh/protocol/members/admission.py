@@ -1,4 +1,4 @@
-"""Letting others in: tickets and join requests.
+"""Admits new members: tickets and join requests.
 
 Any member makes tickets and takes a stranger's request. What needs a decision goes to the `Authority`. While that
 cannot decide, the answer is PENDING and the joiner asks again. That is harmless: a member is ACCEPTED again.
@@ -42,7 +42,7 @@ GIVE_VOTE = "`zenmesh federation admit NAME` on the nodes of the members that vo
 
 
 class Admission(Service):
-    """Tickets out, join requests in."""
+    """Issues tickets, and answers join requests."""
 
     def __init__(
         self, context: Context, signing: Signing, authority: Authority, secrets: Secrets, relays: Relays | None = None
@@ -113,7 +113,7 @@ class Admission(Service):
         return Success(result={**result, "note": bound or None, **self._reach(addresses, bool(relays))})
 
     def _reach(self, addresses: list[str], has_relays: bool) -> dict[str, object]:
-        """From where the ticket works now."""
+        """Return from which networks the ticket works now."""
         connected = [relay.address for relay in self._relays.connected()]
         reach = widest(addresses, connected)
         note = ticket_note(reach)
@@ -127,12 +127,14 @@ class Admission(Service):
         return [f"{link.address}/p2p/{link.peer}" for link in carried][:2]
 
     def _open_doors(self) -> list[str]:
-        """Where two other members were reached: this node may be away when its guest comes, or behind a router."""
+        """Return the addresses of two other members. This node may be offline when its guest comes, or behind a
+        router.
+        """
         direct = [link for link in self._context.links.members() if link.queen and carrier_of(link.address) is None]
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
     def _bound(self) -> str:
-        """What whoever joins by our ticket now has to wait for, and what can be done; empty for nothing."""
+        """Say what a guest of our ticket must wait for, and what helps; empty if it need not wait."""
         chain, me = self._context.chain, self._context.me.swarm
         membership, creator = chain.state.membership, chain.genesis.creator
         if not self._authority.bounds_tickets():
@@ -164,8 +166,9 @@ class Admission(Service):
             self._authority.apply(peer, request, now, out)
 
     def _returns(self, peer: PeerId, request: JoinRequest) -> bool:
-        """A member's root key names the stranger as its queen in a later term, which it can have ordered only as one
-        of us. Raises RemoteError when that is forged."""
+        """Return True if a member's root key names the stranger as its queen in a later term. It needs a member's
+        link to submit that term. Raises RemoteError for a forged certificate.
+        """
         context = self._context
         if request.certificate is None or request.federation != context.federation or context.swarm_of(peer):
             return False
@@ -184,6 +187,8 @@ class Admission(Service):
                 del returning[swarm]
 
     def _outdated(self, request: JoinRequest) -> bool:
-        """The joiner could not judge our chain. A backup is asked for nothing: its queen's home is of our version."""
+        """Return True if the joiner is too old to validate our chain. Backups are exempt: their queen has our
+        version.
+        """
         asks = request.certificate is not None and request.federation in (None, self._context.federation)
         return asks and request.rules < self._context.chain.standing.protocol_version

@@ -1,4 +1,4 @@
-"""Who wants in, whom it asks, and how far it has come; and how `status` and `peers` show that."""
+"""The state of a join: the applicant, the peers that it asks, and its progress for `status` and `peers`."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ from wire.time import SECOND, Instant
 
 @dataclass(slots=True, kw_only=True)
 class Applicant:
-    """Who wants in. `certify` makes the root-signed certificate for a federation, which ends after a time that is
-    known of it, or says why it cannot. If the chain shows the swarm as a member with another queen, her term is over,
-    and the certificate is of the next. A backup has none: it waits until the certificate of its queen names it."""
+    """The node that wants to join. `certify` makes the root-signed certificate for a federation, valid beyond a known
+    time of that federation, or says why it cannot. If the chain lists the swarm with another queen, the certificate
+    is for the next term. A backup has no `certify`: it waits until its queen's certificate names it.
+    """
 
     swarm: SwarmId
     name: str
@@ -41,7 +42,7 @@ class Applicant:
 
 @dataclass(slots=True)
 class Target:
-    """Someone who may let us in."""
+    """A peer that may admit this node."""
 
     places: KnownAddresses
     named: bool = False  # by the ticket or the user
@@ -50,8 +51,8 @@ class Target:
     dialing: bool = False
     next_try: Instant = 0
     error: str = ""
-    told: Chain | None = None  # the chain as it told us, once it said that we are in
-    plain: bool = False  # block by block: what it told otherwise was refused
+    told: Chain | None = None  # the chain that it sent after accepting us
+    plain: bool = False  # fetch block by block, because its state sync was invalid
     tried: dict[str, str] = field(default_factory=dict)  # why each address failed, since it was last linked
 
     @property
@@ -61,13 +62,13 @@ class Target:
 
     @property
     def idle(self) -> bool:
-        """Nothing is under way with it."""
+        """Return True if no dial or request to it is in progress."""
         return not (self.linked or self.dialing)
 
 
 @dataclass(slots=True)
 class Progress:
-    """Where a join stands, for people."""
+    """The progress of a join, for display."""
 
     state: str = "none"
     reason: str = "no federation yet: create one (`zenmesh federation create`) or join one (`zenmesh join`)"
@@ -85,7 +86,7 @@ def status(
     uptime: Instant,
     relays: tuple[RelayState, ...] = (),
 ) -> dict[str, object]:
-    """What `status` shows of a node that belongs nowhere yet, in the fields of a member's."""
+    """Return the `status` of a node without a federation, with the same fields as a member's."""
     reason = progress.reason or "asking to be admitted"
     if progress.state == "asking":
         reason = unreached(targets, relays) or reason
@@ -125,7 +126,7 @@ def status(
 
 
 def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> str:
-    """What was tried, and what to do, once every address has failed; else empty."""
+    """Once every address has failed, say what was tried and what to do; else empty."""
     named = [target for target in targets.values() if target.named]
     untried = any(address not in target.tried for target in named for address in target.addresses)
     if not named or untried or any(target.linked for target in targets.values()):

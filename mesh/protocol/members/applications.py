@@ -1,8 +1,8 @@
-"""Who asks to be admitted where the queens vote on it, as the operator of one of them sees that.
+"""The open applications for membership on which this queen has not voted.
 
-A node that is asked, and may not admit by rule, proposes `admit` (`mesh.protocol.members.admission`). A member that
-takes part without a vote is given one by `set_weight`, which the first operator who says yes proposes. Here are the
-open ones on which this queen has not voted: `status` lists them, `zenmesh federation admit` approves of them.
+`status` lists them, and `zenmesh federation admit` approves them. A node that may not admit a stranger by rule
+proposes `admit` (`mesh.protocol.members.admission`). A member without a vote gets one by `set_weight`, which the
+first approving operator proposes.
 """
 
 from __future__ import annotations
@@ -30,13 +30,12 @@ def applications(context: Context) -> dict[str, list[Proposal]]:
 
 
 def without_vote(context: Context, member: Member) -> str:
-    """Why a member takes part without a vote, though its node is there; empty for all others."""
+    """Say why a member has no vote although its node is online; empty for all other members."""
     return context.chain.against_vote(member.swarm)
 
 
 def _applicant(context: Context, body: ProposalBody) -> str | None:
-    """The swarm that a proposal admits, or gives a vote; None for another action, and where there is no certificate
-    in it."""
+    """Return the swarm that a proposal admits or gives a vote. None for other actions, or without a certificate."""
     try:
         details = read_details(body.subject, body.action, body.details)
         if isinstance(details, Admit):
@@ -45,5 +44,5 @@ def _applicant(context: Context, body: ProposalBody) -> str | None:
             member = context.chain.member(SwarmId(bytes.fromhex(details.swarm)))
             return member.name if member is not None and without_vote(context, member) else None
     except RemoteError:
-        pass  # any member may propose to admit what is no swarm; it takes effect for none
+        pass  # any member may propose an invalid certificate; it admits nobody
     return None

@@ -1,4 +1,4 @@
-"""Who orders blocks, as seen by a swarm that wants something ordered.
+"""The interface through which a swarm gets its transactions ordered.
 
 The queens do (`mesh.protocol.members.queens_rule`). Old federations begin under their creator, whose rule
 (`mesh.protocol.legacy.creator_rule`) stands in for the queens until it hands over. Joining and terms know only this
@@ -24,7 +24,7 @@ class Authority(Protocol):
     """Orders transactions, and decides about strangers."""
 
     def refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
-        """Why nobody could order this step of our swarm now. `what` begins the message."""
+        """Say why this transaction of our swarm cannot be ordered now. `what` begins the message."""
 
     def allows_new_term(self, now: Instant) -> bool:
         """Return True if this swarm may submit its new term now."""
@@ -45,4 +45,4 @@ class Authority(Protocol):
         """The swarms whose requests wait for this node's operator."""
 
     def admit(self, swarm: str, now: Instant, out: Outbox) -> Outcome:
-        """The operator says yes to a swarm."""
+        """Approve a swarm on behalf of the operator."""

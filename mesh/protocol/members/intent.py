@@ -1,4 +1,4 @@
-"""What a user means by `join`: a way in, read and checked before anything is sent or kept."""
+"""Parses and checks the arguments of `join`, before anything is sent or stored."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ EXPIRED = (
     " set the clock"
 )
 P2P = "/p2p/"
-_ADDRESS = re.compile(r"[!-~]+")  # one line, without anything that a person would not see
+_ADDRESS = re.compile(r"[!-~]+")  # one line of visible characters
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinIntent:
-    """What the user asked for; kept in the home until it came true."""
+    """The user's request to join. The home keeps it until the join succeeds."""
 
     ticket: Ticket | None = None
     federation: FederationId | None = None
@@ -29,7 +29,7 @@ class JoinIntent:
 
 
 def parse_intent(operation: Join) -> JoinIntent:
-    """What a `Join` command means.
+    """Parse a `Join` command.
 
     Raises:
         UsageError: it names no way in, or the ticket or the address cannot be read.

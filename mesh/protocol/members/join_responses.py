@@ -1,4 +1,4 @@
-"""The answers to a join request, whoever decides about it."""
+"""The answers to a join request, under any `Authority`."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus
 
 
 def too_heavy(context: Context, certificate: MemberCert) -> str:
-    """By the first rules a certificate says what its swarm weighs: this node hands in none that claims more than
-    others have. Empty for all others."""
+    """Say why a certificate claims too much weight; empty if it does not. Under the first rules a certificate states
+    its swarm's weight, and this node submits none that claims more than the others have.
+    """
     if context.chain.standing.bounds_invitations or certificate.body.weight == 1:
         return ""
     return f"a new member weighs 1, and this certificate claims {certificate.body.weight}: make another one"

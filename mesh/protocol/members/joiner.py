@@ -1,12 +1,12 @@
 """Before membership: a node that asks to be let in.
 
-The joiner dials whom the ticket (or the user) names, also through the ticket's relays, or whoever mDNS finds. It
-sends JOIN_REQUEST until it is told yes or no.
+The joiner dials the peers that the ticket or the user names, also through the ticket's relays, or the peers that mDNS
+finds. It sends JOIN_REQUEST until it is told yes or no.
 
-PENDING means asking again. Whoever says ACCEPTED has to show the chain from the genesis, whose hash must
-be the federation's id: only a certified block that admits this swarm ends the asking, nobody's word. Then the joiner
-emits `Joined`, and the interpreter puts the node in its place. Without a federation to join it just waits for a
-`Join` command; everything else that needs a federation is refused with a sentence.
+After PENDING it asks again. A peer that answers ACCEPTED must show the chain from the genesis, whose hash must be the
+federation's id. Only a certified block that admits this swarm ends the join. Then the joiner emits `Joined`, and the
+interpreter puts the node in its place. Without a federation to join it just waits for a `Join` command; everything
+else that needs a federation is refused with a sentence.
 """
 
 from __future__ import annotations
@@ -75,23 +75,20 @@ class Joiner:
         self._addresses: tuple[str, ...] = ()
         self._progress = Progress()
         self._federation = intent.federation if intent else None
-        self._founded_ms = 0  # where nobody had told before which federation it is
+        self._founded_ms = 0  # set when the federation was not known in advance
         self._links: dict[PeerId, None] = {}
-        self._named: set[PeerId] = set()  # by the ticket or the user: their no is final
+        self._named: set[PeerId] = set()  # by the ticket or the user: their refusal is final
         self._configured = config.relays
         self._used: tuple[RelayAddress, ...] = ()
         self._relays: tuple[RelayState, ...] = ()
         if intent is not None:
             self._begin(intent)
 
-    # the seam
-
     def begin(self, now: Instant) -> list[Effect]:
         """The first effects of a start."""
         return self.tick(now)
 
     def handle(self, event: InEvent, now: Instant) -> list[Effect]:
-        """What follows from `event`."""
         out = Outbox()
         try:
             self._handle(event, now, out)
@@ -162,7 +159,8 @@ class Joiner:
                     self._unreachable(peer)
                     self._retry(peer, cause, now)
             case PeerFound(source="dial", peer=peer, addresses=addresses):
-                self._aim(peer, list(addresses), now)  # where somebody was to let us in: it may be a member, too
+                # another peer answers at a target's address; it may be a member too
+                self._aim(peer, list(addresses), now)
                 out.effects += self.tick(now)
             case PeerFound(peer=peer, addresses=addresses, attributes=attributes):
                 self._found(peer, addresses, attributes.get("zm.fed", ""), now)
@@ -213,7 +211,7 @@ class Joiner:
             target.tried = {one: why for one, why in target.tried.items() if one in current} | {address: cause}
 
     def _found(self, peer: PeerId, addresses: tuple[str, ...], federation: str, now: Instant) -> None:
-        """Discovery found a peer: a target when we look on the LAN, or when it is of the ticket's federation."""
+        """Make a discovered peer a target, if we search the LAN or it belongs to the ticket's federation."""
         intent = self._intent
         wanted = self._federation.hex() if self._federation else None
         if intent is None or peer == self._applicant.peer or not federation:
@@ -233,7 +231,7 @@ class Joiner:
             target.next_try = min(target.next_try, now)
 
     def _make_room(self) -> bool:
-        """Forget one of those whom only the LAN named: one that failed, else the oldest. False without any."""
+        """Forget one target that only the LAN named: a failed one, else the oldest. Return False if there is none."""
         idle = [peer for peer, target in self._targets.items() if target.idle and not target.named]
         failed = [peer for peer in idle if self._targets[peer].error]
         for peer in (failed or idle)[:1]:
@@ -252,7 +250,7 @@ class Joiner:
             target.next_try = now + self._config.join_retry
 
     def _mistrust(self, peer: PeerId) -> None:
-        """What it showed of the chain may not be: it begins anew, and block by block."""
+        """Discard a target's invalid chain, and fetch it again block by block."""
         target = self._targets.get(peer)
         if target is not None and target.told is not None:
             target.told, target.plain = None, True
@@ -274,12 +272,12 @@ class Joiner:
             case JoinStatus.ACCEPTED:
                 self._accepted(peer, target, response.genesis, out)
             case JoinStatus.PENDING if introduced:
-                pass  # it was asked who it is, and says nothing about us yet
+                pass  # this only answers our query for its federation
             case JoinStatus.PENDING:
                 reason = _UNNAMED if self._applicant.backup else response.reason
                 self._progress.state, self._progress.reason = "pending", reason
             case JoinStatus.REJECTED if peer not in self._named and self._named:
-                target.error = response.reason  # whoever the LAN brought along may not end what the user began
+                target.error = response.reason  # a peer found on the LAN may not end the user's join
             case JoinStatus.REJECTED:
                 self._progress.state, self._progress.reason = "rejected", response.reason
             case JoinStatus.WRONG_FEDERATION:
@@ -287,7 +285,7 @@ class Joiner:
         out.effects += self.tick(now)
 
     def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, out: Outbox) -> None:
-        """Somebody says that we are in: it has to show the chain that says so."""
+        """Ask a peer that has accepted us for the chain that proves it."""
         if genesis is None or self._federation is None or FederationId(sha256(genesis)) != self._federation:
             raise DecodeError("the genesis in the answer is not that of the federation we asked for")
         if target.told is None:
@@ -295,7 +293,9 @@ class Joiner:
         self._ask_chain(peer, target.told, out)
 
     def _told(self, peer: PeerId, message: bytes, out: Outbox) -> None:
-        """Blocks that prove it, perhaps; whatever else a member says to us is for the node that we are to become."""
+        """Take blocks that may prove our admission. Other messages of members are for the node that replaces the
+        joiner.
+        """
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.CHAIN_BLOCKS or target is None or target.told is None:
@@ -317,8 +317,9 @@ class Joiner:
             self._progress.reason = f"{peer}: {target.error}"
 
     def _joined(self, chain: Chain) -> Joined:
-        """We belong. A member that lost its home comes back in its next term, and believes no chain that is shorter
-        than this one: in an early part of it, the swarm may have been the only member."""
+        """Finish the join. A member that lost its home returns in its next term, and trusts no chain shorter than
+        this one: in an early part of it, the swarm may have been the only member.
+        """
         member, genesis = chain.member(self._applicant.swarm), chain.genesis.raw
         if self._applicant.backup or member is None:
             return Joined(genesis=genesis, certificate=b"", anchor=self._anchor())
@@ -349,7 +350,7 @@ class Joiner:
                 self._aim(PeerId(peer), [] if carrier_of(host) else [host], self._started, named=True)
 
     def _known_ms(self) -> int:
-        """The latest time that the federation has set, as far as we know: our certificate has to end after it."""
+        """Return the latest known time of the federation. Our certificate must expire after it."""
         ticket = self._intent.ticket if self._intent else None
         return max(self._founded_ms, ticket.expires_ms if ticket else 0)
 

@@ -39,8 +39,8 @@ from wire.ids import PeerId, SwarmId
 from wire.time import SECOND, Instant
 
 _MAX_APPLICANTS = 64
-MOST_OPEN = 4  # admissions that this queen has proposed and that are open: by ticket so many, without one so many
-_LATE = 60 * SECOND  # clocks differ: so long after its deadline a proposal is not decided any more
+MOST_OPEN = 4  # open admissions that this queen has proposed: this many with a ticket, and as many without
+_LATE = 60 * SECOND  # a proposal is not decided this long after its deadline, even with clock skew
 _REMEMBERED = 256  # swarms whose admission was decided against
 
 
@@ -61,8 +61,8 @@ class QueensRule(Service):
         self._driver = driver
         self._voting = voting
         self._applicants: dict[SwarmId, PeerId] = {}  # strangers that wait for an answer
-        self._proposed: dict[SwarmId, _Asked] = {}  # what is not decided yet
-        self._declined: dict[SwarmId, str] = {}  # what the members decided instead
+        self._proposed: dict[SwarmId, _Asked] = {}  # undecided admissions
+        self._declined: dict[SwarmId, str] = {}  # the outcomes of rejected admissions
 
     # transactions
 
@@ -89,7 +89,7 @@ class QueensRule(Service):
         return list(applications(self._context))
 
     def admit(self, swarm: str, now: Instant, out: Outbox) -> Outcome:
-        """This queen's yes to a swarm on whose admission the queens vote, or to a member that has no vote yet."""
+        """Vote to admit a swarm, or to give a vote to a member that has none yet."""
         context = self._context
         waiting = applications(context)
         member = context.chain.member_by_name(swarm)
@@ -138,8 +138,9 @@ class QueensRule(Service):
     def _ask_for_votes(
         self, peer: PeerId, request: JoinRequest, cert: MemberCert, reason: str, now: Instant, out: Outbox
     ) -> None:
-        """Propose the admission, once; a rejection is final for this swarm. Strangers take away nobody's right to
-        propose something else: few admissions are open at a time, and a ticket opens one."""
+        """Propose the admission once; a rejection is final for this swarm. Strangers must not use up the queen's
+        proposals, so few admissions are open at a time, and a ticket opens only one.
+        """
         self._conclude(now)
         if why := self._declined.get(cert.swarm):
             respond(self._context, peer, JoinStatus.REJECTED, why, out)
@@ -163,7 +164,7 @@ class QueensRule(Service):
         respond(self._context, peer, JoinStatus.PENDING, f"{reason}; they vote on it now", out)
 
     def _conclude(self, now: Instant) -> None:
-        """Forget the admissions that are decided, but for a while those that were decided against."""
+        """Forget the decided admissions. Remember the rejected ones for a while."""
         outcomes = self._context.chain.standing.outcomes
         for swarm, asked in list(self._proposed.items()):
             outcome = outcomes.get(asked.proposal)

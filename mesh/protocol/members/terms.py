@@ -1,12 +1,15 @@
-"""This swarm's standing in the federation: from learner to active member, from one term to the next.
+"""This swarm's membership: promotion from learner to active member, new terms, renewal and leaving.
 
-A learner that is in step submits PROMOTE: its signature over a recent block proves that it is alive; so does one that
-was suspended, and a backup that took over. A home whose certificate names a newer term than the chain (`zenmesh
-recover --new-term`, a restored archive) asks every member how far the old term's log goes, fetches it, and submits
-TERM_BUMP, which closes the old term there: whoever held the old key is fenced from then on. A swarm whose operator
-says so submits LEAVE, or RENEW with another certificate. All go to whoever governs the federation, again and again
-until the chain shows them. Who left is told so once another member has shown that it has the block as well: in a
-federation of two it may be the only one who can decide it, and who stopped its node then would leave the other stuck.
+A learner that is in sync submits PROMOTE: its signature over a recent block proves that it is alive. So do a
+suspended member and a backup that took over. On the operator's command a swarm submits LEAVE, or RENEW with another
+certificate. Each transaction is repeated until the chain has it.
+
+A home may have a certificate of a newer term than the chain (`zenmesh recover --new-term`, a restored archive). It
+asks every member how far the old term's log goes, fetches it, and submits TERM_BUMP. That closes the old term there,
+and fences the holder of the old key.
+
+LEAVE is answered only when another member has shown that it has the block too. In a federation of two, the leaving
+node may be the only one that can decide it, and stopping it too early would leave the other stuck.
 """
 
 from __future__ import annotations
@@ -66,7 +69,7 @@ class Terms(Service):
         }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Our standing may have changed, so the next step is due at once."""
+        """Run the next step at once, since our membership may have changed."""
         self._renewed(out)
         self._context.timers.set("terms", now if self._pending() else None, self._submit)
 
@@ -104,7 +107,7 @@ class Terms(Service):
             self._wait(request_id, certificate, now)
 
     def _refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
-        """Why `transaction` cannot be ordered now."""
+        """Say why `transaction` cannot be ordered now."""
         if reason := self._signing.read_only_reason(now):
             return not_now(what, reason)
         try:
@@ -126,7 +129,7 @@ class Terms(Service):
     def _give_up(self, request_id: int, now: Instant, out: Outbox) -> None:
         leaves = self._requests[request_id] is None
         if leaves and self._context.has_left():
-            self._left(out)  # nobody else has shown that it knows, and may never
+            self._left(out)  # no other member has confirmed the block, and none may ever do so
             return
         what = "that this swarm leaves is not decided" if leaves else "the new certificate is not ordered"
         message = f"{what} yet: too few members could be reached in time"
@@ -140,7 +143,7 @@ class Terms(Service):
     # steps
 
     def _submit(self, now: Instant, out: Outbox) -> None:
-        """Hand in the step that is due, again and again until the chain shows it."""
+        """Submit the due transaction repeatedly, until the chain has it."""
         pending = self._pending()
         transaction = self._transaction(now) if pending else None
         self._blocked = pending and transaction is None
@@ -164,7 +167,7 @@ class Terms(Service):
         assert member is not None, "a pending step belongs to a member"
         if self._requests:
             certificates = list(self._requests.values())
-            first = None if None in certificates else certificates[0]  # who leaves renews nothing any more
+            first = None if None in certificates else certificates[0]  # a swarm that leaves does not renew
             if first is None:
                 return leave_tx(chain.federation_id, me.swarm, me.term, me.queen_key)
             return encode_tx(RenewTx(first))
@@ -184,7 +187,7 @@ class Terms(Service):
         return None
 
     def _renewed(self, out: Outbox) -> None:
-        """Answer whoever's certificate is that of the chain, or was overtaken by a later one."""
+        """Answer the requests whose certificate is on the chain, or was replaced by a later one."""
         member = self._context.chain.member(self._context.me.swarm)
         for request_id, certificate in list(self._requests.items()):
             if certificate is None:
@@ -197,14 +200,16 @@ class Terms(Service):
                 self._answer(request_id, outcome, out)
 
     def _others_know(self) -> bool:
-        """What a link shows of the other side's chain is no proof, and lied about by nobody who gains by it."""
+        """Return True if another member claims to have the block. That is no proof, but nobody gains by lying about
+        it.
+        """
         chain, me = self._context.chain, self._context.me.swarm
         return any(
             link.queen and link.swarm != me and link.height >= chain.height for link in self._context.links.all()
         )
 
     def _left(self, out: Outbox) -> None:
-        """Answer who asked for it."""
+        """Answer the pending `leave` requests."""
         me = self._context.me
         result = {"swarm": me.name, "swarm_id": me.swarm.hex(), "state": MemberState.LEFT.name}
         shown = {"height": self._context.chain.height, "others_know": self._others_know()}
@@ -214,7 +219,7 @@ class Terms(Service):
 
 
 def backups_of(member: Member) -> list[dict[str, object]]:
-    """Who may take over for a member, in their order."""
+    """Return a member's backups, in the order in which they may take over."""
     ordered = sorted(member.backups, key=lambda backup: (backup.rank, backup.key))
     return [
         {"peer_id": one.peer, "key": one.key.hex(), "rank": one.rank, "expires_ms": one.not_after_ms}

@@ -1,9 +1,9 @@
-"""Where one peer may be reached, best first.
+"""The addresses of one peer, best first.
 
-Anybody on a LAN can say where a member is, as often as he likes. So addresses are kept by who vouches for them: one
-through which a link stood is proven, one that the member signed or the user named is sure, one that was merely heard
-comes last. Nothing that is heard pushes out more than a quarter of the others. Among equals the newest comes first,
-and what failed last; whatever failed, and then the oldest, makes room.
+Anybody on a LAN can announce any number of addresses for a member. So addresses are ranked by trust: first those that
+carried a link, then those that the member signed or the user named, then those that were only heard. Heard addresses
+push out at most a quarter of the others. Within a rank the newest comes first, and failed ones last. Failed addresses
+are evicted first, then the oldest.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-_FOR_HEARD = 4  # such a part of the room belongs to what is heard, if anything is
+_FOR_HEARD = 4  # 1/4 of the room is reserved for heard addresses, if there are any
 
 
 class Trust(IntEnum):
-    """Who vouches for an address."""
+    """The source of an address, which ranks it."""
 
     PROVEN = 0
     NAMED = 1  # by its owner's signature, by the user, or by the book of an earlier run
@@ -40,13 +40,13 @@ class KnownAddresses:
     _count: int = 0
 
     def learn(self, addresses: Iterable[str], trust: Trust) -> bool:
-        """Somebody names these addresses, best first; True if any of them is news."""
+        """Add these addresses, given best first. Return True if any is new."""
         named = list(dict.fromkeys(addresses))
         news = [address for address in named if address not in self._known]
         self._count += len(news)
         for number, address in enumerate(news):
             self._known[address] = _Place(trust, self._count - number)
-        if news and trust is Trust.NAMED:  # the whole list is news: whoever wrote it knows best what comes first
+        if news and trust is Trust.NAMED:  # renew the whole list: its author knows the best order
             for number, address in enumerate(named):
                 self._known[address].since = self._count - number
         vouched = [self._known[address] for address in named if self._known[address].trust > trust]
@@ -57,7 +57,7 @@ class KnownAddresses:
         return bool(news)
 
     def prove(self, address: str) -> bool:
-        """A link stands by way of `address`; True when another one stood first."""
+        """Record that `address` carries a link. Return True if another address was first before."""
         first = self.addresses[:1] == [address]
         self._count += 1
         self._known[address] = _Place(Trust.PROVEN, self._count)
@@ -65,14 +65,14 @@ class KnownAddresses:
         return not first
 
     def fail(self, addresses: Iterable[str]) -> None:
-        """Nobody, or somebody else, was met at these addresses."""
+        """Record that nobody, or another peer, answered at these addresses."""
         for address in addresses:
             if address in self._known:
                 self._known[address].failed = True
         self._sort()
 
     def sure(self) -> list[str]:
-        """Those that somebody vouches for; all where there are none."""
+        """Return the proven and named addresses, or all if there are none."""
         return [one for one in self.addresses if self._known[one].trust is not Trust.HEARD] or list(self.addresses)
 
     def _sort(self) -> None:

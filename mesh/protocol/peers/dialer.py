@@ -1,4 +1,4 @@
-"""Whom to dial, where, and when: the address book and the backoff.
+"""The dialer: the address book, and the backoff between dials.
 
 A member without a link is dialled for ever, with exponential backoff and jitter up to the profile's cap, or a longer
 one while it refuses us; news about its addresses (mDNS, an announcement, a bootstrap list) starts the backoff afresh.
@@ -6,10 +6,10 @@ Of two members that would dial each other at the same moment, the one with the l
 that worked come first, then those that their owner signed (`mesh.protocol.peers.addresses`). The book is kept on
 disk, so that a federation finds itself again after everyone restarted.
 
-A missing member is also sought through members and relays (`mesh.protocol.peers.relaying`). A direct link is
-better than a carried one, so a member whose link is carried is still dialled at its own addresses now and then.
+A missing member is also sought through members and relays (`mesh.protocol.peers.relaying`). A direct link is better
+than a carried one, so a member whose link is carried is still dialled at its own addresses now and then.
 
-Of all that are wanted, few are idle (not linked, not being dialled, an address known): those alone are looked at.
+Only idle peers are scanned: those that are wanted, have an address, and are neither linked nor being dialled.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from wire.rng import Rng
 from wire.time import SECOND, Instant
 
 BOOK_FILE = "book"
-MDNS = "mdns"  # the source of what anybody on the LAN may say
+MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 8  # in the long run, however many members are away
-_TOGETHER = 8  # who is due within such a part of its pause is dialled with others: a node wakes less often
+_TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
 
 
 @dataclass(slots=True)
 class Contact:
-    """What is known about reaching one peer."""
+    """The addresses and the dial state of one peer."""
 
     places: KnownAddresses
     dialled: tuple[str, ...] = ()  # in the present attempt
@@ -46,7 +46,7 @@ class Contact:
     may_dial: Instant = 0  # together with others that are due
     dialing: bool = False
     last_error: str = ""
-    refusal: str = ""  # its last word on why it does not want us; empty once it does, or may be reached elsewhere
+    refusal: str = ""  # its last reason for refusing us; cleared when it accepts, or has a new address
     source: str = ""
     carrier: PeerId | None = None  # of its last link; None for a direct one
 
@@ -73,7 +73,7 @@ class Dialer:
         self._linked: dict[PeerId, PeerId | None] = {}  # with the carrier of a carried link
         self._idle: dict[PeerId, Contact] = {}
         self._missing: dict[PeerId, None] = {}
-        self._soonest: Instant | None = None  # of the idle ones, once it was asked for
+        self._soonest: Instant | None = None  # the earliest dial of the idle contacts, cached
         self._dirty = False
         self._next_save: Instant = 0
 
@@ -94,7 +94,7 @@ class Dialer:
         self._dirty = False
 
     def learn(self, peer: PeerId, addresses: Iterable[str], source: str, now: Instant) -> bool:
-        """`peer` may be reached at `addresses`; True if any of them is news."""
+        """Add addresses of `peer`. Return True if any is new."""
         if peer == self._me:
             return False
         contact = self._contact(peer)
@@ -116,7 +116,7 @@ class Dialer:
         return tuple(contact.addresses) if contact else ()
 
     def knows_any(self, members: Iterable[Member]) -> bool:
-        """The queen of some member may be reached somewhere."""
+        """Return True if an address of any member's queen is known."""
         return any(self.addresses(member.peer) for member in members)
 
     def unlinked(self) -> list[PeerId]:
@@ -129,12 +129,12 @@ class Dialer:
         return bool(self._missing)
 
     def lost_track(self) -> list[PeerId]:
-        """Those not linked that have no address, or could not be reached at any."""
+        """Return the unlinked peers that have no address, or could not be reached at any."""
         missing = ((peer, self._book.get(peer)) for peer in self._missing)
         return [peer for peer, contact in missing if contact is None or contact.failures or not contact.addresses]
 
     def unwanted(self, now: Instant | None) -> Iterator[PeerId]:
-        """Peers with an address that nobody wants to reach; with `now`, those that may be dialled again."""
+        """Return the unwanted peers that have an address; with `now`, only those that may be dialled again."""
         for peer, contact in self._book.items():
             if contact.addresses and peer not in self._wanted and (now is None or contact.next_dial <= now):
                 yield peer
@@ -142,7 +142,7 @@ class Dialer:
     # attempts
 
     def visit(self, peers: Iterable[PeerId], out: Outbox) -> None:
-        """Dial, once, one of `peers` at random that is at rest and has an address, wanted or not."""
+        """Dial one random peer of `peers` once, wanted or not. It must have an address and no dial in progress."""
         known = ((peer, self._book.get(peer)) for peer in peers if peer not in self._linked)
         resting = [peer for peer, contact in known if contact and contact.addresses and not contact.dialing]
         if resting:
@@ -181,7 +181,7 @@ class Dialer:
         self._set_timer()
 
     def linked(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> None:
-        """A link stands: remember the address that worked."""
+        """Remember the address of a new link."""
         contact = self._contact(peer)
         contact.dialing, contact.last_error = False, ""
         contact.carrier = self._linked[peer] = carrier_of(address)
@@ -198,11 +198,13 @@ class Dialer:
         contact.failures, contact.refusal = 0, ""
 
     def refused(self, peer: PeerId, reason: str) -> None:
-        """It does not want us, says why, and closes the link: it is left alone for longer."""
+        """Record a peer's refusal, and back off for longer."""
         self._contact(peer).refusal = f"refused: {reason}"
 
     def closed(self, peer: PeerId, established: bool, cause: str, now: Instant) -> None:
-        """A connection is gone. One that was `established` is dialled again soon; one that came to nothing failed."""
+        """Handle a closed connection. An `established` one is dialled again soon; any other counts as a failed
+        dial.
+        """
         self._linked.pop(peer, None)
         contact = self._book.get(peer)
         if contact is not None and established:
@@ -274,7 +276,7 @@ class Dialer:
         return tuple(through(one) for one in turns)
 
     def _contact(self, peer: PeerId) -> Contact:
-        """What is known of `peer`, if only that it exists."""
+        """Return the contact of `peer`, and create it if necessary."""
         contact = self._book.get(peer)
         if contact is None:
             if len(self._book) >= self._config.max_book:
@@ -299,7 +301,7 @@ class Dialer:
             self._idle.pop(peer, None)
 
     def _rest(self, peer: PeerId, failures: int, now: Instant) -> None:
-        """Leave a contact alone for a while, by how often it failed, or for longer while its link is carried."""
+        """Delay the next dial according to the number of failures, or for longer while the link is carried."""
         contact = self._book[peer]
         longest = max(self._config.profile.redial_cap, len(self._missing) * SECOND // DIALS_PER_SECOND)
         if contact.refusal:
@@ -315,7 +317,7 @@ class Dialer:
         return cbor.encode({peer: contact.places.sure() for peer, contact in self._book.items() if contact.addresses})
 
     def _forget_one(self) -> None:
-        """Make room: the first contact that nobody wants to reach."""
+        """Evict the first contact that is not wanted."""
         victim = next((peer for peer in self._book if peer not in self._wanted), next(iter(self._book)))
         del self._book[victim]
         self._sort(victim)

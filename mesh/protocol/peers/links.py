@@ -1,28 +1,26 @@
-"""Live links and the probes on them.
+"""Live links and their probes.
 
-A link is a secured connection to a peer id that the transport has proven. It begins as a stranger's; it becomes a
-member's when the chain maps the peer id to a swarm. Each period one ping passes over each member's link (a node sends
-at most `pings_per_second`; with more links the period is longer, so that the cost per node is constant). The two ends
-take turns, because a ping shows as much as its pong: that the other lives, how far its chain is, whether its state
-differs. So who was asked asks back a period later, and who was answered waits a quarter longer for that; where the
-other's turn passes in silence, this end asks.
+A link is a secured connection to a peer id that the transport has proven. It begins as a stranger's, and becomes a
+member's when the chain maps the peer id to a swarm. One ping passes over each member's link per period. A node sends
+at most `pings_per_second`, so more links make the period longer.
 
-A ping that stays unanswered is counted as missed once a period, and repeated more and more rarely: a stream loses
-nothing unless its lane is full, so one more ping would as a rule wait behind the last, and who takes longer than a
-period to answer could never give the answer to the latest.
+The two ends take turns, because a ping shows as much as a pong: liveness, chain height and state root. The end that
+was pinged pings back a period later. The other end waits a quarter period longer for that, then pings itself.
 
-`missed_probes` in a row make a member suspected; only twice as many close its link, and the dialer starts over. To
-make a link anew costs both ends a hundred times what a probe does. Where whole machines are short of time, that would
-take the rest of it from those whose answers are late, and so on until nobody answers. So too a node that comes to its
-pings late counts no miss: the answer may have been here for long, unread. And a peer
-that said anything in this period lives, on however busy a line.
+An unanswered ping counts as missed once per period, and is repeated ever more rarely. A stream loses nothing unless
+its lane is full, so another ping would only queue behind the last, and a peer slower than one period could never
+answer the latest.
+
+`missed_probes` misses in a row make a member suspected; twice as many close its link. A new link costs a hundred
+times as much as a probe, so closing early would overload slow machines further. A node that is itself late counts no
+miss, since the answer may be waiting unread. Any message in the period proves that the peer is alive.
 
 In a large federation most links rest: they get a ping only when a service asks for one
-(`mesh.protocol.failover.watchlist`). There the `timeout` of a ping also follows the round trips, as TCP's does. If
-most peers answer slowly, machines are overloaded, and alarms, accusations and new links would keep them so.
+(`mesh.protocol.failover.watchlist`). There the `timeout` of a ping follows the round trips, as in TCP. If most peers
+answer slowly, machines are overloaded, and alarms, accusations and new links would keep them so.
 
-A link's standing changes through `Links` alone, so that nobody has to look through all links to find the few that
-are in question: those established, those that are not, and a heap of pings by the time at which they are due.
+Only `Links` changes a link's state. It keeps indexes, so that nothing scans all links: the established links, the
+others, and a heap of pings by due time.
 """
 
 from __future__ import annotations
@@ -41,15 +39,15 @@ from wire.time import Instant
 from wire.types import MIB
 
 CLOCK_SAMPLES = 8
-_GRACE = 4  # who was answered gives the other's ping a period and such a part of it
+_GRACE = 4  # after a pong, wait a period and 1/4 for the peer's ping
 _LONGEST_TURN = 3  # periods between two pings of ours, however often the other side asks
-_REPEATED = (0, 1, 3)  # misses in a row at which the ping is sent again: 0 where the period was not the peer's
-_PATIENCE = 2  # times the misses that make a member suspected
-_LATE = 4  # a node that comes to a ping later than such a part of the period was away itself
+_REPEATED = (0, 1, 3)  # the miss counts at which the ping is sent again; 0 if we were late ourselves
+_PATIENCE = 2  # a link closes after this many times the misses that make a member suspected
+_LATE = 4  # a node that is more than 1/4 period late for a ping was stalled itself
 _SAMPLES = 5  # peers whose last round trips give the timeout: one or two slow ones change nothing
 _ROUND_TRIPS = 4  # in a timeout
 _LONGEST_TIMEOUT = 10  # periods
-_TOGETHER = 8  # pings due within such a part of a period are sent together: a node with many links wakes less often
+_TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node wakes less often
 
 
 @dataclass(slots=True)
@@ -72,7 +70,7 @@ class Link:
     sent_off: bool = False  # we have refused it, and close it
     refused: bool = False  # the other side has refused us
     blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # that it asks for
-    sought: Instant | None = None  # when it last asked after others
+    sought: Instant | None = None  # when it last sent SEEK
     told: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of its own that it sent here
     early: bool = False  # it sent a batch that our clock says is from the future
     last_heard: Instant = 0
@@ -92,7 +90,7 @@ class Link:
     resting: bool = False  # no ping is planned
     woken: Instant = 0  # when it last stopped resting
     presumed_until: Instant = 0  # it rested, and counts as in reach while its answer may be on the way
-    watched_until: Instant = 0  # it does not rest before
+    watched_until: Instant = 0  # it does not rest before this time
     alarmed: bool = False  # we told all others that it does not answer
     missed_elsewhere: bool = False  # another's alarm woke it: it has missed one ping more than we saw
     rtt: int | None = None  # microseconds
@@ -107,11 +105,11 @@ class Link:
 
     @property
     def silent_since(self) -> Instant:
-        """A resting link has nothing to say, so that time does not count."""
+        """Return since when the peer is silent. Time in which the link rested does not count."""
         return max(self.last_heard, self.woken)
 
     def shows(self, height: int, ours: int) -> None:
-        """The other side says how long its chain is; `ours` is the length of our own."""
+        """Record the peer's chain height; `ours` is our own."""
         if self.height <= ours < height:
             self.ahead_since = self.last_heard
         self.height = max(self.height, height)
@@ -131,10 +129,10 @@ class Links:
         self._config = config
         self._links: dict[PeerId, Link] = {}
         self._established: dict[PeerId, Link] = {}
-        self._waiting: dict[PeerId, Link] = {}  # not established, by the time since when: `since` never goes back
+        self._waiting: dict[PeerId, Link] = {}  # not established, ordered by `since`, which never decreases
         self._resting: dict[PeerId, Link] = {}
         self._queens: dict[SwarmId, Link] = {}  # the established ones of them
-        self._pings: list[tuple[Instant, int, Link]] = []  # a heap; each link that is probed stands in it once
+        self._pings: list[tuple[Instant, int, Link]] = []  # a heap with one valid entry for each probed link
         self._numbers = 0
         self._round_trips: dict[PeerId, int] = {}  # the latest last
         self.timeout: int = config.profile.probe  # after which a ping counts as missed
@@ -143,17 +141,17 @@ class Links:
         return len(self._links)
 
     def up(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> Link:
-        """A link to `peer` stands."""
+        """Add a new link to `peer`."""
         self.down(peer)
         link = Link(peer=peer, address=address, inbound=inbound, since=now, last_heard=now, last_ping=now)
         period = self.ping_period()  # HELLO shows what a pong would, so the first turn is the one after
-        link.next_ping = now + period + (period // _GRACE if inbound else 0)  # who dialled begins
+        link.next_ping = now + period + (period // _GRACE if inbound else 0)  # the side that dialled pings first
         self._links[peer] = self._waiting[peer] = link
         self._set_timer()
         return link
 
     def down(self, peer: PeerId) -> Link | None:
-        """The link to `peer` is gone."""
+        """Remove the link to `peer`."""
         link = self._links.pop(peer, None)
         self._waiting.pop(peer, None)
         if link is not None:
@@ -164,19 +162,19 @@ class Links:
         return link
 
     def belongs(self, link: Link, swarm: SwarmId | None, queen: bool = True) -> None:
-        """The chain names `link`'s peer as `swarm`'s queen or backup, or as nobody's."""
+        """Record that the chain names `link`'s peer as `swarm`'s queen or backup, or as no member."""
         self._unname(link)
         link.swarm, link.queen = swarm, queen and swarm is not None
         self._sort(link)
 
     def heard(self, link: Link, hello: Hello) -> None:
-        """The other side said HELLO."""
+        """Record the peer's HELLO."""
         link.hello, link.features = hello, tuple(hello.features.split())
         link.answered = max(link.answered, link.greeted_at if link.greeted else link.since)
         self._sort(link)
 
     def wait_on(self, link: Link, now: Instant) -> None:
-        """Its time is up, and begins anew."""
+        """Restart the link's timeout."""
         link.since = now
         self._waiting[link.peer] = self._waiting.pop(link.peer)
         self._set_timer()
@@ -197,7 +195,7 @@ class Links:
         if link.established:
             self._established[peer] = self._waiting.pop(peer)
             self._plan(link)
-        else:  # no member any more: it is on its way out
+        else:  # no longer a member: the link will close
             self._unplan(link)
             waiting = {**self._waiting, peer: self._established.pop(peer)}
             self._waiting = dict(sorted(waiting.items(), key=lambda item: item[1].since))
@@ -223,7 +221,7 @@ class Links:
         return len(self._queens) - (me in self._queens)
 
     def stands(self, peer: PeerId) -> bool:
-        """There is an established link to `peer`."""
+        """Return True if there is an established link to `peer`."""
         return peer in self._established
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:
@@ -243,13 +241,13 @@ class Links:
         return list(takewhile(lambda link: now >= link.since + patience, self._waiting.values()))
 
     def stretched(self, duration: int) -> int:
-        """A time to wait for others, longer by as much as the timeout of a ping is."""
+        """Scale a waiting time by as much as the ping timeout has grown."""
         return duration * self.timeout // self._config.profile.probe
 
     # probing
 
     def due_pings(self, now: Instant) -> tuple[list[Link], list[Link]]:
-        """(links to ping now, links that missed too many pings in a row)."""
+        """Return the links to ping now, and the links that missed too many pings in a row."""
         period = self.ping_period()
         until = now + period // _TOGETHER
         due: list[Link] = []
@@ -281,11 +279,13 @@ class Links:
         return due, lost
 
     def _was_away(self, link: Link, now: Instant) -> bool:
-        """It is heard of again, but no answer will come any more: the ping was lost, or the answer."""
+        """Return True if the peer is active again, but the ping or its answer was lost."""
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
-        """How many misses in a row close a link: fewer where its carrier is silent too, for another may do better."""
+        """Return how many misses in a row close a link: fewer if its carrier is silent too, since another may
+        work.
+        """
         suspected = self._config.profile.missed_probes
         carrier = carrier_of(link.address) if link.missed >= suspected else None
         below = None if carrier is None else self._links.get(carrier)
@@ -296,7 +296,7 @@ class Links:
         return self._config.profile.period_of(len(self._established) - len(self._resting))
 
     def pinged(self, link: Link, now: Instant) -> None:
-        """The other side asked: the next turn is ours, unless an answer to us is still out."""
+        """Record the peer's ping. The next turn is ours, unless we still await a pong."""
         if link.ping_sent is None and not link.resting:
             period = self.ping_period()
             turn = min(now + period, link.last_ping + _LONGEST_TURN * period)
@@ -304,7 +304,7 @@ class Links:
             self._set_timer()
 
     def ask(self, peer: PeerId, now: Instant) -> None:
-        """Ping `peer` next, unless its answer to us is still out."""
+        """Ping `peer` next, unless we still await its pong."""
         link = self._established.get(peer)
         if link is None or link.ping_sent is not None:
             return
@@ -336,12 +336,12 @@ class Links:
             self.ask(peer, now)
 
     def forget_clocks(self) -> None:
-        """Our own clock was set: how far others are off has to be found out anew."""
+        """Drop the clock offsets of all peers, because our own clock was set."""
         for link in self._links.values():
             link.clock_offsets_ms.clear()
 
     def pong(self, link: Link, pong: Ping, wall_ms: int, now: Instant) -> bool:
-        """Book a PONG; False when it answers no ping that is still out.
+        """Record a PONG. Return False if it answers no outstanding ping.
 
         A slow peer answers a ping that was repeated meanwhile. That counts, as of the first of them.
         """
@@ -397,8 +397,7 @@ class Links:
         heapq.heappush(self._pings, (link.next_ping, link.planned, link))
 
     def _next_ping(self) -> Instant | None:
-        """When the next ping is due; on the way links that went meanwhile leave the heap, and those whose turn was
-        put off move."""
+        """Return when the next ping is due. Also drop closed links from the heap, and move postponed ones."""
         while self._pings:
             at, number, link = self._pings[0]
             if number != link.planned:

@@ -1,10 +1,9 @@
-"""With which members a node keeps links: with all, up to `full_mesh` of them; in a larger federation with some.
+"""Chooses a node's neighbours: all members up to `full_mesh`, and a random subset in a larger federation.
 
-The pair decides, not either end: two members are neighbours iff the hash of their ids, taken as a fraction of one, is
-below `neighbours` divided by the number of others. So both ends agree without a word, nobody refuses what another
-dials, a member that joins or leaves moves few links, and the graph is a random one: with 64 expected neighbours it
-falls apart with a probability below 2⁻⁸⁰. Who grinds ids to stand beside a victim adds itself to the victim's
-neighbours, and takes nobody's place.
+Two members are neighbours iff the hash of their ids, as a fraction of one, is below `neighbours` divided by the
+number of others. So both ends agree without messages, no dial is refused, and a join or leave changes few links. The
+graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰. An attacker that grinds
+ids can add itself to a victim's neighbours, but displaces none.
 """
 
 from __future__ import annotations
@@ -27,6 +26,6 @@ def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig) -> li
 
 
 def _fraction(one: SwarmId, other: SwarmId) -> int:
-    """The same for both, and evenly spread over 64 bits."""
+    """Hash a pair of ids symmetrically to 64 bits."""
     digest = hashlib.sha256(min(one, other) + max(one, other)).digest()
     return int.from_bytes(digest[: _BITS // 8])

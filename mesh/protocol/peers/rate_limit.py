@@ -1,4 +1,4 @@
-"""What one peer may make this node do: a burst at once, and then so much a second.
+"""A rate limit for one peer: a burst, and then a fixed amount per second.
 
 allowance.spend(len(answer), now)
 allowance.wait(now)                    # microseconds until the next answer may go; 0: now
@@ -21,7 +21,7 @@ class RateLimit:
     _at: Instant = 0
 
     def spend(self, size: int, now: Instant) -> None:
-        """So much went to the peer."""
+        """Count an amount that was sent to the peer."""
         self._spent = self._left(now) + size
         self._at = now
 

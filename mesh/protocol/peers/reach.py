@@ -1,4 +1,4 @@
-"""From where an address can be dialled, as far as the address itself tells, and what `invite` says about that."""
+"""Classifies addresses by the networks that can dial them, for the warning of `invite`."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ class RelayState(msgspec.Struct, frozen=True):
     error: str = ""
 
     def row(self) -> dict[str, object]:
-        """Its row in `status`, without the token."""
+        """Return its row in `status`, without the token."""
         known = {"name": self.relay.name, "address": self.relay.address, "peer_id": self.relay.peer}
         return {**known, "connected": self.connected, "error": self.error or None}
 

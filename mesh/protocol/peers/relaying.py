@@ -5,9 +5,10 @@
 
 The carrier is a member, or a relay (`mesh.protocol.discovery.relays`), which does nothing else.
 
-Both ends run the usual handshake in the pipe. So a carried link is a link as any other to all that stands on it, and
-the carrier sees sealed bytes. Whoever misses a member asks for a pipe while it dials (`mesh.protocol.peers.dialer`);
-the other end takes it as it takes a connection. The address of a carried link names its carrier, as libp2p writes it.
+Both ends run the usual handshake in the pipe. So the layers above treat a carried link like any
+other, and the carrier sees only encrypted bytes. The dialling node asks for a pipe while it dials
+(`mesh.protocol.peers.dialer`); the other end takes it as it takes a connection. The address of a carried link names
+its carrier, as libp2p writes it.
 """
 
 from __future__ import annotations
@@ -25,19 +26,19 @@ _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
 
 def through(carrier: PeerId) -> str:
-    """The address of whoever is reached through `carrier`."""
+    """Return the address for a link through `carrier`."""
     return f"{_BEFORE}{carrier}{_BEHIND}"
 
 
 def carrier_of(address: str) -> PeerId | None:
-    """Who carries a link that has this address; None for a direct one."""
+    """Return the carrier named in this address; None for a direct one."""
     if not (address.startswith(_BEFORE) and address.endswith(_BEHIND)):
         return None
     return PeerId(address.removeprefix(_BEFORE).removesuffix(_BEHIND))
 
 
 class Pipes:
-    """What this node carries for others. `near` tells whether a peer is a member with a direct link."""
+    """The pipes that this node carries for others. `near` tells whether a peer is a member with a direct link."""
 
     def __init__(self, near: Callable[[PeerId], bool], most: int = MAX_PIPES) -> None:
         self._near = near
@@ -47,11 +48,10 @@ class Pipes:
 
     @property
     def count(self) -> int:
-        """How many pipes are open."""
         return self._asked.total()
 
     def open(self, asker: PeerId, target: PeerId) -> str:
-        """Take a pipe from `asker` to `target` into account; or why there is none, in words."""
+        """Count a new pipe from `asker` to `target`, or return the reason for refusing it."""
         if not self._near(asker) or not self._near(target) or asker == target:
             return NOT_NEAR
         if self._asked.total() >= self._most or max(self._asked[asker], self._led[target]) >= PIPES_OF_ONE:
@@ -61,8 +61,7 @@ class Pipes:
         return ""
 
     def close(self, asker: PeerId, target: PeerId) -> None:
-        """A pipe has ended."""
         self._asked[asker] -= 1
         self._led[target] -= 1
-        self._asked += Counter()  # forgets who has none
+        self._asked += Counter()  # drops zero counts
         self._led += Counter()

@@ -1,8 +1,8 @@
-"""Scores of peers: offences add up, time forgives, and who goes too far is not listened to for a while.
+"""Peer scores: offences add up and decay, and a peer with too many is banned for a while.
 
 Each offence costs points; scores halve every ten minutes; at `BAN_AT` a peer is banned for ten minutes. A ban closes
-a stranger's link. A member keeps its priority lane (pings, later consensus and detection): only a decision of the
-federation can silence a member. Everything here is bounded; the least guilty are forgotten first.
+a stranger's link. A member keeps its priority lane (pings, consensus and failure detection): only a decision of the
+federation can silence a member. The table is bounded; the mildest scores are dropped first.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class _Score:
 
 
 class Scores:
-    """The score of every peer that ever did wrong."""
+    """The scores of the peers that committed offences."""
 
     __slots__ = ("_scores",)
 
@@ -73,7 +73,7 @@ class Scores:
         return 0.0 if score is None else self._decayed(score, now)
 
     def banned(self, peer: PeerId, now: Instant) -> bool:
-        """True while `peer` is not listened to."""
+        """Return True while `peer` is banned."""
         score = self._scores.get(peer)
         return score is not None and now < score.banned_until
 

@@ -1,4 +1,4 @@
-"""What a local user may ask about agents, tasks and leases (see `mesh.protocol.commands` for the form of answers)."""
+"""Local commands for agents, tasks and leases (see `mesh.protocol.commands` for the form of answers)."""
 
 from __future__ import annotations
 
@@ -229,7 +229,7 @@ class TaskShow(ServiceOperation):
 @operation("task/wait")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskWait(ServiceOperation):
-    """The same, once it has ended, its `revision` is another than `seen`, or `wait_s` have passed."""
+    """One task, returned once it has ended, its `revision` differs from `seen`, or `wait_s` has passed."""
 
     task: Id
     seen: int | None = None
@@ -243,7 +243,7 @@ class TaskWait(ServiceOperation):
 @operation("task/logs")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskLogs(ServiceOperation):
-    """What the agent wrote beside its answer."""
+    """The log that the agent wrote beside its answer."""
 
     task: Id
 
@@ -251,7 +251,7 @@ class TaskLogs(ServiceOperation):
 @operation("task/cancel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStop(ServiceOperation):
-    """Nobody needs this task any more."""
+    """Cancel a task."""
 
     task: Id
 
@@ -271,7 +271,7 @@ class GetLeases(ServiceOperation):
 @operation("lease/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestAgents(ServiceOperation):
-    """Hold agents of a type for a while. Answered with those that could be had: maybe fewer."""
+    """Hold agents of a type for a while. The answer lists those obtained, which may be fewer."""
 
     type: Type
     count: Annotated[int, Meta(ge=1, le=1000)] = 1
@@ -291,7 +291,7 @@ class ReleaseAgent(ServiceOperation):
 @operation("migrate")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveAgent(ServiceOperation):
-    """Have an agent of this node, which works, go on at another node. Answered at once, or with `wait` at the end."""
+    """Move a working agent of this node to another node. The answer comes at once, or with `wait` at the end."""
 
     agent: Type
     swarm: str | None = None
@@ -304,7 +304,7 @@ class MoveAgent(ServiceOperation):
 @operation("migrations")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetMoves(ServiceOperation):
-    """Agents that move away from this node, or did; or those whose id begins so."""
+    """The current and past moves away from this node, or those whose id has this prefix."""
 
     move: Id | None = None
 
@@ -312,7 +312,7 @@ class GetMoves(ServiceOperation):
 @operation("migration/cancel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CancelMove(ServiceOperation):
-    """The agent stays. Possible until it was handed over."""
+    """Cancel a move. This is possible until the handoff."""
 
     move: Id
 
@@ -320,7 +320,7 @@ class CancelMove(ServiceOperation):
 @operation("migration/reclaim")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReclaimMove(ServiceOperation):
-    """The node that an agent was handed over to is lost for good, and will never run it."""
+    """Declare that the destination of a handoff is lost for good, and will never run the agent."""
 
     move: Id
 
@@ -328,7 +328,7 @@ class ReclaimMove(ServiceOperation):
 @operation("drain")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drain(ServiceOperation):
-    """Take no new work, and have all agents go on elsewhere. `undo`: take work again."""
+    """Take no new work, and move all agents to other nodes. `undo`: take work again."""
 
     wait: bool = False
     undo: bool = False

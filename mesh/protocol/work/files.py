@@ -1,4 +1,4 @@
-"""What lending and tasks need of the transfer of directories (`mesh.protocol.work.transfers`)."""
+"""The interface through which lending and tasks transfer directories (`mesh.protocol.work.transfers`)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Files(Protocol):
         ...
 
     def withdraw(self, root: bytes, peer: PeerId) -> None:
-        """No longer."""
+        """Take back one `offer`."""
         ...
 
     def size(self, root: bytes) -> int:
@@ -39,7 +39,7 @@ class Files(Protocol):
         ...
 
     def keep(self, owner: str, roots: Sequence[bytes]) -> None:
-        """All that `owner` needs from now on; the rest may go."""
+        """Set the directories that `owner` needs. Others may be deleted."""
         ...
 
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:

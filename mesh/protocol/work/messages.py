@@ -86,7 +86,7 @@ class Offer(Struct, frozen=True, array_like=True):
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
-    """What the sender lends to the receiver. Replaces what it said before."""
+    """The pools that the sender lends to the receiver. Replaces its earlier offers."""
 
     offers: Annotated[tuple[Offer, ...], Meta(max_length=64)]
 
@@ -100,13 +100,15 @@ class MoveOffer(Struct, frozen=True, array_like=True):
 
 
 class MoveOffers(Struct, frozen=True, array_like=True):
-    """Whose work may move to the sender. Replaces what it said before."""
+    """The swarms whose work may move to the sender. Replaces its earlier list."""
 
     offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=64)]
 
 
 class LeaseRequest(Struct, frozen=True, array_like=True):
-    """Lend me up to `count` agents of a type. The answer repeats `correlation`; the same request has one answer."""
+    """Requests up to `count` agents of a type. The answer repeats `correlation`; a repeated request gets the same
+    answer.
+    """
 
     correlation: Bytes16
     type: Name
@@ -130,15 +132,16 @@ class Lease(Struct, frozen=True, array_like=True):
 
 
 class LeaseGrant(Struct, frozen=True, array_like=True):
-    """Here they are, maybe fewer than asked for, maybe for a shorter time: each lease names its terms. A borrower
-    that does not want them releases them, which takes the place of a negotiation."""
+    """Grants leases, possibly fewer or shorter than requested: each lease states its terms. There is no negotiation:
+    a borrower releases the leases that it does not want.
+    """
 
     correlation: Bytes16
     leases: Annotated[tuple[Lease, ...], Meta(min_length=1, max_length=MAX_LEASES)]
 
 
 class LeaseRefusal(Struct, frozen=True, array_like=True):
-    """No. `busy`: AGENT_OFFERS follows as soon as an agent is free."""
+    """Refuses a request. With `busy`, AGENT_OFFERS follows as soon as an agent is free."""
 
     correlation: Bytes16
     busy: bool
@@ -150,7 +153,7 @@ class LeaseRefusal(Struct, frozen=True, array_like=True):
 
 
 class LeaseRenew(Struct, frozen=True, array_like=True):
-    """I still need it. `run`: what I believe it works on; a lender that knows nothing of it says so."""
+    """Renews a lease. `run` is the run that the borrower expects on it; a lender that does not know it says so."""
 
     lease: Bytes16
     run: Annotated[str, Meta(max_length=64)] = ""
@@ -166,7 +169,7 @@ class LeaseState(Struct, frozen=True, array_like=True):
 
 
 class LeaseRelease(Struct, frozen=True, array_like=True):
-    """I need it no more."""
+    """Gives a lease back."""
 
     lease: Bytes16
 
@@ -198,7 +201,7 @@ class Remark(Struct, frozen=True, array_like=True):
 
 
 class Choices(Struct, frozen=True, array_like=True):
-    """What a task asks of its coding agent, beside the prompt."""
+    """The settings that a task chooses for its coding agent, beside the prompt."""
 
     model: Choice = ""  # empty: as in the last turn
     effort: Choice = ""
@@ -221,7 +224,7 @@ class Choices(Struct, frozen=True, array_like=True):
 
 
 class TaskOrder(Struct, frozen=True, array_like=True):
-    """TASK: work on this. `run` names this attempt, `key` is the same for all attempts."""
+    """TASK: starts a run. `run` names this attempt; `key` is the same for all attempts."""
 
     lease: Bytes16
     run: Run
@@ -290,7 +293,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
 
 
 class TaskProgress(Struct, frozen=True, array_like=True):
-    """How far a run is."""
+    """The progress of a run."""
 
     run: Run
     permille: Annotated[int, Meta(ge=0, le=1000)]
@@ -329,7 +332,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
 
 
 class TaskAck(Struct, frozen=True, array_like=True):
-    """The result is durable here, or nobody needs it: forget it."""
+    """Lets the lender drop a result: the borrower has stored it durably, or does not need it."""
 
     run: Run
 
@@ -349,8 +352,9 @@ class TaskSteer(Struct, frozen=True, array_like=True):
 
 
 class EffectRequest(Struct, frozen=True, array_like=True):
-    """EFFECT: may this run do `key`, which must happen once? With `done`: it has. `number` tells a question that is
-    repeated from one that is asked again."""
+    """EFFECT: asks permission for the once-only effect `key`, or with `done` reports it as performed. `number`
+    distinguishes a retransmission from a new request.
+    """
 
     run: Run
     key: EffectKey
@@ -359,7 +363,7 @@ class EffectRequest(Struct, frozen=True, array_like=True):
 
 
 class EffectAnswer(Struct, frozen=True, array_like=True):
-    """Yes, durably; or no, and what came of it `before`: done or unknown."""
+    """Grants an effect durably, or refuses it. `before` is the outcome of the earlier grant: done or unknown."""
 
     run: Run
     key: EffectKey

@@ -1,4 +1,4 @@
-"""Permits: the borrower's signed word on who may run a task, at what cost, and until when.
+"""Permits: the borrower's signed statement of which swarms may run a task, at what cost, and until when.
 
 A permit travels with its run from lender to lender. Source and destination of a move both check it, so the borrower
 need not be awake.
@@ -59,7 +59,9 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
         return swarm is not None and (self.swarms is None or swarm in self.swarms)
 
     def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
-        """Why the work may not move to this swarm; empty if it may. `idle`: it is a conversation between turns."""
+        """Say why the work may not move to this swarm; empty if it may. `idle`: it is a conversation between
+        turns.
+        """
         if not self.admits(swarm):
             return "the borrower did not name it with --to"
         if self.budget_milli is not None and cost_milli > self.budget_milli:

@@ -1,4 +1,4 @@
-"""What a local user may ask about plans: tasks that need each other, under one name and one budget."""
+"""Local commands for plans: tasks that depend on each other, under one name and one budget."""
 
 from __future__ import annotations
 

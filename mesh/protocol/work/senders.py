@@ -1,7 +1,7 @@
-"""Who may send each message about work.
+"""The allowed senders of each message about work.
 
-The link proves which member speaks. This table says which member may. A service registers its messages through
-`guarded`, so no handler sees a message of anybody else. Such a message blames nobody: it may just be late.
+The link authenticates the sender, and this table authorises it. A service registers its messages through `guarded`,
+so no handler sees a message of anybody else. Such a message blames nobody: it may just be late.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Directories from node to node: task directories, results and checkpoints travel by this way alone.
+"""Transfers directories between nodes. All task directories, results and checkpoints travel this way.
 
     receiver                                        sender
       │                                               │  offer(root, receiver)
@@ -45,8 +45,8 @@ from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
 PATIENCE = seconds(60)  # a transfer without progress is given up after this
-SILENCE = seconds(20)  # what did not come for so long is asked for again, where the pace is not known yet
-LATE = seconds(2)  # where it is: as long as all that was asked for should take, and this
+SILENCE = seconds(20)  # a missing chunk is requested again after this, while the pace is unknown
+LATE = seconds(2)  # with a known pace: added to the time that all requested chunks should take
 CHECK = seconds(1)  # between two looks at a transfer
 MIN_WINDOW = 2  # chunks on their way: one that arrives, and the next
 PACE = seconds(1) // 256  # between two chunks for one peer, on average
@@ -62,7 +62,7 @@ class _Fetch:
     """A directory on its way here."""
 
     root: bytes
-    sources: list[PeerId]  # who offered it; the first is asked
+    sources: list[PeerId]  # the peers that offered it; the first is asked
     done: list[Arrived]
     progress: Instant  # when something last arrived
     limit: int  # bytes of its files at most
@@ -70,13 +70,13 @@ class _Fetch:
     wanted: deque[bytes] = field(default_factory=deque)
     asked: dict[bytes, Instant] = field(default_factory=dict)
     storing: int = 0
-    listing: bool = False  # the disk is looked through for what lacks
-    refused: bool = False  # the source has it no more, or not yet: it is asked again at the next look
+    listing: bool = False  # the disk is being searched for missing chunks
+    refused: bool = False  # the source does not have it now; it is asked again at the next check
 
 
 @dataclass(slots=True)
 class _Source:
-    """What is known of the way from one peer."""
+    """Measurements of the path from one peer."""
 
     flying: int = 0  # chunks asked for that have not come
     owed: int = 0  # the same, with those that were given up: they may still come
@@ -85,13 +85,13 @@ class _Source:
     interval: Instant | None = None  # between two large chunks, smoothed
 
     def window(self) -> int:
-        """How many chunks keep the path busy: those that it holds, one that arrives, and the next."""
+        """Return how many chunks keep the path busy: those in transit, one that arrives, and the next."""
         if not self.interval or self.shortest is None:
             return MIN_WINDOW
         return min(MAX_CHUNKS, MIN_WINDOW + self.shortest // self.interval)
 
     def silence(self) -> Instant:
-        """After this without a chunk, a question or an answer was lost."""
+        """Return the time without a chunk after which a request or an answer counts as lost."""
         return SILENCE if self.interval is None else min(SILENCE, LATE + 2 * MAX_CHUNKS * self.interval)
 
     def arrived(self, size: int, asked: Instant, now: Instant) -> None:
@@ -111,7 +111,7 @@ class _Client:
     offered: dict[bytes, int] = field(default_factory=dict)  # how often each root was offered
     served: dict[bytes, int] = field(default_factory=dict)  # bytes of each
     queue: deque[tuple[bytes, bytes]] = field(default_factory=deque)  # (root, name)
-    reading: dict[tuple[bytes, bytes], None] = field(default_factory=dict)  # what the disk was asked for
+    reading: dict[tuple[bytes, bytes], None] = field(default_factory=dict)  # pending disk reads
     paced: Instant = 0  # the time up to which its chunks count
 
 
@@ -129,8 +129,6 @@ class Transfers(Service):
         self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
         self._arrived = MissingFound(root=b"")  # the last directory that became whole
         self._storing = 0  # chunks that came and are not on disk yet
-
-    # what other services ask of it
 
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
@@ -180,8 +178,6 @@ class Transfers(Service):
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
         """Ask `find` at each sweep what `owner` needs. If it raises StoreError, that sweep drops nothing."""
         self._finders[owner] = find
-
-    # what the node hands to it
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {
@@ -248,7 +244,7 @@ class Transfers(Service):
     def _on_chunk(self, link: Link, chunk: Chunk, now: Instant, out: Outbox) -> None:
         source = self._sources.get(link.peer)
         if source is None or not source.owed:
-            if now < link.since + PATIENCE:  # the process before this one asked: a peer that slept answers it now
+            if now < link.since + PATIENCE:  # a peer that slept may answer a request from before our restart
                 self._context.counters["late_chunks"] += 1
                 return
             raise ProtocolViolation("a chunk that nobody asked for")
@@ -287,7 +283,7 @@ class Transfers(Service):
             self._ask(peer, now, out)
 
     def _drop_source(self, fetch: _Fetch, stored: ChunkStored, now: Instant, out: Outbox) -> None:
-        """Who sends something else than it was asked for is asked no more."""
+        """Stop asking a source that sent something other than the requested chunk."""
         liar = PeerId(stored.peer)
         out.blame(liar, Offence.PROTOCOL, "a chunk that is not what its name says")
         fetch.wanted.append(stored.name)
@@ -299,13 +295,13 @@ class Transfers(Service):
             self._finish(fetch, f"{self._context.name_of_peer(liar)} sent something else than it offered", now, out)
 
     def _hold(self, fetch: _Fetch) -> None:
-        """What was asked for and has not come is to be asked for again."""
+        """Mark the outstanding chunks to be requested again."""
         self._sources[fetch.sources[0]].flying -= len(fetch.asked)
         fetch.wanted.extendleft(reversed(fetch.asked))
         fetch.asked.clear()
 
     def _cut_off(self, peer: PeerId) -> None:
-        """Whatever was on its way from or to `peer` is lost."""
+        """Treat all chunks in transit from or to `peer` as lost."""
         for fetch in self._fetches.values():
             if fetch.sources[0] == peer:
                 self._hold(fetch)
@@ -361,7 +357,7 @@ class Transfers(Service):
         self._serve(link.peer, client, now, out)
 
     def _serve(self, peer: PeerId, client: _Client, now: Instant, out: Outbox) -> None:
-        """Read what is asked for, a little ahead of the pace at most."""
+        """Read the requested chunks, at most a little ahead of the pace."""
         while client.queue and len(client.reading) < READS:
             if client.paced > now + BURST:
                 again = client.paced - BURST
@@ -389,7 +385,7 @@ class Transfers(Service):
         out.send(read.peer, Channel.BULK, MessageType.CHUNK, Chunk(read.root, read.name, data).encoded())
         self._serve(read.peer, client, now, out)
 
-    # what stays
+    # garbage collection
 
     def _sweep_later(self, now: Instant) -> None:
         self._context.timers.set((self.name,), now + SWEEP, self._sweep)

@@ -30,13 +30,13 @@ KEEP_DAYS = 90
 @operation("usage")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetUsage(ServiceOperation):
-    """What was spent in the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
+    """The spending of the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
 
     days: Annotated[int, Meta(ge=1, le=KEEP_DAYS)] = 30
 
 
 class Account(Struct, frozen=True, array_like=True, order=True):
-    """What a row of the ledger counts. `swarm` is the other party."""
+    """The key of a ledger row. `swarm` is the other party."""
 
     day: Natural
     lent: bool
@@ -86,7 +86,7 @@ class Ledger(Service):
         self._book(self._account(False, lender, type_, now), lender, more, Limits(), out)
 
     def usage_today(self, borrower: PeerId, type_: str, now: Instant) -> Usage:
-        """What all nodes of the borrower's swarm spent on one pool today."""
+        """Return today's spending on one pool by all nodes of the borrower's swarm."""
         row = self._rows.get(self._account(True, borrower, type_, now))
         return NO_USAGE if row is None else row.usage
 

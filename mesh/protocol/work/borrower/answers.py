@@ -57,7 +57,7 @@ class Answers:
         self._tasks = tasks
 
     def find(self, beginning: str) -> Task:
-        """The one task whose id begins so. Raises Refused."""
+        """Return the only task whose id has this prefix. Raises Refused."""
         task = self._store.get(beginning)
         found = self._store.search(Search(prefix=beginning), 2) if task is None else [task]
         if len(found) > 1:
@@ -67,14 +67,14 @@ class Answers:
         return found[0]
 
     def whole(self, task: Task) -> Task:
-        """The task with all that its agent wrote. Raises Refused."""
+        """Return the task with its output loaded. Raises Refused."""
         whole = self._store.whole(task)
         if whole is None:
             raise _unknown(task.id)
         return whole
 
     def fetch(self, task: Task, now: Instant, peek: bool = False) -> Task:
-        """The same, for somebody who gets its result. After a `peek` it still counts as unread."""
+        """Like `whole`, but mark the result as fetched, unless this is a `peek`."""
         if task.ended and not peek:
             self._store.mark_fetched(task, now)
         return self.whole(task)
@@ -158,7 +158,7 @@ class Answers:
         return next(event_rows([Line(self._store.live(task).question_seq, *encode(asked))]))
 
     def reason(self, task: Task) -> str | None:
-        """Why it waits, and what ended the attempt before."""
+        """Say why the task waits, and what ended its previous attempt."""
         if task.blocked:
             open_ = (found.label for found in map(self._store.active, task.after) if found is not None)
             return f"it waits for {next(open_, 'the results of the tasks before it')}"

@@ -44,14 +44,14 @@ from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
 
 RENEW_EVERY = seconds(10)
-LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # since the last renewal that was answered was sent
+LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # measured from the sending of the last answered renewal
 REUSE = seconds(60)  # the oldest lease that is used again; its next task loses this much of its time
-LINGER = seconds(0.025)  # of a lease after its task, while tasks follow each other at least so closely
-SLEPT = RENEW_EVERY + seconds(3)  # without a renewal: this node stood still
+LINGER = seconds(0.025)  # keep a lease this long after its task, if tasks arrive this close together
+SLEPT = RENEW_EVERY + seconds(3)  # a gap this long between renewals means that this node was suspended
 
 
 class Borrowing(Service):
-    """The agents that this node has."""
+    """The leases that this node holds."""
 
     name = "borrowing"
 
@@ -72,8 +72,6 @@ class Borrowing(Service):
         self._leases: dict[bytes, BorrowedLease] = {}
         self._spare: BorrowedLease | None = None  # it lingers for the next task
         self._series_until: Instant = 0
-
-    # tables
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -113,18 +111,18 @@ class Borrowing(Service):
             self._renew(loan, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Whatever was on its way when the last link broke is asked about."""
+        """Ask the lender about all runs, since the broken link may have lost messages."""
         self._context.timers.cancel(("lender", link.peer))
         for loan in self.leases_of(link.peer):
             self._renew(loan, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Agents that work for us are given some time to come back."""
+        """Give the lender some time to reconnect before its runs count as lost."""
         if self.leases_of(link.peer):
             self._await_link(link.peer, now)
 
     def _await_link(self, peer: PeerId, now: Instant) -> None:
-        """Give up what works for us at `peer`, unless there is a link to it soon."""
+        """Give up the runs at `peer`, unless it reconnects soon."""
 
         def gone(then: Instant, out: Outbox) -> None:
             if self.just_woke(then):  # its network may not be up yet
@@ -139,14 +137,12 @@ class Borrowing(Service):
     def leases_of(self, peer: PeerId) -> list[BorrowedLease]:
         return [loan for loan in self._leases.values() if loan.lender == peer]
 
-    # what there is
-
     def offers(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        """Pools that could do it, whether they are busy or not."""
+        """Return the matching pools, busy or not."""
         return self._offers.matching(want)
 
     def why_waiting(self, want: Requirements) -> str:
-        """Why no agent can be had now, with the problem of an own agent if it has one."""
+        """Say why no agent is available, including the problem of a local agent."""
         own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""
         return "; ".join(filter(None, [self._offers.why_waiting(want), own]))
 
@@ -171,7 +167,7 @@ class Borrowing(Service):
     # for tasks
 
     def idle(self, want: Requirements) -> BorrowedLease | None:
-        """An agent that is held by name or lingers, fits, and does nothing."""
+        """Return an idle agent that fits, among the held and lingering leases."""
         held = (loan for loan in self._leases.values() if loan.held is not None and not loan.run)
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
         return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
@@ -199,7 +195,7 @@ class Borrowing(Service):
         return self.requests.ask(want, now, out)
 
     def start(self, loan: BorrowedLease, run: str, out: Outbox) -> None:
-        """The agent gets a run, after those that it has."""
+        """Send a run to the agent, behind those that it already has."""
         if loan.run:
             loan.ahead.append(run)
             loan.returnable.add(run)
@@ -272,7 +268,7 @@ class Borrowing(Service):
         if not others_wait:
             self._offers.adjust(loan.lender, loan.type, 1)
 
-    # getting one
+    # acquiring a lease
 
     def _on_grant(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
         request, loans = self.requests.granted(grant), []
@@ -289,15 +285,15 @@ class Borrowing(Service):
             out.notify(AgentsMayBeFree())
 
     def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
-        """The request was given up, or its answer was repeated."""
+        """Release a grant whose request was abandoned or already answered."""
         for lease in grant.leases:
             if lease.id not in self._leases:
                 self._direct.send(peer, MessageType.LEASE_RELEASE, LeaseRelease(lease=lease.id), now, out)
 
-    # keeping it
+    # renewing a lease
 
     def just_woke(self, now: Instant) -> bool:
-        """Return True for the time of a lease after this node stood still. An overdue renewal shows that it did."""
+        """Return True for one lease period after this node was suspended. An overdue renewal shows a suspension."""
         if any(now - loan.asked > SLEPT for loan in self._leases.values()):
             self._woke = now
             for loan in self._leases.values():
@@ -313,7 +309,7 @@ class Borrowing(Service):
         self._context.timers.set(("renew", loan.lease.id), at, lambda then, out: self._renew(loan, then, out))
 
     def _renew(self, loan: BorrowedLease, now: Instant, out: Outbox, only: str = "") -> None:
-        """Ask for more time, and about each run; or see that there is none."""
+        """Renew the lease, and ask about each of its runs."""
         if loan.lease.id not in self._leases:
             return
         if not self.just_woke(now) and now - loan.renewed >= LEASE_LOST:
@@ -348,7 +344,7 @@ class Borrowing(Service):
             loan.held = None
 
     def hold(self, loan: BorrowedLease, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
-        """Keep an agent that somebody asked for, beyond a restart of this node."""
+        """Keep a lease that the user requested, also across a restart of this node."""
         ends_ms = self._context.wall_ms(now) + loan.lease.duration_s * 1000
         loan.held = HeldLease(
             lease=loan.lease, lender=loan.lender, type=loan.type, ends_ms=ends_ms, decision=decision

@@ -95,7 +95,7 @@ class Calls(Service):
         task = self._caller(call.run)
         return task is not None and task.lender == peer and task.calls
 
-    # once for each number
+    # deduplication
 
     def _on_call(self, peer: PeerId, call: TaskCall, now: Instant, out: Outbox) -> None:
         id_ = peer, call.run, call.number

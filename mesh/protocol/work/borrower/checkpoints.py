@@ -30,7 +30,8 @@ class Checkpoints:
         self._files = files
         self._store = store
         self._tasks = tasks
-        self._fetching: dict[tuple[str, bool], list[bytes]] = {}  # by run, and whether it is the last one of that
+        # by run, and whether it is the run's final checkpoint
+        self._fetching: dict[tuple[str, bool], list[bytes]] = {}
         files.keep_found("checkpoints", lambda now: [root for roots in self._fetching.values() for root in roots])
 
     def of_running(self, peer: PeerId, run: str, checkpoint: Checkpoint, now: Instant, out: Outbox) -> None:

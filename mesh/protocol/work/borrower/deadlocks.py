@@ -31,7 +31,7 @@ class Deadlocks:
         self._waiting: dict[int, Task] = {}  # by request
 
     def watch(self, request_id: int, parent: Task, now: Instant) -> None:
-        """This request of a task may wait for its subtasks."""
+        """Record that this request of a task may wait for its subtasks."""
         if self._tasks.waiters.awaited(request_id):
             if not self._waiting:
                 self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)

@@ -21,7 +21,7 @@ from wire.time import Instant
 
 
 class BorrowedState(StrEnum):
-    """What an agent that this node has is doing."""
+    """The states of a lease at its borrower."""
 
     IDLE = "IDLE"
     BUSY = "BUSY"
@@ -47,7 +47,7 @@ class Request:
     sent: Instant
     count: int = 1
     command: int | None = None  # the request id of the `zenmesh request` that it serves
-    decision: ProposalId | None = None  # the queens gave these agents to this swarm
+    decision: ProposalId | None = None  # the decision that allocated these agents to this swarm
 
     @property
     def for_task(self) -> bool:
@@ -61,12 +61,12 @@ class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
     lender: str
     type: str
     ends_ms: Natural
-    decision: Bytes16 | None = None  # the queens gave it to this swarm
+    decision: Bytes16 | None = None  # the decision that allocated it to this swarm
 
 
 @dataclass(slots=True, eq=False)
 class BorrowedLease:
-    """An agent that this node has. `run`: what it works on."""
+    """A lease that this node holds. `run` is its current run."""
 
     lease: Lease
     lender: PeerId

@@ -29,7 +29,7 @@ class SavedOutput(Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Live:
-    """The lines outlast a restart; the rest is in memory only."""
+    """The live state of a task. Only the lines survive a restart."""
 
     permille: int = 0
     note: str = ""
@@ -82,7 +82,7 @@ class Live:
         self.in_plan_mode = None  # the task has it
 
     def _follow_dialogue(self, line: Line) -> bool:
-        """Note what is asked and heard. Return False for words that an earlier attempt has reported."""
+        """Track open questions and delivered remarks. Return False for a remark that an earlier attempt reported."""
         match decode(line.kind, line.text):
             case task_events.Said(id=id_) if id_ in self.heard:
                 return False

@@ -41,7 +41,7 @@ class Requirements(NamedTuple):
     lease: bytes | None = None  # only this one
     avoid: str = ""  # a lender that comes last among those with a free agent
     swarms: tuple[bytes, ...] = ()  # only these, by id
-    failed: tuple[str, ...] = ()  # lenders that failed the task: it rather waits for another
+    failed: tuple[str, ...] = ()  # lenders that failed the task; others are preferred
     needs: tuple[Feature, ...] = ()
     priority: int = 1
     conversation: str = ""
@@ -70,7 +70,7 @@ class ReceivedOffers:
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
         self._records: dict[tuple[PeerId, str], _Record] = {}
 
-    # what lenders say and do
+    # offers and outcomes
 
     def update(self, peer: PeerId, offers: Iterable[Offer]) -> None:
         self._offers[peer] = {offer.type: offer for offer in offers}
@@ -81,7 +81,7 @@ class ReceivedOffers:
             self._away[peer] = frozenset(self._offers.pop(peer))
 
     def refused(self, peer: PeerId, type_: str, why: str) -> None:
-        """The lender gives no such agent now. `why` is empty if they are only busy."""
+        """Record that the lender refused this type. `why` is empty if its agents are only busy."""
         if (offer := self.of(peer, type_)) is not None:
             self.adjust(peer, type_, -offer.free)
         if why:
@@ -121,7 +121,7 @@ class ReceivedOffers:
         self._context.timers.set(("passed over", peer, type_), now + record.pause, try_again)
         record.suspect, record.pause = True, min(2 * record.pause, LONGEST_PAUSE)
 
-    # who may get a task
+    # choosing a lender
 
     def __iter__(self) -> Iterator[tuple[PeerId, Offer]]:
         return ((peer, offer) for peer, offers in self._offers.items() for offer in offers.values())
@@ -144,7 +144,7 @@ class ReceivedOffers:
         )
 
     def _unmet(self, want: Requirements, peer: PeerId) -> str:
-        """What the agents of this lender lack of a task's choices."""
+        """Say which of a task's choices this lender's agents do not support."""
         if want.choices is None:
             return ""
         offer = self.of(peer, want.type) or Offer(want.type, 0, 0, 0, 0)
@@ -174,7 +174,7 @@ class ReceivedOffers:
         )
 
     def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        """Pools that could do it, busy or not."""
+        """Return the matching pools, busy or not."""
         return [
             (peer, offers[want.type])
             for peer, offers in self._offers.items()
@@ -182,7 +182,7 @@ class ReceivedOffers:
         ]
 
     def candidates(self, want: Requirements) -> dict[PeerId, Offer]:
-        """Those of them that take work, without failing ones if a better one remains."""
+        """Return the matching pools that take work. Skip failing ones if a better one remains."""
         found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
         records = {peer: self._records[peer, want.type] for peer in found if (peer, want.type) in self._records}
@@ -214,7 +214,7 @@ class ReceivedOffers:
     # sentences for people
 
     def why_waiting(self, want: Requirements) -> str:
-        """Why no agent can be had now."""
+        """Say why no agent is available."""
         matching, candidates = dict(self.matching(want)), self.candidates(want)
         if not matching:
             return self._why_none(want)
@@ -268,7 +268,7 @@ class ReceivedOffers:
         return f"this task needs a newer zenmesh at {self._names(old)} (features: {needs})" if old else ""
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
-        """Why such a task could never run. A node that has just started cannot know that, and refuses nothing."""
+        """Say why such a task could never run. A node that has just started cannot know, and refuses nothing."""
         context = self._context
         if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
             return None
@@ -324,5 +324,5 @@ def unknown_swarm(context: Context, name: str) -> Failure | None:
 
 
 def milli(cost: float | None) -> int | None:
-    """A cost as it travels."""
+    """Convert a cost to thousandths, its unit on the wire."""
     return None if cost is None else round(cost * 1000)

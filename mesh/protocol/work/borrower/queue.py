@@ -23,7 +23,7 @@ class Group:
     tasks: list[Task] = field(default_factory=list)
     reason: str = ""  # why they wait
     revision: int = 0  # counts the changes of `reason`, and adds to the revision of each task
-    absent: int = 0  # for how long no lender has been in reach that can go on with their work
+    absent: int = 0  # how long no lender that can continue their work has been reachable
 
 
 class Queue:
@@ -60,7 +60,7 @@ class Queue:
 
 
 def _rank(group: Group) -> tuple[int, bool, int]:
-    """A task that has just ended its agent lets the others of its priority go first: it may do that again."""
+    """Rank a task that has just crashed its agent last in its priority, since it may do so again."""
     task = group.tasks[0]
     urgency, number = task.rank
     return urgency, bool(group.want.failed and task.lost), number

@@ -1,6 +1,6 @@
-"""What lenders report about the runs of this node's tasks: progress, output, effects, moves and results.
+"""Handles the reports of lenders about the runs of this node's tasks: progress, output, effects, moves and results.
 
-Only a node that was given a run is heard about it (`mesh.protocol.work.senders`). After a move the earlier lender may
+Only a node that was given a run may report on it (`mesh.protocol.work.senders`). After a move the earlier lender may
 still deliver output and report effects as done. Everything else counts only from the node that has the run now.
 
 This node grants each effect once for the key of a task, whatever became of the attempt that asked for it.
@@ -94,14 +94,14 @@ class Reports(Service):
         return task is not None and any((attempt.run, attempt.lender) == (run, peer) for attempt in task.attempts)
 
     def _held(self, peer: PeerId, run: str) -> tuple[Task, Attempt] | None:
-        """The whole task and the stay of the run, if `peer` is the last node that got it."""
+        """Return the whole task and the run's attempt, if `peer` is the last node that got the run."""
         found = self._store.get(task_of(run))
         task = None if found is None else self._store.whole(found)
         attempt = None if task is None else task.attempt_of(run)
         return (task, attempt) if task is not None and attempt is not None and attempt.lender == peer else None
 
     def _is_current(self, run: str) -> bool:
-        """Return True if a task counts on this run. News of its move may still be on their way."""
+        """Return True if a task depends on this run. The notice of its move may still be in transit."""
         task = self._store.active(task_of(run))
         return task is not None and task.run == run and task.on is not None
 
@@ -202,7 +202,7 @@ class Reports(Service):
         now: Instant,
         out: Outbox,
     ) -> None:
-        """Bring the directories of a result here, one after another. Then take it."""
+        """Fetch the directories of a result one by one, then accept the result."""
         peer = PeerId(attempt.lender)
 
         def arrived(error: str, then: Instant, late: Outbox) -> None:
@@ -269,7 +269,7 @@ class Reports(Service):
         if (held := self._held(peer, question.run)) is None:
             return
         if known is None and not task.ended and not held[1].answered:
-            task.lost = 0  # it makes progress, so it is not what ends its attempts
+            task.lost = 0  # it makes progress, so the task is not the cause of its lost attempts
             known = Effect(task_key=task.key, key=question.key, run=question.run, number=question.number)
             self._store.save_effect(known, now, out)
         granted = known is not None and (known.run, known.number) == (question.run, question.number)
@@ -307,7 +307,9 @@ class Reports(Service):
             self._store.save(task, now)
 
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
-        """The next turn starts from the newest one, which may wait already, or have failed without a run."""
+        """Record the move in the newest turn, since the next turn starts from it. It may be waiting, or have failed
+        without a run.
+        """
         was = turn.keeper
         self._tasks.relocate(turn, to, now)
         for newest in filter(
@@ -336,7 +338,8 @@ def _readable(result: TaskResult) -> TaskResult:
 
 
 def _check_json(text: bytes) -> None:
-    msgspec.json.decode(text.decode())  # as its lender should have: it refuses a number that no client can read
+    # the lender should have checked this; it rejects numbers that no client can read
+    msgspec.json.decode(text.decode())
     if text.count(b"[") + text.count(b"{") > MAX_NESTING:
         brackets = _NO_BRACKET.sub(b"", text)
         if max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > MAX_NESTING:

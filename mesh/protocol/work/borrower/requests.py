@@ -42,7 +42,7 @@ TOLD_AT_MOST = 4  # lenders are told that we wait
 
 
 class LeaseRequests(Service):
-    """Hears offers, and asks lenders. `Borrowing` takes their grants."""
+    """Receives offers and sends lease requests. `Borrowing` handles the grants."""
 
     def __init__(self, context: Context, direct: Direct, offers: ReceivedOffers) -> None:
         self._context = context
@@ -95,7 +95,7 @@ class LeaseRequests(Service):
         return True
 
     def wait(self, want: Requirements, now: Instant, out: Outbox) -> None:
-        """No agent seems free. Ask some lenders all the same: they send offers as soon as one is."""
+        """Ask some lenders although no agent seems free, so that they send offers as soon as one is."""
         lenders = [PeerId(want.keeper)] if want.keeper else list(self._offers.candidates(want))[:TOLD_AT_MOST]
         for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
             if self._tell_priority(peer, want):
@@ -111,11 +111,11 @@ class LeaseRequests(Service):
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
 
     def look_again(self) -> None:
-        """Forget who knows that we wait: a message may have been lost."""
+        """Forget which lenders know that we wait, since a message may have been lost."""
         self._waits_at.clear()
 
     def asked_for(self) -> set[str]:
-        """The names of the wants whose request has no answer yet."""
+        """Return the names of the requirements whose request has no answer yet."""
         return {request.want.name for request in self._requests.values()}
 
     def asks_by(self, decision: ProposalId) -> bool:

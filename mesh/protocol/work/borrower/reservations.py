@@ -55,7 +55,7 @@ class Reservations(Service):
         self._borrowing = borrowing
         self._requests = borrowing.requests
         self._orders: dict[int, _Order] = {}  # by request id, while a lender is asked
-        self._followed = directive_table()  # what was decided when it was looked at last
+        self._followed = directive_table()  # the decisions seen at the last check
         self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # to this swarm, and until when
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -141,7 +141,7 @@ class Reservations(Service):
             self._go_on_asking(_Order(request_id, operation), now, out)
 
     def _go_on_asking(self, order: _Order, now: Instant, out: Outbox) -> None:
-        """Ask the next lender for what is missing; at the end, say what there is."""
+        """Ask the next lender for the missing agents. After the last lender, answer with those obtained."""
         wanted, missing = order.operation, order.operation.count - len(order.got)
         others = [(peer, offer) for peer, offer in self._offers.matching(order.want) if peer not in order.asked]
         if missing > 0 and others:

@@ -39,7 +39,7 @@ from wire import cbor
 from wire.time import Instant, seconds
 from wire.types import MIB
 
-SAVE_WITHIN = seconds(0.05)  # of a change that nobody was told of
+SAVE_WITHIN = seconds(0.05)  # the longest delay for saving a change that nobody was told of
 ARCHIVE_WITHIN = seconds(0.5)
 ARCHIVE_AT_BYTES = 2 * MIB  # of results in memory: then without delay
 RETRY_AFTER = seconds(5)
@@ -93,8 +93,6 @@ class TaskStore(Service):
         self._write_at: Instant | None = None
         self._error = ""
         self._obsolete = 0  # archived tasks that may still have records in the journal
-
-    # as a service
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {ArchiveWritten: self._on_written}
@@ -170,7 +168,9 @@ class TaskStore(Service):
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
     def crowded(self, *, batch: bool) -> str:
-        """Why the archive has no room for a new task; empty if it has. A batch stops before results are at risk."""
+        """Say why the archive has no room for a new task; empty if it has room. A batch stops before results are at
+        risk.
+        """
         limit, sizes = self._context.config.archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
@@ -215,7 +215,7 @@ class TaskStore(Service):
         return next(self._archived(Search(prefix=id_), 1), None)
 
     def with_next_turns(self, task: Task) -> list[Task]:
-        """A task, and the turns that were made of words that came too late for it."""
+        """Return a task, and the later turns that were created from its undelivered remarks."""
         turns = [task]
         while turns[-1].next_turn and (turn := self.get(turns[-1].next_turn)) is not None:
             turns.append(turn)
@@ -284,7 +284,7 @@ class TaskStore(Service):
         self.commit_soon(now, None)
 
     def save_output(self, task: Task, output: TaskOutput, now: Instant, then: Call) -> None:
-        """The same for lines of live output. Calls `then` after the commit."""
+        """Write lines of live output with the next commit. Calls `then` after the commit."""
         self._unsaved_lines.setdefault(task.id, self.live(task).seq)
         self.live(task).take(output)
         self.commit_soon(now, then)
@@ -324,7 +324,7 @@ class TaskStore(Service):
         self._states[task.state] += 1
 
     def _note(self, task: Task, now: Instant) -> None:
-        """Keep the counts right, and send an ended task on its way to the archive."""
+        """Update the counts, and queue an ended task for the archive."""
         size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log)
         size += sum(len(line.text) for line in task.lines) + (task.given.size if task.given else 0)
         if self._uncount(task.id):
@@ -348,7 +348,7 @@ class TaskStore(Service):
     # the archive
 
     def mark_fetched(self, task: Task, now: Instant) -> None:
-        """Somebody got the result. A crash may lose the mark, which only keeps the result longer."""
+        """Mark the result as fetched. A crash may lose the mark, which only keeps the result longer."""
         self._fetched[task.id] = None
         self._write_by(now + ARCHIVE_WITHIN)
 
@@ -406,7 +406,7 @@ class TaskStore(Service):
             self._write(now, out)
 
     def _hand_over(self, order: WriteArchive, written: ArchiveWritten, out: Outbox) -> None:
-        """Forget what the archive has, unless it changed during the write."""
+        """Drop the archived tasks from memory, unless they changed during the write."""
         self._totals = written.totals
         self._context.counters["results_evicted"] += written.evicted
         for task in order.tasks:

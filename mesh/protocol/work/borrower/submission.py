@@ -34,7 +34,7 @@ MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds so much
 MAX_SUBTASKS = 1000  # below one task, at all levels
-_FAULTS = 20  # of a plan that are told
+_FAULTS = 20  # faults of a plan that are reported
 _FAILED_TURNS = 100  # in a row that are searched for a good one
 
 _REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
@@ -175,10 +175,10 @@ class Submission(Service):
         self._tasks.may_begin(now, out)
         return accepted
 
-    # what is asked for
+    # parsing the request
 
     def _draft(self, options: TaskOptions, parent: Task | None, now: Instant) -> Task:
-        """What all tasks of the request have in common."""
+        """Build the fields that all tasks of the request share."""
         wall_ms = self._context.wall_ms(now)
         held = None if options.lease is None else self._tasks.borrowing.find_held(options.lease)
         members = map(self._context.chain.member_by_name, _names(options))
@@ -253,7 +253,7 @@ class Submission(Service):
             if any(offer.type == task.type and what in offer.abilities for _, offer in self._offers):
                 setattr(task, what, found[2].decode())
 
-    # whether it is taken
+    # admission
 
     def _admit(self, options: TaskOptions, tasks: Sequence[Task], now: Instant) -> None:
         """Raise Refused unless these new tasks can run and have room."""
@@ -265,7 +265,7 @@ class Submission(Service):
         if first.continues:
             self._find_conversation(first, now)
         want = requirements_of(first)
-        if not first.keeper:  # else only the keeper knows where the conversation can go on
+        if not first.keeper:  # else only the conversation's lender knows where it can continue
             _refuse(self._offers.refusal(want, now))
         elif unmet := self._offers.why_unmet(
             requirements_of(replace(first, keeper="")) if first.has_history else want
@@ -318,12 +318,12 @@ class Submission(Service):
 
 
 def subtask_keys(parent: Task) -> str:
-    """How the keys of its subtasks begin. Each attempt finds its subtasks again, and no other task can."""
+    """Return the key prefix of a task's subtasks. Each attempt finds its subtasks again, and no other task can."""
     return f"{sha256(parent.key.encode())[:16].hex()}/"
 
 
 def _step_key(task: Task, text: bytes) -> str:
-    """A step is the same work while these are the same. Its limits and its repository's files may change."""
+    """Return the key that identifies a step's work. Its limits and its repository's files are not part of it."""
     if task.merges:  # it has its number and its agent from other steps
         return f"plan/{sha256(cbor.encode([task.in_plan, task.origin, task.after])).hex()}"
     asked = task.in_plan, task.name, task.type, text, task.origin, task.after, task.model, task.effort

@@ -100,7 +100,7 @@ class Task(Struct, array_like=True, kw_only=True):
     summary: str = ""
     digest: bytes = b""  # of type and input
 
-    # its course
+    # progress
     revision: Natural = 0
     attempts: Annotated[tuple[Attempt, ...], Meta(max_length=MAX_ATTEMPTS)] = ()
     epoch: Natural = 0  # of the last move that a destination reported
@@ -152,14 +152,14 @@ class Task(Struct, array_like=True, kw_only=True):
     plan: bool = False  # it is in plan mode: no plan is approved yet
     attachments: tuple[Bytes32, ...] = ()
     remarks: tuple[Remark, ...] = ()
-    heard: tuple[str, ...] = ()  # the ids of those that the model got; known at its end
-    next_turn: str = ""  # has the others
+    heard: tuple[str, ...] = ()  # the ids of the remarks that the model got; known when the task ends
+    next_turn: str = ""  # the turn that got the undelivered remarks
     first_turn: str = ""  # an earlier turn with the same `files`; the changes of this one include its changes
-    asked_ms: Natural = 0  # since then its agent waits for an answer
-    waited_ms: Natural = 0  # before that
+    asked_ms: Natural = 0  # when its agent began to wait for an answer
+    waited_ms: Natural = 0  # the total of earlier waits
 
     # the tasks that it runs after
-    name: str = ""  # what they and people call it
+    name: str = ""  # its name for later tasks and for people
     after: tuple[str, ...] = ()
     blocked: bool = False  # it has not got their outcomes yet
     merges: bool = False  # it needs an agent only if their changes are in conflict
@@ -299,7 +299,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return self.memory_prefix is not None and key.startswith(self.memory_prefix)
 
     def attempt_of(self, run: str) -> Attempt | None:
-        """Where a run is, or was last."""
+        """Return the latest attempt entry of a run."""
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
     def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
@@ -311,13 +311,13 @@ class Task(Struct, array_like=True, kw_only=True):
         self.lender, self.at, self.agent = lender, swarm, agent
 
     def leave(self, cause: str, wall_ms: int) -> None:
-        """Note why the current stay has ended, unless that is known."""
+        """Record why the current attempt ended, unless a cause is already set."""
         self.set_waiting(False, wall_ms)
         if self.attempts and not self.attempts[-1].ended_ms:
             self.attempts[-1].ended_ms, self.attempts[-1].cause = wall_ms, cause[:SUMMARY]
 
     def describe(self) -> None:
-        """Derive from the input what must outlast it."""
+        """Compute the fields that must remain after the input is dropped."""
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 

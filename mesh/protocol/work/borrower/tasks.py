@@ -62,7 +62,7 @@ SKIPPED_TURNS = 100  # in a row that no agent ever had
 LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
 LEAVE_LENDER_FAILURES = 2  # attempts of one turn there, before it leaves the lender that has its workspace
 LENDER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
-# A task may be what ends its agents. It is given up when its attempts in a row without an answer add up to MAX_LOST.
+# A task may itself crash its agents. It fails when the weights of its consecutive unanswered attempts reach MAX_LOST.
 MAX_LOST = 20
 NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
 AGENT_LOST = 4  # the agent ended while it worked
@@ -95,7 +95,7 @@ class Tasks(Service):
         files.keep_found("tasks", store.roots)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Tasks that ran go on where they are, if their lender says so within the time of a lease."""
+        """Resume running tasks at their lenders, if these confirm them within one lease period."""
         wall_ms = self._context.wall_ms(now)
         for task in self._store.all_active():
             if task.state is TaskState.RUNNING:
@@ -147,7 +147,9 @@ class Tasks(Service):
         return recent and bool(saves) and task.takes(task.lender, task.run, LAST)
 
     def origin(self, turn: Task) -> Task:
-        """The turn whose work an ended turn has: itself, or the one before if no agent ever had it."""
+        """Return the turn that holds an ended turn's work: itself, or the previous one if it never reached an
+        agent.
+        """
         for _ in range(SKIPPED_TURNS):
             if turn.attempts or (before := self._store.get(turn.continues)) is None:
                 break
@@ -271,7 +273,9 @@ class Tasks(Service):
                     self.terminate(task, TaskState.FAILED, refusal.message, now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
-        """Why a conversation leaves the lender that has its workspace. It stays while no other can take it."""
+        """Say why a conversation must leave the lender that has its workspace. It stays while no other can take
+        it.
+        """
         want, task, keeper = group.want, group.tasks[0], PeerId(group.want.keeper)
         if not (keeper and task.has_history):
             return ""
@@ -450,7 +454,7 @@ class Tasks(Service):
         self._offer_files(task)
 
     def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Take up the run that was given up. If it is gone, its lender says so, and the loss counts again."""
+        """Resume the abandoned run. If it is gone, its lender says so, and the loss counts again."""
         self._step(task, TaskState.RUNNING, out, swarm=task.at, why="its lender is back")
         task.lost = max(0, task.lost - NODE_LOST)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
@@ -493,7 +497,7 @@ class Tasks(Service):
     # the end of an attempt
 
     def give_up(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        """The lease of a running task is gone."""
+        """Handle the loss of a running task's lease."""
         task.lost += NODE_LOST
         self._again(task, why, 0, now, out, cut_off=not self._direct.reaches(PeerId(task.lender)))
         self.may_begin(now, out)
@@ -523,7 +527,8 @@ class Tasks(Service):
             self._take_back(task, now, out)
         elif result.lost:
             task.lost += 0 if result.trouble else AGENT_LOST
-            # A lender in trouble pauses its own offer, so its `retry_after_s` need not keep the task from others.
+            # After an upstream error the lender pauses its own offer, so `retry_after_s` need not delay other
+            # lenders.
             delay = self._backoff(task, 0 if result.trouble else result.retry_after_s)
             self._again(task, result.error, delay, now, out)
         elif result.error and task.retries > 0 and not task.used_up:
@@ -539,7 +544,7 @@ class Tasks(Service):
             self.may_begin(now, out)
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
-        """An earlier attempt has answered first."""
+        """Handle an earlier attempt that has answered first."""
         self._direct.send(PeerId(task.lender), MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         task.leave("an earlier attempt was done first", self._context.wall_ms(now))
         task.at, task.agent = winner.swarm, winner.agent
@@ -580,7 +585,7 @@ class Tasks(Service):
             self._run(task, loan, now, out)
 
     def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
-        """A task that was sent ahead has not started. That was no attempt."""
+        """Requeue a task that was sent ahead and never started. It does not count as an attempt."""
         self._step(task, TaskState.QUEUED, out, why="given back unstarted")
         task.attempt, task.attempts, task.on = 0, (), None
         task.run = task.lender = task.at = task.agent = ""

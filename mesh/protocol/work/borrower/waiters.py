@@ -75,7 +75,7 @@ class Waiters:
 
 
 class AttachedClients:
-    """The conversations at which somebody is attached. So a turn that follows at once may ask too."""
+    """Tracks the conversations that have a client attached, so that an immediate next turn may ask questions too."""
 
     def __init__(self) -> None:
         self._until: dict[str, Instant] = {}
@@ -87,5 +87,5 @@ class AttachedClients:
         self._until = {other: then for other, then in self._until.items() if then > now} | {name: until}
 
     def left_s(self, task: Task, now: Instant) -> int:
-        """For how long somebody counts as attached."""
+        """Return how much longer a client counts as attached."""
         return max(0, (self._until.get(task.conversation or task.id, now) - now) // SECOND)

@@ -1,1 +1,1 @@
-"""The parts of a lender: its agents, who may have them, their runs, and what it keeps for borrowers."""
+"""The parts of a lender: agents, access rules, runs, and the state kept for borrowers."""

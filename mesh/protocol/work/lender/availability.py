@@ -1,4 +1,4 @@
-"""When a borrower has to wait although agents are free: a drain, the pool's hours, its quota, or trouble."""
+"""Pauses of a borrower although agents are free: a drain, the pool's hours, a quota, or an upstream error."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Availability:
         return Quota((self._context.swarm_of(peer) or b"").hex(), day, limits, spent)
 
     def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
-        """What is left of today's quota of tokens; None where there is no such quota."""
+        """Return the rest of today's token quota, or None if there is no such quota."""
         quota = self.quota(peer, pool, now)
         return (
             None if quota is None or quota.limits.tokens is None else max(0, quota.limits.tokens - quota.spent.total)
@@ -94,7 +94,7 @@ class Availability:
         return pause
 
     def reconfigured(self) -> None:
-        """End the pauses that runs caused: the lender may have mended the key."""
+        """End the pauses that runs caused: the lender may have fixed the API key."""
         self._pauses.clear()
 
     def _clock(self, wall_ms: int) -> str:

@@ -19,12 +19,12 @@ from mesh.protocol.work.messages import MAX_AHEAD, TaskOrder, TaskResult
 from wire.time import Instant, seconds
 
 WORK_AHEAD = seconds(0.1)
-STALLED = seconds(0.5)  # of one run: then the tasks behind it are better off with another agent
+STALLED = seconds(0.5)  # after a run takes this long, the tasks behind it go to other agents
 IN_ALL = 256  # tasks that all leases share
 
 
 class Backlogs:
-    """The `LentLease.backlog` of every lease."""
+    """The backlogs of all leases."""
 
     def __init__(self, context: Context, roster: Roster, results: Results) -> None:
         self._timers = context.timers
@@ -33,7 +33,6 @@ class Backlogs:
         self._lease_of: dict[str, LentLease] = {}  # by the name of a waiting run
 
     def has(self, name: str) -> bool:
-        """Return True if this run waits."""
         return name in self._lease_of
 
     def room_after(self, run: Run, now: Instant) -> int:

@@ -62,7 +62,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Unavailable(NamedTuple):
-    """Why the next turn cannot start here now."""
+    """The reason why the next turn cannot start here now."""
 
     reason: str
     moved_to: str = ""
@@ -149,7 +149,7 @@ class Conversations(Service):
         self.keep(replace(one, state=None, size=0, permit=b"", moved_to=to), now, out)
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
-        """Write a conversation down. The oldest of its borrower end if they are too many or too large."""
+        """Persist a conversation. Drop the borrower's oldest ones if they are too many or too large."""
         self._save(one, out)
         alike = [other for other in self._kept.values() if (other.borrower, other.type) == (one.borrower, one.type)]
         alike.sort(key=lambda other: other.ends_ms)

@@ -24,7 +24,7 @@ from wire.types import MessageType
 
 
 class Destinations(Service):
-    """What this node and others lend to named swarms."""
+    """The pools that this node and others lend to named swarms."""
 
     name = "destinations"
 

@@ -1,7 +1,7 @@
-"""What a swarm may borrow here, for how long, and who comes first.
+"""Decides which agents a swarm may borrow here, for how long, and with which priority.
 
-The pools in the configuration say to whom they are lent at all, the policy of the federation how much one swarm may
-have, and a decision of the queens gives agents beyond that. Among those who wait, the decided priority counts.
+The configuration says which swarms may use a pool. The federation's policy limits the agents of one swarm, and a
+decision of the queens allocates agents beyond that limit. Waiting borrowers are ordered by the decided priority.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ DEFAULT_DURATION_S = 2 * 3600
 
 
 class Allocation(NamedTuple):
-    """What is left of a decision on agents."""
+    """The unused part of a decision that allocates agents."""
 
     agents: int
     left_s: int
 
 
 class Entitlement:
-    """Judges the requests of borrowers; it keeps nothing."""
+    """Checks the requests of borrowers. It has no state."""
 
     def __init__(self, context: Context, roster: Roster) -> None:
         self._context = context
@@ -72,7 +72,7 @@ class Entitlement:
         return sum(member.name == name for member in self._context.chain.state.membership.everyone.values()) > 1
 
     def cost_milli(self, peer: PeerId, pool: Pool) -> int:
-        """What an agent costs `peer` for an hour."""
+        """Return the hourly cost of an agent for `peer`."""
         return 0 if peer == self._context.me.peer else pool.cost_milli
 
     def priority(self, peer: PeerId) -> int:
@@ -84,7 +84,7 @@ class Entitlement:
         return PRIORITIES.index(found[0] if found else "normal")
 
     def refusal(self, peer: PeerId, type_: str, budget_milli: int | None) -> str:
-        """Why `peer` cannot have such an agent even if one is free; empty if it can."""
+        """Say why `peer` cannot have such an agent even if one is free; empty if it can."""
         pool, name = self._roster.pools.get(type_), self._context.name_of_peer(peer)
         if pool is None or not self.may_borrow(peer, pool):
             return f"{self._context.me.name} lends no agents of type {type_} to {name}"
@@ -104,7 +104,7 @@ class Entitlement:
         return (DEFAULT_AGENTS if most is None else most) - lent
 
     def longest_s(self, peer: PeerId, wanted_s: int) -> int:
-        """For how long `peer` may have an agent."""
+        """Return how long `peer` may have an agent."""
         swarm = self._context.swarm_of(peer)
         if swarm is None or peer == self._context.me.peer:
             return wanted_s
@@ -112,7 +112,7 @@ class Entitlement:
         return min(wanted_s, DEFAULT_DURATION_S if decided_ms is None else max(1, decided_ms // 1000))
 
     def decided(self, peer: PeerId, request: LeaseRequest, now: Instant) -> Allocation | None:
-        """What is left of the agents that the queens gave to `peer`. Only `lend_to` overrules such a decision."""
+        """Return the unused part of the queens' allocation to `peer`. Only `lend_to` overrules such a decision."""
         directive = self._context.chain.standing.directives.get(request.decision or b"")
         if directive is None or self.refusal(peer, request.type, None):
             return None

@@ -1,4 +1,4 @@
-"""The lender's record of what ran on her key: who, what, when, which models and hosts, and at what cost.
+"""The record of the runs that used the lender's API key: borrower, task, time, models, hosts and cost.
 
 Only runs with a gateway are recorded. Other agents spend nothing, and may run thousands of tasks a second. An entry
 is written whenever it changes, so a crash loses no cost that the ledger has.

@@ -3,11 +3,11 @@
     free ──LEASE_REQUEST──► leased ──TASK──► at work ──TASK_RESULT──► leased ──LEASE_RELEASE, or its time──► free
 
 No consensus and no lock is needed: the owner's own table says who has an agent, and an agent is reached through its
-owner alone. For the same reason leases are not written to disk. A node that starts anew knows no lease and refuses
+owner alone. For the same reason leases are not written to disk. A restarted node knows no lease and refuses
 whatever comes on an old one, so that two borrowers never have one agent. A borrower hears of it, and asks again.
 
-A borrower renews its lease every 10 s. Both sides count on their own clocks: the borrower from when it sent what was
-answered, and it stops 2 s before the time is up; the owner from its answer, and it waits 2 s longer.
+A borrower renews its lease every 10 s. Both sides count on their own clocks: the borrower from when it sent the last
+answered renewal, and it stops 2 s before the time is up; the owner from its answer, and it waits 2 s longer.
 
 A lease with a run outlives a borrower that sleeps: renewals are due only while the borrower's node answers probes.
 The run's time limit still holds. `runs` has the runs, and `roster` the table of a lease's states.
@@ -66,7 +66,7 @@ MAX_GRANTED = 500  # leases that fit into one LEASE_GRANT
 
 
 class Lending(Service):
-    """The agents of this node, and who has them."""
+    """Grants, renews and ends the leases on this node's agents."""
 
     name = "lending"
 
@@ -79,9 +79,7 @@ class Lending(Service):
         self._offers = parts.offers
         self._runs = runs
         self._answers: dict[tuple[PeerId, bytes], LeaseGrant] = {}  # the last ones, since a request may be repeated
-        self._followed = directive_table()  # what was decided when it was looked at last
-
-    # tables
+        self._followed = directive_table()  # the decisions seen at the last check
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -110,7 +108,7 @@ class Lending(Service):
         self._offers.unlinked(link.peer)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The queens may have decided to end leases, and a swarm that has left needs none."""
+        """End the leases that the queens revoked, and those of swarms that have left."""
         for lent in list(self._roster.loans.values()):
             if lent.borrower != self._context.me.peer and self._context.swarm_of(lent.borrower) is None:
                 self.end(lent, "its borrower is no member any more", now, out)
@@ -175,7 +173,7 @@ class Lending(Service):
         ]
 
     def loans(self, now: Instant) -> list[dict[str, object]]:
-        """Who has agents of this node, for people; tasks of its own are no loans."""
+        """List the leases for display, without those of this node's own tasks."""
         me, wall_ms = self._context.me.peer, self._context.wall_ms(now)
         return [
             {
@@ -249,7 +247,7 @@ class Lending(Service):
         ends = now + duration_s * SECOND
         return LentLease(lease, agent, peer, ends, decision=request.decision, budget_milli=request.budget_milli)
 
-    # keeping and ending it
+    # renewing and ending a lease
 
     def _watch(self, loan: LentLease, now: Instant) -> None:
         """The lease ends unless it is renewed, and at the end of its time in any case."""
@@ -315,7 +313,7 @@ class Lending(Service):
     # leases that move
 
     def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
-        """A run is another node's from now on: tell its borrower where."""
+        """Tell the borrower that its run has moved to another node."""
         lease = run.loan.lease.id
         self._context.timers.cancel(("loan", lease))
         self._roster.close(run.loan, LentState.MOVED, f"to {self._context.name_of_peer(to)}", out)
@@ -350,7 +348,7 @@ class Lending(Service):
         self._watch(run.loan, now)
         self._runs.admit(run, now, out)
 
-    # what the runtime says
+    # events from the runtime
 
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         """Take new pools. Running tasks go on; other leases end if the new configuration forbids them."""

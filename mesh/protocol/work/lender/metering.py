@@ -1,4 +1,4 @@
-"""What running tasks spend: book it, and keep the runtime informed of each borrower's quota.
+"""Records the spending of running tasks, and tells the runtime each borrower's quota.
 
 The gateway enforces the limits, because it alone knows the requests under way. This node's ledger tells it what a
 borrower has spent today, which it cannot know after a restart. A cancelled run counts until it has stopped.
@@ -66,7 +66,6 @@ class Metering:
         return run
 
     def close(self, name: str, now: Instant, out: Outbox) -> None:
-        """Stop counting."""
         self._meters.pop(name, None)
 
     def share(self, now: Instant, out: Outbox) -> None:

@@ -1,4 +1,4 @@
-"""AGENT_OFFERS: telling each member what it can have, and who hears of a free agent first.
+"""Sends AGENT_OFFERS to each member, and decides which borrower first learns of a free agent.
 
 Among borrowers that wait, the priority that the queens decided for a swarm counts first, then that of its request. A
 request gains one level whenever another borrower is served before it, so urgent tasks starve nobody.
@@ -32,7 +32,7 @@ LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, a
 
 
 class OwnOffers:
-    """What each member was told, and who waits."""
+    """Tracks the offers sent to each member, and the waiting borrowers."""
 
     def __init__(
         self, context: Context, direct: Direct, roster: Roster, entitlement: Entitlement, availability: Availability
@@ -44,7 +44,8 @@ class OwnOffers:
         self._availability = availability
         self._told: dict[PeerId, tuple[Instant, AgentOffers]] = {}
         self._waiting: dict[PeerId, dict[str, int]] = {}  # the priority of its request for each type
-        self._invited: dict[str, dict[PeerId, None]] = {}  # by type: who waited, and was told since the last grant
+        # by type: the waiting peers that were told since the last grant
+        self._invited: dict[str, dict[PeerId, None]] = {}
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
 
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
@@ -53,12 +54,12 @@ class OwnOffers:
         return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Tell a member anew."""
+        """Send a member the current offers."""
         self._told.pop(peer, None)
         self._tell(peer, now, out)
 
     def unlinked(self, peer: PeerId) -> None:
-        """A member without a link waits no more."""
+        """Remove a disconnected member from the waiting borrowers."""
         self._waiting.pop(peer, None)
 
     def waits(self, peer: PeerId, request: LeaseRequest) -> None:
@@ -76,7 +77,7 @@ class OwnOffers:
         return any(other != peer for other in self._waiters(type_))
 
     def publish(self, now: Instant, out: Outbox) -> None:
-        """Tell everybody what has changed: those who wait by rank, the others now and then."""
+        """Send changed offers: to waiting borrowers in rank order, to the others at intervals."""
         for peer in [self._context.me.peer, *(link.peer for link in self._context.links.members())]:
             if behind := min((self._behind(peer, type_) for type_ in self._waiting.get(peer, ())), default=0):
                 self._context.timers.set(("offers", peer), now + behind * HEAD_START, partial(self._tell, peer))

@@ -103,7 +103,6 @@ class LiveOutput:
                 self._send(stream, now, out)
 
     def has(self, name: str) -> bool:
-        """Return True while a run has a stream."""
         return bool(self._streams_of(name))
 
     def on_ack(self, peer: PeerId, ack: OutputAck, now: Instant, out: Outbox) -> None:

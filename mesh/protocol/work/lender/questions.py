@@ -1,4 +1,4 @@
-"""What an agent asks of its borrower's node: once-only effects, and calls on its task socket.
+"""Requests from an agent to its borrower's node: once-only effects, and calls on its task socket.
 
 The lender only relays. It repeats each question until the answer comes; while the borrower is away, the agent waits.
 """
@@ -46,7 +46,7 @@ class Questions:
         self._ask(run, _Question(MessageType.EFFECT, request), now, out)
 
     def effect_done(self, run: Run, key: str, now: Instant, out: Outbox) -> None:
-        """Report that it did."""
+        """Report that the agent has performed the effect."""
         self._direct.send(run.borrower, MessageType.EFFECT, EffectRequest(run.order.run, key, 0, done=True), now, out)
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
@@ -59,7 +59,7 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
-        """Hand the answer to the agent, once. One about another key is none: the agent would go on waiting."""
+        """Hand the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is not None and question.body == EffectRequest(answer.run, answer.key, answer.number):

@@ -46,7 +46,7 @@ class KeptResult(Struct, frozen=True, array_like=True):
 
 
 class Results:
-    """By the name of the run, which no other borrower can take."""
+    """The kept results, by run name. Run names are unique across borrowers."""
 
     def __init__(self, context: Context, direct: Direct, files: Files) -> None:
         self._context = context
@@ -57,12 +57,11 @@ class Results:
         files.keep_found("results", self._needed)
 
     def restore(self, body: bytes) -> None:
-        """Take one from disk."""
+        """Load one result from disk."""
         kept = cbor.decode_as(body, KeptResult)
         self._kept[run_name(kept.peer, kept.result.run)] = kept
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        """All of them, for the disk."""
         return [(RecordKind.RUN_RESULT, cbor.encode_struct(kept)) for kept in self._kept.values()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
@@ -106,7 +105,7 @@ class Results:
         self._unsent.append(name)
 
     def flush_soon(self, now: Instant) -> None:
-        """More results are about to follow: let them share a frame."""
+        """Delay the flush briefly, so that the next results can share a frame."""
         if self._context.timers.when("results") is None:
             self._context.timers.set("results", now + GATHER, self.flush)
 
@@ -125,7 +124,7 @@ class Results:
         return kept is not None
 
     def on_ack(self, peer: PeerId, ack: TaskAck, now: Instant, out: Outbox) -> None:
-        """The borrower has the result."""
+        """Drop a result that the borrower has acknowledged."""
         if (name := run_name(peer, ack.run)) in self._kept:
             self._forget(name)
 

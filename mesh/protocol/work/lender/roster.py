@@ -47,7 +47,7 @@ LEASES: Transitions[LentState] = Transitions(
 
 @dataclass(slots=True, eq=False)
 class Agent:
-    """One place to work."""
+    """One agent of a pool. It runs one task at a time."""
 
     name: str
     pool: Pool
@@ -73,7 +73,7 @@ class Agent:
 
     @property
     def state(self) -> str:
-        """What it does, in a word for people."""
+        """Return its state as one word for display."""
         if self.loan is not None:
             return "leased" if self.loan.run is None else "busy"
         if self.ready:
@@ -91,11 +91,11 @@ class LentLease:
     ends: Instant
     state: LentState | None = None
     run: Run | None = None
-    decision: bytes | None = None  # of the queens, that the borrower gets it
+    decision: bytes | None = None  # the queens' decision that allocated it to the borrower
     budget_milli: int | None = None  # of the request: an old borrower sends no permit
     backlog: dict[str, TaskOrder] = field(default_factory=dict)  # by the name of the run, the oldest first
-    room: int = 0  # for it, as the last result said
-    waited: int = 0  # for answers of the borrower; `ends` was moved by as much
+    room: int = 0  # the size limit of the backlog, as the last result announced
+    waited: int = 0  # time spent waiting for the borrower's answers; `ends` was extended by it
 
     def left_s(self, now: Instant) -> int:
         """Seconds until it ends, at least one."""
@@ -113,7 +113,7 @@ class Run:
     confined: bool = False  # it has seen a lender's project
     awaited: int = 0  # directories that have not arrived
     started: bool = False
-    checkpoint: bytes | None = None  # it goes on from what it left at another node
+    checkpoint: bytes | None = None  # the checkpoint from another node that it resumes from
     moved: TaskMoved | None = None  # tells the borrower so
     spent_before: Usage = NO_USAGE  # at other nodes
     spent: Usage = NO_USAGE  # here
@@ -138,7 +138,7 @@ class Run:
 
     @property
     def limits(self) -> Limits:
-        """What its task may spend here."""
+        """Return the spending limits of its task at this node."""
         tokens, cost, before = self.order.max_tokens, self.order.max_micro_usd, self.spent_before
         return Limits(
             None if tokens is None else max(0, tokens - before.total),
@@ -147,7 +147,7 @@ class Run:
 
 
 class Arriving(NamedTuple):
-    """Work that moves here, from MOVE_REQUEST until its run is over; and whom to tell what becomes of it."""
+    """Work that moves here, from MOVE_REQUEST until its run ends, with the callbacks that report on it."""
 
     borrower: PeerId
     conversation: str
@@ -214,7 +214,6 @@ class Roster:
         return (borrower, conversation) in self.stopping.values() or self.turn_of(borrower, conversation) is not None
 
     def open(self, loan: LentLease, state: LentState, out: Outbox) -> None:
-        """Begin a lease."""
         loan.agent.loan = self.loans[loan.lease.id] = loan
         self._step(loan, state, "", out)
 

@@ -86,7 +86,7 @@ _REMARK_ID = re.compile(r"[\w.:-]{1,64}", re.ASCII)
 
 
 class Runs(Service):
-    """What this node's agents work on."""
+    """The runs on this node's agents."""
 
     name = "runs"
 
@@ -104,8 +104,6 @@ class Runs(Service):
         self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
         self._stopped: dict[tuple[PeerId, str], str] = {}  # the error, by borrower and task
         parts.files.keep_found(self.name, self._needed)
-
-    # tables
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -156,7 +154,9 @@ class Runs(Service):
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Repeat what a borrower may have missed. It believes nothing about a moved run before TASK_MOVED."""
+        """Repeat the messages that a borrower may have missed. It ignores reports on a moved run before
+        TASK_MOVED.
+        """
         peer, results = link.peer, self._results.of(link.peer)
         runs = [run for run in self._roster.runs.values() if run.borrower == peer]
         for moved in [*(run.moved for run in runs), *(kept.moved for kept in results.values())]:
@@ -304,7 +304,7 @@ class Runs(Service):
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "moved", now, out)
 
-    # what the lender says
+    # commands of the lender
 
     def _stop(self, asked: LentStop, now: Instant, out: Outbox) -> Outcome:
         runs = [run for run in self._roster.runs.values() if run.order.task.startswith(asked.task)]
@@ -326,7 +326,7 @@ class Runs(Service):
             self._on_cancel(run.borrower, TaskCancel(run.order.run), now, out)
         return Success(result=shown)
 
-    # what borrowers say
+    # messages from borrowers
 
     def _has_lease(self, peer: PeerId, order: Any) -> bool:
         return self._roster.is_borrower(peer, order.lease)
@@ -416,7 +416,7 @@ class Runs(Service):
         elif run is not None:
             self._finish(run, RunEnded(run=run.name, error="cancelled"), now, out)
 
-    # what agents say
+    # reports from agents
 
     def _of_run(self, handle: Callable[[Run, Any, Instant, Outbox], None]) -> OnNotice:
         """Drop reports about runs that are over."""
@@ -597,7 +597,7 @@ def _directories(order: TaskOrder) -> list[bytes]:
 
 
 def _heard(ended: RunEnded) -> tuple[str, ...]:
-    """An agent chose these ids. One that is not valid must not keep the result from its borrower."""
+    """Filter the remark ids that an agent reported. An invalid one must not keep the result from its borrower."""
     return tuple(id_ for id_ in ended.heard if _REMARK_ID.fullmatch(id_))[-MAX_REMARKS:]
 
 

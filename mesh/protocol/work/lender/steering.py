@@ -1,4 +1,4 @@
-"""The borrower's words and answers on their way to a coding agent, and the time that it waits for answers.
+"""Delivers the borrower's remarks and answers to a coding agent, and limits its wait for answers.
 
 Nothing here is on disk. The borrower repeats all remarks of a task, and the agent takes each id once.
 
@@ -26,17 +26,17 @@ from wire.time import SECOND, Instant
 
 @dataclass(slots=True, eq=False)
 class _Dialogue:
-    """What the borrower has said to one run here."""
+    """The remarks that the borrower has sent to one run."""
 
     run: Run
     remarks: dict[str, Remark]
-    told: int  # so many of them are with the agent
+    told: int  # the number delivered to the agent
     fetching: bool = False
     attached_until: Instant = 0
     attended: bool = False  # as the agent knows it
     ends: Instant = 0  # the run's time limit, without the wait that is going on
     question: str = ""
-    asked: Instant | None = None  # since then the clock stands still
+    asked: Instant | None = None  # when the clock was paused for a question
 
     def has_room_for(self, remark: Remark) -> bool:
         attached = sum(len(one.attachments) for one in (*self.remarks.values(), remark))
@@ -125,7 +125,7 @@ class Steering:
         self._end_wait(dialogue, now)
         attended = self._plan_look(dialogue, now)
         waits = attended and bool(dialogue.question)
-        if waits:  # it gets all of the time at once, and gives the rest back
+        if waits:  # extend by the whole allowance now; the unused part is taken back later
             dialogue.asked = now
             run.loan.ends += _patience(run)
         if (attended, waits) != (dialogue.attended, waited):

@@ -25,14 +25,14 @@ RESTARTED = "its node was started anew"
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):
-    """What the result of a run needs after its lease has gone; the body of a TURN record."""
+    """The data for a run's result after its lease has ended; the body of a TURN record."""
 
     conversation: Conversation  # without its state. It names the borrower, the run and the agent
     lease: Bytes16
     coding_agent: str
     private: bool  # its history stays at this node
     moved: TaskMoved | None = None
-    why: str = RESTARTED  # it stops
+    why: str = RESTARTED  # the reason why it stops
     expired: bool = False  # its time is over, so another attempt would be useless
     over: bool = False
     usage: Usage = NO_USAGE  # so far; it is not written down as it grows
@@ -58,7 +58,6 @@ class Unfinished:
             self.stop(turn.name, RESTARTED, expired=False)
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        """All of them, for the disk."""
         return [(RecordKind.TURN, cbor.encode_struct(turn)) for turn in self._turns.values()]
 
     def get(self, name: str) -> Turn | None:

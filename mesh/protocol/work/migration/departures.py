@@ -1,4 +1,4 @@
-"""What may leave this node, and where to.
+"""Decides which work may leave this node, and for which destinations.
 
 MOVE_REQUEST holds the task's input, so the source judges a destination before it asks: by the borrower's permit, the
 lender's `move_to`, and the destination's features.
@@ -32,7 +32,7 @@ NOBODY = "no other node that can be reached lends agents of this type to the bor
 
 
 class Departures:
-    """Judges moves at their source; it keeps nothing."""
+    """Checks moves at their source. It has no state."""
 
     def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context
@@ -42,7 +42,7 @@ class Departures:
         self._conversations = parts.conversations
 
     def find(self, name: str) -> Work | Failure:
-        """What `migrate NAME` means: an agent's run, else its last conversation; or a conversation by its id."""
+        """Resolve `migrate NAME`: an agent's run, else its last conversation; or a conversation by its id."""
         agent, idle = self._roster.agents.get(name), self._conversations.between_turns()
         found: list[Work]
         if agent is not None:
@@ -59,7 +59,7 @@ class Departures:
         return found[0]
 
     def immobile(self, work: Work) -> str:
-        """Why it can move nowhere; empty if it can move."""
+        """Say why the work cannot move anywhere; empty if it can move."""
         if not isinstance(work, Run):
             return ""
         if work.pool.mode is Mode.ONCE:

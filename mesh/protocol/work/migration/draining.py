@@ -39,7 +39,7 @@ CONVERSATIONS_AT_ONCE = 8
 @operation("drain/status")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetDrain(ServiceOperation):
-    """How far a drain is: what moves, what stays, and why."""
+    """The progress of a drain: the work that moves, and the work that stays, with reasons."""
 
 
 class Drained(Struct, frozen=True, array_like=True):
@@ -50,7 +50,7 @@ class Drained(Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class _Attempts:
-    """What was tried for one run or conversation."""
+    """The moves tried for one run or conversation."""
 
     move: Move | None = None
     obstacle: str = ""
@@ -59,7 +59,7 @@ class _Attempts:
 
     @property
     def cause(self) -> str:
-        """Why it stays; empty while it moves, or waits for its turn."""
+        """Say why the work stays; empty while it moves or waits for its turn."""
         return self.obstacle or ("" if self.move is None else self.move.cause)
 
 

@@ -25,7 +25,7 @@ from mesh.protocol.work.messages import Delay, Lease, RunToken, Sentence, TaskOr
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):
-    """Take over a run: of which task, for whom, on which lease."""
+    """Asks the receiver to take over a run. Names its task, borrower and lease."""
 
     move: Bytes16
     type: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -43,12 +43,12 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     budget_milli: Natural | None = None  # of the lease's request, for a run without a permit
 
     def directories(self) -> list[bytes]:
-        """What the destination fetches beside the copies."""
+        """Return the directories that the destination fetches beside the copies."""
         return [root for root in (self.state, self.order.input_files, *self.order.attachments) if root is not None]
 
 
 class MoveAnswer(Struct, frozen=True, array_like=True):
-    """Yes, on `agent`; or no, and why."""
+    """Accepts a move and names the `agent`, or refuses it with a reason."""
 
     move: Bytes16
     agent: Annotated[str, Meta(max_length=64)]
@@ -64,7 +64,7 @@ class MoveCopy(Struct, frozen=True, array_like=True):
 
 
 class MoveCopied(Struct, frozen=True, array_like=True):
-    """It is here and durable; or it cannot be had, and why."""
+    """Confirms that a copy is stored durably, or says why it could not be fetched."""
 
     move: Bytes16
     root: Bytes32
@@ -72,7 +72,7 @@ class MoveCopied(Struct, frozen=True, array_like=True):
 
 
 class MoveHandoff(Struct, frozen=True, array_like=True):
-    """The agent is yours from now on, at this epoch, as it stands in `root`."""
+    """Transfers ownership of the agent to the receiver, at this epoch and with the state in `root`."""
 
     move: Bytes16
     root: Bytes32
@@ -82,7 +82,7 @@ class MoveHandoff(Struct, frozen=True, array_like=True):
 
 
 class MoveActive(Struct, frozen=True, array_like=True):
-    """It works here: forget it."""
+    """Confirms that the agent runs at the destination. The source may forget it."""
 
     move: Bytes16
 

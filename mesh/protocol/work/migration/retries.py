@@ -1,4 +1,4 @@
-"""A move that ended with a carried link begins again when the link is back.
+"""Restarts a move that a broken carried link ended, once the link is back.
 
 A broken link ends a move before HANDOFF, and the agent goes on at the source. But a carried link also breaks when its
 relay restarts, which says nothing about the destination. So the source starts a new move, as its operator would. The

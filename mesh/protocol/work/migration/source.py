@@ -1,4 +1,4 @@
-"""Moves: a running agent goes to another node, and goes on there where it stopped.
+"""Moves: a running agent moves to another node, and resumes there where it stopped.
 
      step         what happens                                       durable
     1 REQUEST     the source asks a node with a free place           –
@@ -13,9 +13,9 @@
     9 ACTIVE      the destination starts the agent                   –
 
 This is the source's side; `mesh.protocol.work.migration.target` is the destination's. The source decides, and nobody
-coordinates. Before HANDOFF is on its disk, the agent is the source's: whatever breaks, it goes on there. Afterwards
-it is not, and the source never runs it again; it sends HANDOFF until the destination answers. If that never comes
-back, the borrower's lease ends, and its task begins anew elsewhere.
+coordinates. Until HANDOFF is on its disk, the source owns the agent, and resumes it after any
+failure. After that the source never runs it again, and repeats HANDOFF until the destination answers. If the
+destination never returns, the borrower's lease ends, and its task restarts elsewhere.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ MAX_EPOCH = (1 << 63) - 1
 
 
 class Step(StrEnum):
-    """Where a move is."""
+    """The steps of a move at its source."""
 
     REQUEST = "REQUEST"
     VALIDATE = "VALIDATE"
@@ -116,8 +116,9 @@ MOVES: Transitions[Step | MoveState] = Transitions(
 
 
 class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
-    """The agent was given away; the body of a MOVE record. `over`: the other node has answered. `back`: whoever
-    asks for the agent is not sent there any more, since it has come here again, or that node is lost."""
+    """A handoff; the body of a MOVE record. `over`: the destination has answered. `back`: requests for the agent are
+    no longer forwarded there, because the agent has returned or that node is lost.
+    """
 
     move: Bytes16
     agent: str
@@ -180,8 +181,6 @@ class Moves(Service):
         self._moves: dict[bytes, Move] = {}
         parts.files.keep_found(self.name, self._needed)
 
-    # tables
-
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
             MessageType.MOVE_ANSWER: Heard(MoveAnswer, self._on_answer),
@@ -229,13 +228,13 @@ class Moves(Service):
                 yield RecordKind.MOVE, cbor.encode_struct(move.handoff)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """What was handed over before this start is said again."""
+        """Repeat the handoffs from before the restart."""
         for move in self._moves.values():
             if move.state is MoveState.UNCERTAIN:
                 self._hand_over(move, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Whoever got an agent and may not know it hears of it now: nobody works on its task."""
+        """Repeat unanswered handoffs to this peer at once: nobody works on their tasks until it gets them."""
         for move in self._moves.values():
             if move.destination == link.peer:
                 self._hand_over(move, now, out)
@@ -264,12 +263,12 @@ class Moves(Service):
     # before HANDOFF
 
     def obstacle(self, work: Work, now: Instant) -> str:
-        """Why no node is worth asking now; empty if one is."""
+        """Say why no node is worth asking now; empty if one is."""
         request = self._departures.request(bytes(16), work, now)
         return self._departures.immobile(work) or self._choose(request, None, {}, now)[1]
 
     def start(self, work: Work, wanted: str | None, now: Instant, out: Outbox) -> Move | Failure:
-        """Have a run or a conversation go on elsewhere."""
+        """Start moving a run or a conversation."""
         request = self._departures.request(self._context.rng.bytes(16), work, now)
         agent, run = request.lease.agent, run_name(work.borrower, request.order.run)
         if why := self._departures.immobile(work):
@@ -329,7 +328,7 @@ class Moves(Service):
         self._send(move, MessageType.MOVE_REQUEST, request, now, out)
 
     def _give_up(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
-        """Nothing comes from the destination: another one is asked, if this one has got nothing yet."""
+        """Handle a silent destination. Ask another node if this one has received nothing yet."""
         if move.step is Step.VALIDATE:
             assert move.destination is not None, "somebody was asked"
             abort = MoveAbort(move=move.id, reason="another node is asked")
@@ -344,7 +343,7 @@ class Moves(Service):
         return move is not None and move.destination == peer and move.state is not MoveState.ABORTED
 
     def _say_it_stays(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
-        """The sender missed the end of the move: this node restarted, or the link broke."""
+        """Send ABORT to a peer that missed the end of the move, because this node restarted or the link broke."""
         abort = MoveAbort(move=copied.move, reason="the agent stays where it is")
         self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
 
@@ -422,7 +421,7 @@ class Moves(Service):
     # from HANDOFF on
 
     def _release(self, move: Move, work: Work, to: PeerId, now: Instant, out: Outbox) -> None:
-        """Write down that the work is the destination's, then say so."""
+        """Persist the handoff, then send it."""
         lease = self._departures.request(move.id, work, now).lease
         move.work = None
         move.handoff = Handoff(
@@ -449,7 +448,7 @@ class Moves(Service):
         self._hand_over(move, now, out)
 
     def _hand_over(self, move: Move, now: Instant, out: Outbox) -> None:
-        """Say HANDOFF, again and again until the destination has answered."""
+        """Repeat HANDOFF until the destination answers."""
         handoff = move.handoff
         if handoff is None or handoff.over or move.destination is None:
             return
@@ -478,7 +477,7 @@ class Moves(Service):
         self._over(move, now, out)
 
     def _abort(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
-        """The agent goes on here. Only before HANDOFF."""
+        """Abort the move, and resume the agent here. Allowed only before HANDOFF."""
         assert move.handoff is None, "what was handed over is not ours any more"
         if move.state is not MoveState.MOVING:
             return
@@ -541,12 +540,12 @@ class Moves(Service):
     # agents that come back
 
     def handoffs(self, request: MoveRequest) -> list[Handoff]:
-        """The times that this node gave away the lease which now comes here."""
+        """Return this node's earlier handoffs of the lease that now moves here."""
         given = [move.handoff for move in self._moves.values() if move.handoff is not None]
         return [one for one in given if (one.lease, borrower_of(one.run)) == (request.lease.id, request.borrower)]
 
     def taken(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """`peer` has the agent of this lease: if it went there from here, it has arrived."""
+        """Record that `peer` has the agent of this lease, which confirms a handoff to it."""
         for handoff in self.handoffs(request):
             if handoff.destination == peer and not handoff.over:
                 self._on_active(peer, MoveActive(move=handoff.move), now, out)
@@ -617,7 +616,7 @@ class Moves(Service):
         out.add(Reply(request_id=request_id, outcome=Success(result=self.row(move))))
 
     def _reclaim(self, request_id: int, operation: ReclaimMove, now: Instant, out: Outbox) -> None:
-        """An operator knows that the destination will never run the agent: nobody else can know that."""
+        """Take the operator's word that the destination will never run the agent. The node cannot find that out."""
         move = self._find(request_id, operation.move, out)
         if move is None:
             return

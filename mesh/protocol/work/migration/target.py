@@ -83,8 +83,10 @@ ARRIVALS: Transitions[Stage] = Transitions(
 
 
 class Staged(Struct, frozen=True, array_like=True, kw_only=True):
-    """An agent that came is whole here; the body of an ARRIVAL record. `epoch`: it is ours since HANDOFF, and goes on
-    from `root` after a start; 0 before. `over`: it has done its run, or does not come."""
+    """An arriving agent whose files are complete; the body of an ARRIVAL record. `epoch`: 0 before HANDOFF; after it
+    this node owns the agent, and resumes it from `root` after a restart. `over`: its run has ended, or the move was
+    aborted.
+    """
 
     source: str
     request: MoveRequest
@@ -105,13 +107,13 @@ class Arrival:
     staged: Staged | None = None
     stage: Stage | None = None
     has_extras: bool = False  # the directories that the request names are here
-    fresh_until: Instant = 0  # nobody has given it up before
-    wanted: bool = False  # the borrower has asked for it on the link that stands
+    fresh_until: Instant = 0  # until then, nobody can have given it up
+    wanted: bool = False  # the borrower has asked for it on the current link
     state_size: int = 0  # bytes of the history that it brings
 
     @property
     def ours(self) -> bool:
-        """Whether HANDOFF came."""
+        """Return True once HANDOFF has arrived."""
         return self.stage is Stage.TAKEN
 
     @property
@@ -133,8 +135,6 @@ class Arrivals(Service):
         self._moves = moves
         self._arrivals: dict[bytes, Arrival] = {}
         parts.files.keep_found(self.name, self._needed)
-
-    # tables
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -171,8 +171,9 @@ class Arrivals(Service):
                 yield RecordKind.ARRIVAL, cbor.encode_struct(arrival.staged)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """What came goes on once its borrower asks for it here: a disk that was restored from an older copy does not
-        know that the agent has left since."""
+        """Resume an arrived agent only when its borrower asks for it here. A disk restored from an old backup does
+        not know that the agent has left since.
+        """
         self._arrivals = {id_: one for id_, one in self._arrivals.items() if not self._has_left(one)}
         for arrival in self._arrivals.values():
             self._expect(arrival, now)
@@ -188,7 +189,7 @@ class Arrivals(Service):
                 self._ask(arrival, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """What is not whole here does not come any more: its source has given the move up as well."""
+        """Drop incomplete arrivals from this peer. The source has aborted those moves too."""
         for arrival in self._arrivals.values():
             arrival.wanted &= arrival.borrower != link.peer
         for arrival in [one for one in self._arrivals.values() if one.source == link.peer and one.staged is None]:
@@ -200,7 +201,7 @@ class Arrivals(Service):
             if not arrival.ours:
                 yield arrival.source, f"an agent waits for {arrival.request.order.run}, which has not come"
 
-    # who may send what
+    # sender checks
 
     def _permit(self, request: MoveRequest) -> Permit | None:
         return open_permit(self._context, request.order.permit, PeerId(request.borrower))
@@ -234,7 +235,7 @@ class Arrivals(Service):
         arrival = self._arrivals.get(body.move)
         return arrival is not None and arrival.source == peer
 
-    # whether it may come
+    # admission
 
     def _on_request(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
         if request.move in self._arrivals:
@@ -257,14 +258,16 @@ class Arrivals(Service):
             self._answer(peer, request, "", now, out)
 
     def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """A node that sends an agent here has taken it, if it came from here; and has given up its earlier moves."""
+        """Infer from a new move that its source took our earlier handoff of this agent, and aborted its earlier
+        moves.
+        """
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
             if arrival.source == peer and not arrival.ours:
                 self._forget(arrival, "its source began another move", now, out)
 
     def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
-        """Why this move cannot begin, whatever agents there are."""
+        """Say why this move cannot begin, regardless of free agents."""
         lease, borrower = request.lease.id, PeerId(request.borrower)
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
         if leaving or lease in self._roster.arriving or lease in self._roster.loans:
@@ -325,7 +328,9 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ANSWER, answer, now, out)
 
     def _expect(self, arrival: Arrival, now: Instant) -> None:
-        """Tell the other services what comes. No source can hold an agent for longer than a lease lasts."""
+        """Announce the arrival to the other services. No source can reserve an agent for longer than a lease
+        lasts.
+        """
         request = arrival.request
         self._roster.arriving[request.lease.id] = Arriving(
             arrival.borrower,
@@ -407,7 +412,7 @@ class Arrivals(Service):
     # from HANDOFF on
 
     def _on_handoff(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
-        """From now on it is ours. That is durable before the source may forget the agent."""
+        """Take ownership of the agent. This is durable before the source may forget the agent."""
         arrival = self._arrivals[handoff.move]
         if arrival.staged is not None and not arrival.ours:
             permit = self._permit(arrival.request)
@@ -461,7 +466,7 @@ class Arrivals(Service):
             conversations.announce(conversation, now, out)
 
     def _go_on(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """Start the agent from what it left; after a start of this node, as soon as one is ready for it."""
+        """Resume the run from its checkpoint. After a restart of this node, wait until an agent is ready for it."""
         request, staged = arrival.request, arrival.staged
         if staged is None or self._arrivals.get(request.move) is not arrival:
             return
@@ -491,7 +496,7 @@ class Arrivals(Service):
         self._lending.resume(run, now, out)
 
     def _wanted(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """The borrower asks for a run that has not begun here: it may start as soon as it is ours."""
+        """Record that the borrower asks for a run that has not begun here. It may start right after HANDOFF."""
         arrival.wanted = True
         if arrival.ours:
             self._give_up_later(arrival, now)
@@ -519,7 +524,7 @@ class Arrivals(Service):
         out.persist(RecordKind.ARRIVAL, cbor.encode_struct(staged))
 
     def _forget(self, arrival: Arrival, why: str, now: Instant, out: Outbox) -> None:
-        """It has done its run, or does not come."""
+        """Drop an arrival whose run has ended, or whose move was aborted."""
         self._remove(arrival)
         self._enter(arrival, Stage.OVER, out, why)
         if arrival.staged is not None:

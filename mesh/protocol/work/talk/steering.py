@@ -93,7 +93,7 @@ class Steering(Service):
             if task.lender == link.peer:
                 self._tell(task, now, out)
 
-    # what the user says
+    # commands of the user
 
     def _say(self, request_id: int, operation: TaskSay, now: Instant, out: Outbox) -> None:
         if not operation.text.strip():
@@ -124,7 +124,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _judge_later(self, last: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> Task:
-        """A turn at which nobody was attached ends with its plan. The judgement is the next turn."""
+        """Make the judgement of a plan the next turn. A turn with no client attached ends with its plan."""
         id_, short = self._id(last, operation.key), last.id[:8]
         words = "\n\n".join(filter(None, (APPROVED if operation.approve else REJECTED, operation.text)))
         if (known := self._store.with_key(id_)) is not None:
@@ -205,7 +205,9 @@ class Steering(Service):
     # to the next turn
 
     def _carry_over(self, task: Task, now: Instant, out: Outbox) -> None:
-        """A task has ended. This runs before anybody is told."""
+        """Move the undelivered remarks of an ended task to its next turn. This runs before anybody is told of the
+        end.
+        """
         self._context.timers.cancel(("steer", task.id))
         late = [remark for remark in task.remarks if remark.id not in task.heard]
         why = "" if task.state is TaskState.DONE else "the task ended first"
