@@ -20,7 +20,7 @@ from zenmesh.errors import Busy, ZenmeshError, code_of
 
 
 class CallFailed(ZenmeshError):
-    """The node said no; `kind` is why, the message what to do."""
+    """The node refused the call. `kind` is the cause, and the message says what to do."""
 
     def __init__(self, kind: FailureKind, message: str, retry_after_s: float | None = None) -> None:
         super().__init__(message)

@@ -1,4 +1,4 @@
-"""Directories between a person and her node: chunks in raw bodies, because JSON would make them larger.
+"""Transfers directories between a client and its node. Chunks travel in raw bodies, since JSON would enlarge them.
 
     POST /v1/files/missing   names (32 bytes each)  →  those that are not here; all others are here, and durable
     POST /v1/files/put       a chunk                →  its name
@@ -28,7 +28,7 @@ class Refused(Exception):
 
 
 def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
-    """The answer to one of `OPERATIONS`. Reads and writes the disk. Raises Refused."""
+    """Execute one of `OPERATIONS`, and return the answer. Reads and writes the disk. Raises Refused."""
     try:
         if operation == MISSING:
             return _missing(store, body)

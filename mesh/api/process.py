@@ -1,4 +1,4 @@
-"""What the kernel says about this process."""
+"""This process's resource usage, as the kernel reports it."""
 
 from __future__ import annotations
 
@@ -28,6 +28,6 @@ def cpu_seconds() -> float:
 def open_files() -> int:
     """Open descriptors; 0 where the kernel does not say."""
     try:
-        return len(os.listdir("/proc/self/fd")) - 1  # less the one that lists
+        return len(os.listdir("/proc/self/fd")) - 1  # minus the descriptor that the listing uses
     except OSError:
         return 0

@@ -1,4 +1,4 @@
-"""What the control API understands, as tables: paths to operations, failures to HTTP status codes.
+"""The tables of the control API: paths to operations, and failures to HTTP status codes.
 
     POST /v1/<operation>   JSON object of the operation's fields  →  {"ok": true, "result": {…}}
     GET  /v1/<operation>   those that only show, without fields       {"ok": false, "error": {kind, code, message, …}}
@@ -46,7 +46,7 @@ STATUS_CODES: Mapping[FailureKind, int] = {
 }
 
 MAX_TEXT = 4096  # characters of any text field; a ticket needs about 700
-MAX_LONG_TEXT = {"block": 2 * (MAX_TX + KIB), "text": MAX_WORDS}  # but for these
+MAX_LONG_TEXT = {"block": 2 * (MAX_TX + KIB), "text": MAX_WORDS}  # the exceptions
 MAX_VALUE_DEPTH = 64  # nested arrays and objects of a memory value
 MAX_EXPIRY_S = 366 * 24 * 3600
 MAX_DEADLINE_S = 7 * 24 * 3600
@@ -106,12 +106,12 @@ def by_get(name: str) -> bool:
 
 
 def patience_s(operation: Operation) -> float:
-    """How much longer than others this operation may take: whoever waits for a decision waits for its deadline."""
+    """Return the extra time that this operation may take. One that waits for a decision waits for its deadline."""
     return operation.patience_s()
 
 
 def answer(outcome: Outcome) -> tuple[int, dict[str, object]]:
-    """The HTTP status and JSON body that say `outcome`."""
+    """Return the HTTP status and JSON body for `outcome`."""
     match outcome:
         case Success(result=result):
             return 200, {"ok": True, "result": dict(result)}

@@ -45,7 +45,7 @@ _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 
 
 class TaskStatus(Protocol):
-    """What `nursery.start` hands in; told the addresses of the metrics listeners."""
+    """The task status of `nursery.start`. It receives the addresses of the metrics listeners."""
 
     def started(self, value: list[str]) -> None: ...
 
@@ -59,15 +59,15 @@ class Control(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What one client, and all of them together, may take."""
+    """The resource limits of one client, and of all clients together."""
 
     connections: int = 512  # at once, on the control socket; more are told to come back
     header_bytes: int = 16 * 1024
     body_bytes: int = 1024 * 1024
     idle_s: float = 30.0  # for a whole request to arrive, and for an answer to be taken
     answer_s: float = 60.0  # for the node to answer
-    linger_s: float = 1.0  # for a refused client to stop talking
-    look_s: float = 5.0  # between two looks at whether the Unix socket is still there
+    linger_s: float = 1.0  # for a refused client to stop sending
+    look_s: float = 5.0  # between two checks that the Unix socket still exists
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,8 +77,8 @@ class Answer:
     status: int
     body: bytes
     content_type: str = _JSON
-    allow: str = ""  # the methods that would do, where this one does not
-    bodiless: bool = False  # the answer to HEAD: what GET would get, without its body
+    allow: str = ""  # the allowed methods, if this one is not
+    bodiless: bool = False  # the answer to HEAD: that of GET, without its body
     unread: bool = False  # the request was not read, so the client may send it again
 
 
@@ -90,8 +90,8 @@ async def serve(
     chunks: ChunkStore | None = None,
     task_status: TaskStatus = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled. Started with the TCP addresses (`host:port`) that metrics listen on. `place` says where
-    the Unix socket is to be, and is asked again when that has gone. `chunks` is where directories go that users send.
+    """Serve until cancelled. Reports the TCP addresses (`host:port`) of the metrics when started. `place` returns the
+    path of the Unix socket, and is called again if the socket disappears. `chunks` stores the users' directories.
 
     Raises:
         ConfigError: the metrics address cannot be bound.
@@ -154,8 +154,9 @@ async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes]
 
 
 class _ControlSocket:
-    """The Unix socket. Cleaners of old files remove it, or its directory, from below a node that runs for weeks, and
-    a logout does until the next login: then it is opened anew. Who came by the old one may finish."""
+    """The Unix socket, which is reopened if its file disappears. Cleaners of temporary files may remove it or its
+    directory, and so does a logout. Connections to the old socket may finish.
+    """
 
     def __init__(self, place: Callable[[], Path]) -> None:
         """Raises ConfigError and Busy."""
@@ -180,7 +181,7 @@ class _ControlSocket:
                 nursery.start_soon(_accept, self._opened[-1], door)
 
     def close(self) -> None:
-        """End it, and take its file away."""
+        """Close the socket, and remove its file."""
         for listener in self._opened:
             listener.socket.close()
         if self._is_there():
@@ -192,7 +193,7 @@ class _ControlSocket:
         self._file = self._path.lstat()
 
     def _is_there(self) -> bool:
-        """Whether clients find this socket, and not nothing or another's."""
+        """Return True if the path still leads to this socket."""
         try:
             return os.path.samestat(self._path.lstat(), self._file)
         except OSError:
@@ -274,13 +275,13 @@ def refusal(status: int, message: str) -> Answer:
 
 
 def _full() -> Answer:
-    """The answer to one connection too many."""
+    """Return the answer for a connection over the limit."""
     failure = Failure(kind=FailureKind.BUSY, message="too many connections", retry_after_s=1.0)
     return replace(_encoded(*routes.answer(failure)), unread=True)
 
 
 def _not_by(method: str, what: str, methods: Sequence[str]) -> Answer:
-    """The answer to a method that does not fit."""
+    """Return the answer for a method that is not allowed."""
     given = " with a JSON object" if "POST" in methods else ""
     return replace(
         refusal(405, f"{what} is asked for by {' or '.join(methods)}{given}, not {method}"), allow=", ".join(methods)
@@ -288,7 +289,9 @@ def _not_by(method: str, what: str, methods: Sequence[str]) -> Answer:
 
 
 def _encoded(status: int, body: dict[str, object]) -> Answer:
-    """`body` as JSON. What others store may be more than the quick encoder takes: half a character, a long number."""
+    """Encode `body` as JSON. Stored values may hold what the fast encoder rejects: a lone surrogate, a huge
+    number.
+    """
     try:
         text = msgspec.json.encode(body)
     except (ValueError, OverflowError):
@@ -305,8 +308,9 @@ class _Visit:
 
 
 class _Door:
-    """Lets a bounded number of clients in and holds each conversation. Where a `crowd` may come, who has said nothing
-    for longest makes room; on the control socket, where all are this user's own, who comes too late is told so."""
+    """Accepts a bounded number of clients, and serves each. With `crowd`, the longest idle client is evicted when the
+    listener is full. On the control socket all clients are this user's, so the new client is refused instead.
+    """
 
     def __init__(
         self, answer: Callable[[str, str, bytes], Awaitable[Answer]], limits: Limits, *, crowd: bool = False
@@ -317,7 +321,7 @@ class _Door:
         self._inside: dict[_Visit, None] = {}
 
     async def admit(self, stream: trio.SocketStream) -> None:
-        """Talk with one client until either side has had enough. Raises nothing of the client's making."""
+        """Serve one client until either side closes. No client input can make this raise."""
         visit = _Visit(idle_since=trio.current_time())
         self._inside[visit] = None
         try:
@@ -333,7 +337,7 @@ class _Door:
             self._inside.pop(visit, None)
 
     def _make_room(self, newcomer: _Visit) -> bool:
-        """Send off who has been idle for longest; False when nobody is, or may be sent off here."""
+        """Close the connection that has been idle longest. Return False if there is none, or eviction is off."""
         idle = [(visit.idle_since, visit) for visit in self._inside if visit.idle_since is not None]
         oldest = min(idle, key=lambda row: row[0], default=(0.0, newcomer))[1]
         if not self._crowd or oldest is newcomer:
@@ -391,7 +395,7 @@ class _Door:
         return await self._answered(request.method.decode("ascii"), request.target.decode("ascii"), bytes(body))
 
     async def _answered(self, method: str, target: str, body: bytes) -> Answer:
-        """What the API answers; a mistake of ours is one, too, and costs nobody but this client."""
+        """Return the API's answer. An internal error becomes an error response, and affects only this client."""
         try:
             return replace(await self._answer(method, target, body), bodiless=method == "HEAD")
         except Exception as error:

@@ -49,7 +49,7 @@ def listen(path: Path) -> socket.socket:
 
 
 def remove(path: Path) -> None:
-    """Take a listener's file away."""
+    """Remove a listener's socket file."""
     path.unlink(missing_ok=True)
 
 

@@ -1,4 +1,4 @@
-"""Memory that was used once is given back to the system.
+"""Returns freed memory to the operating system.
 
 glibc keeps an arena per thread and returns little of what start-up used. One arena is enough for a process whose
 threads mostly wait for the disk, and a trim after start gives back what imports and key handling left behind. On a C
@@ -25,7 +25,7 @@ def one_arena() -> None:
 def give_back() -> None:
     """Collect garbage, and return free memory to the system."""
     gc.collect()
-    gc.freeze()  # what lives now lives on: leave it out of later collections
+    gc.freeze()  # exclude the long-lived objects from later collections
     _call("malloc_trim", 0)
 
 

@@ -1,7 +1,6 @@
-"""Trio's clock, by which the network judges who takes too long.
+"""A clock for trio that leaves out the time in which this process was suspended.
 
-Time in which this process stood still is nobody's delay, so this clock leaves it out: what came meanwhile is read
-before a deadline passes.
+A suspension is not a peer's fault. With this clock, data that arrived meanwhile is read before a timeout fires.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ class AwakeClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self._paused = 0.0
-        self._goes_on = time.monotonic()  # when the process last went on, or wants to
+        self._goes_on = time.monotonic()  # when the process last woke, or is due to wake
 
     def start_clock(self) -> None:
         """Trio begins."""

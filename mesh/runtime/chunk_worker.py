@@ -1,4 +1,4 @@
-"""Carries out what a node orders of its chunk store (`mesh.protocol.chunk_io`), in threads, since disks may be slow.
+"""Executes a node's orders to its chunk store (`mesh.protocol.chunk_io`) in threads, since disks may be slow.
 
 worker = ChunkWorker(store, lambda body: loop.post(Notice(body=body)))
 loop = NodeLoop(…, workers=worker.workers)
@@ -29,7 +29,7 @@ from wire.errors import DecodeError, StoreError
 from wire.manifest import read_root
 
 THREADS = 3
-IDLE_S = 3600.0  # what nobody keeps is dropped once it was not used for so long
+IDLE_S = 3600.0  # a chunk that nobody keeps is dropped after being unused this long
 _RECENT = 8  # directories whose chunks are remembered while they are served
 
 
@@ -45,7 +45,7 @@ class ChunkWorker:
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
-        """Who takes which order of the node; none of them waits."""
+        """Return the handler of each order type. None of them blocks."""
         return dict.fromkeys((FindMissing, StoreChunk, ReadChunk, DropChunks), self._enter.send_nowait)
 
     async def run(self) -> None:
@@ -61,7 +61,7 @@ class ChunkWorker:
                 self._report(answer)
 
     def carry_out(self, order: msgspec.Struct) -> msgspec.Struct | None:
-        """Do it now, and say what came of it. Never raises because of the disk."""
+        """Execute an order now, and return its report. Disk errors never raise."""
         match order:
             case FindMissing(root=root, limit=limit):
                 return self._find_missing(root, limit)
@@ -110,4 +110,4 @@ class ChunkWorker:
         try:
             self._store.drop(chunks_of_all(keep, self._store), self._idle_s)
         except StoreError:
-            return  # the next sweep tries again; what cannot be read is found by whoever needs it
+            return  # the next sweep tries again; a reader will notice an unreadable chunk

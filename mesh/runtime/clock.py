@@ -10,7 +10,7 @@ import time
 
 from wire.time import Instant
 
-PAUSE_S = 2.0  # a process that goes on so much later than it wanted stood still: it was stopped, or had no processor
+PAUSE_S = 2.0  # a process that wakes this late was suspended, or got no CPU
 
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 

@@ -1,16 +1,15 @@
-"""What a dial needs besides the library: names resolved, attempts that overlap, and a cause that a person understands
-when it failed.
+"""Helpers for dialling: name resolution, overlapping attempts, and readable causes of failure.
 
-Attempts overlap as RFC 8305 says ("happy eyeballs"): the next one begins when the one before has failed, or a moment
-after it began. So an address that never answers holds nobody up. Only connecting overlaps: of several connections the
-first shakes hands, and the next one when that failed or takes long (`own_turn`), or the peer would see links come and
-go. What takes long may be no node: some servers, proxies and firewalls accept every connection and say nothing.
+Attempts overlap as in RFC 8305 ("happy eyeballs"): the next begins when the previous one has failed, or shortly after
+it began. So a silent address delays nothing. Only connecting overlaps. Handshakes take turns (`own_turn`), or the
+peer would see links come and go. A slow handshake loses its turn, because some servers, proxies and firewalls accept
+every connection and send nothing.
 
-Some networks have IPv6 alone, and a gateway that translates (NAT64): those of phones and of clouds. There an IPv4
-address is dialled as the gateway names it, which a well-known host name tells (RFC 7050).
+Mobile and cloud networks may have only IPv6 and a NAT64 gateway. There an IPv4 address is dialled through the
+gateway's prefix, which a well-known host name reveals (RFC 7050).
 
-A link-local IPv6 address is good on one link, and does not say on which. Its owner's name for that link means nothing
-here, so it is told without one, and dialled on every link that this machine has.
+A link-local IPv6 address is valid on one link, and its owner's name for that link means nothing here. So it is
+announced without a zone, and dialled on every link of this machine.
 """
 
 from __future__ import annotations
@@ -81,7 +80,7 @@ async def pause_between_dials() -> None:
 
 
 async def own_turn() -> None:
-    """An attempt is connected: wait until no other one shakes hands, but not for ever."""
+    """Wait for a bounded time until no other attempt is in its handshake."""
     turn = _turn.get()
     if turn is not None:
         with trio.move_on_after(TURN_S):
@@ -89,7 +88,7 @@ async def own_turn() -> None:
 
 
 async def first(places: Sequence[str], dial: Callable[[str], Awaitable[object]]) -> None:
-    """Dial until one of `places` answers; raises why the first of them did not when none does."""
+    """Dial until one of `places` answers. If none does, raise the error of the first."""
     errors: dict[str, Exception] = {}
 
     async def attempt(place: str) -> bool:
@@ -105,7 +104,7 @@ async def first(places: Sequence[str], dial: Callable[[str], Awaitable[object]])
 
 
 async def resolved(address: str, hosts: Hosts) -> list[str]:
-    """`address`, or what its host name stands for: addresses of both families, taking turns.
+    """Resolve the host name in `address`, if any. The result alternates between IPv6 and IPv4.
 
     Raises:
         OSError: the name does not resolve, or this machine has no link on which it could be reached.
@@ -120,7 +119,7 @@ async def resolved(address: str, hosts: Hosts) -> list[str]:
 
 
 async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
-    """The IPv4 addresses of `places` to which this machine has no way, as the gateway of an IPv6 network has them."""
+    """Return the NAT64 forms of the IPv4 addresses in `places` to which this machine has no route."""
     far = [parts for parts in (place.split("/") for place in places) if parts[1] == "ip4" and not way_to(parts[2])]
     if not far or not any(":" in own for own in routed()):
         return []
@@ -137,7 +136,7 @@ async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
 
 
 def on_links(places: Iterable[str]) -> list[str]:
-    """`places`, and instead of a link-local IPv6 address the same on each link.
+    """Return `places`, with each link-local IPv6 address repeated for every link.
 
     Raises:
         OSError: there is no such link, and nothing else.
@@ -154,7 +153,7 @@ def on_links(places: Iterable[str]) -> list[str]:
 
 
 def in_turns(places: Iterable[str]) -> list[str]:
-    """`places` in their order, but IPv6 and IPv4 by turns: one of the two may lead nowhere."""
+    """Reorder `places` so that IPv6 and IPv4 alternate, since one of the two may not work."""
     ordered = list(dict.fromkeys(places))
     families = [[place for place in ordered if place.startswith(family)] for family in ("/ip6/", "/ip4/")]
     families.sort(key=lambda family: family[:1] != ordered[:1])
@@ -162,7 +161,7 @@ def in_turns(places: Iterable[str]) -> list[str]:
 
 
 def dial_cause(error: BaseException, deadline_s: float) -> str:
-    """Why a dial failed, in words. The library wraps causes deeply, so the whole chain is looked at."""
+    """Say why a dial failed. The library wraps causes deeply, so the whole exception chain is searched."""
     if isinstance(error, trio.TooSlowError):
         return f"no answer within {deadline_s:g} s"
     chain = _causes(error)
@@ -180,12 +179,12 @@ def dial_cause(error: BaseException, deadline_s: float) -> str:
     if "Connection refused" in text or "Errno 111" in text:
         return "connection refused"
     if "SecurityUpgradeFailure" in names:
-        return "no node answers there"  # but another program, or a proxy that reaches nobody
+        return "no node answers there"  # another program answers, or a proxy that reaches nobody
     return str(error) or type(error).__name__
 
 
 def who_answers(error: BaseException) -> PeerId | None:
-    """The peer that proved to be at the dialled address instead of the one that was expected there."""
+    """Return the peer that answered at the dialled address instead of the expected one."""
     for found in _causes(error):
         if isinstance(found, PeerIDMismatchesPubkey) and (named := _ANSWERING.search(str(found))):
             return PeerId(named[1])

@@ -1,12 +1,11 @@
-"""Writing to the store without making the other tasks wait for a slow disk, nor a quick one wait for a thread.
+"""Writes to the store inline while the disk is fast, and in a thread while it is slow.
 
-A disk that answers within `QUICK_S` is written to in place: handing the write to a thread and taking the answer back
-costs more than the write itself, several times for each decision. One write that takes longer, and the next ones go
-to a thread, and links are served meanwhile; then it is tried in place again. Each trial that is slow doubles the
-number of writes until the next one. So a disk that stalls holds the node up seldom, and each time for as long as that
-one write takes.
+If a write takes less than `QUICK_S`, the switch to a thread costs more than the write, several times per decision.
+After a slower write the next ones go to a thread, so that links are served meanwhile. Then an inline write is tried
+again, and each slow trial doubles the number of writes until the next. So a stalling disk seldom blocks the node, and
+then only for one write.
 
-What is rare, or long whatever the disk (snapshots, files), always goes to a thread.
+Snapshots and files are rare or large, and always go to a thread.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ class Disk:
     def __init__(self, store: Store, clock: Callable[[], float] = time.perf_counter) -> None:
         self._store = store
         self._clock = clock
-        self._wary = 0  # so many writes more go to a thread
+        self._wary = 0  # the number of writes that still go to a thread
         self._pause = WARY  # after the next slow one
 
     @property
     def quick(self) -> bool:
-        """The next records are written in place."""
+        """Return True if the next records are written inline."""
         return self._wary == 0
 
     async def append(self, records: Sequence[Record]) -> None:

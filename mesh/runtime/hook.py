@@ -5,10 +5,10 @@ It gets one proposal as a JSON object on standard input, and answers with one on
     {"choice": "approve", "reason": "within the budget"}        or reject, abstain; "ask" leaves it to `zenmesh vote`
 
 Its answer goes into the node as an ordinary `Vote`, and again while no quorum is in reach, until the deadline. The
-node never waits for it: so many proposals wait, so many programs run at once, for so long, with so much output; what
-is beyond that is a failure. A failure leaves the proposal to the operator, is counted, and logged without anything
-that the program was given, said, or was called with. Each proposal is asked about once in the life of the process; a
-program that others decided without is ended, and is no failure.
+node never waits for it. The queue, the number of programs, their time and their output are limited, and exceeding a
+limit is a failure. A failure leaves the proposal to the operator, is counted, and logged without anything that the
+program was given, said, or was called with. Each proposal is asked about once in the life of the process; a program
+that others decided without is ended, and is no failure.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ Execute = Callable[[Operation], Awaitable[Outcome]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HookConfig:
-    """The program with its arguments, and what it may take."""
+    """The program, its arguments and its limits."""
 
     program: Sequence[str]
     directory: Path  # where it runs
@@ -52,7 +52,7 @@ class HookConfig:
 
 
 class HookFailed(Exception):
-    """The program gave no answer; the message says why, and nothing of what it was given or said."""
+    """The program gave no answer. The message says why, without the program's input or output."""
 
 
 class _Answer(msgspec.Struct):
@@ -78,7 +78,7 @@ class Hook:
         self.last_failure = ""
 
     def ask(self, proposal: Proposal) -> None:
-        """Have the program asked about `proposal`, soon."""
+        """Queue `proposal` for the program."""
         try:
             self._send.send_nowait(proposal)
         except trio.WouldBlock:
@@ -87,7 +87,7 @@ class Hook:
             self._asked[str(proposal["proposal"])] = trio.CancelScope()
 
     def conclude(self, proposal: str) -> None:
-        """Whatever is said to `proposal` (its id, hex) comes too late: end the program, or never start it."""
+        """End the program for the decided `proposal` (its id, hex), or never start it."""
         if proposal in self._asked:
             self._asked[proposal].cancel()
 
@@ -115,7 +115,7 @@ class Hook:
                 self.stats[came_to] += 1
 
     async def _ask_and_vote(self, proposal: Proposal) -> str:
-        """Vote as the program says; while the node cannot take that, again, until the deadline. Raises HookFailed."""
+        """Vote as the program says, and retry until the deadline while the node cannot vote. Raises HookFailed."""
         answer = _read(await consult(self._config, msgspec.json.encode(proposal)))
         if answer.choice == LEFT:
             return "left"
@@ -133,7 +133,7 @@ class Hook:
 
 
 async def consult(config: HookConfig, question: bytes) -> bytes:
-    """What the program says to `question`. It, and whatever it started, is gone afterwards. Raises HookFailed."""
+    """Run the program on `question`, and return its answer. All its processes end afterwards. Raises HookFailed."""
     try:
         process = await trio.lowlevel.open_process(
             list(config.program),
@@ -162,7 +162,7 @@ async def consult(config: HookConfig, question: bytes) -> bytes:
 
 
 async def _converse(process: trio.Process, question: bytes, most: int) -> bytes:
-    """Say `question`, and hear the answer to its end, or to what is too much."""
+    """Write `question`, and read the answer up to its end or the size limit."""
     assert process.stdin is not None, "opened with pipes"
     assert process.stdout is not None, "opened with pipes"
     said = bytearray()
@@ -176,13 +176,13 @@ async def _converse(process: trio.Process, question: bytes, most: int) -> bytes:
 
 
 async def _say(stream: trio.abc.SendStream, question: bytes) -> None:
-    with suppress(trio.BrokenResourceError):  # it need not listen to the end
+    with suppress(trio.BrokenResourceError):  # it need not read all its input
         await stream.send_all(question)
     await stream.aclose()
 
 
 async def _end(process: trio.Process) -> None:
-    """Leave nothing behind: its session is its own, so that its children end with it, even where it ended before."""
+    """Kill the program's session, so that its children end too, even if it has already exited."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     with trio.CancelScope(shield=True):
@@ -193,7 +193,7 @@ async def _end(process: trio.Process) -> None:
 
 
 def _read(said: bytes) -> _Answer:
-    """The answer in what was said. Raises HookFailed."""
+    """Parse the program's output. Raises HookFailed."""
     try:
         answer = msgspec.json.decode(said, type=_Answer)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

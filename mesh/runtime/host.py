@@ -38,7 +38,7 @@ from wire.errors import no_listening
 YAMUX = TProtocol("/yamux/1.0.0")
 CONNECTIONS_PER_PEER = 4
 CLOSE_S = 5.0
-_INSTEAD = {  # of another address, by why one cannot listen there
+_INSTEAD = {  # the advice for each cause of a failure to listen
     errno.EADDRINUSE: "stop what uses it",
     errno.EADDRNOTAVAIL: "wait until this machine has it",
     errno.EACCES: "give this program the right to use ports below 1024",
@@ -64,7 +64,7 @@ class Host:
 async def open_host(
     listen: tuple[str, ...], seed: bytes, max_links: int, offences: Counter[str], announce: tuple[str, ...] = ()
 ) -> AsyncIterator[Host]:
-    """Listen and gossip until left. What is in `announce` is told by Identify, too, instead of where it listens.
+    """Listen and gossip until the block ends. Identify reports `announce`, if set, instead of the listen addresses.
 
     Raises:
         ConfigError: an address cannot be listened on.
@@ -149,7 +149,7 @@ def _usable(listen: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _known(address: str) -> bool:
-    """The kernel has this family: some are booted without IPv6, which a home lists as well."""
+    """Return True if the kernel supports this address family. Some are booted without IPv6."""
     try:
         socket.socket(_family(address), socket.SOCK_STREAM).close()
     except OSError as error:

@@ -2,7 +2,8 @@
 
 A source is a peer, the gossip that a peer hands on, or this node's own network. A reader waits while its source has
 too much here, so a peer that floods slows itself down and nobody else; the node takes one event of each source in
-turn. What may be lost is dropped instead of waited for (`offer`); link events, which are few, always go in (`post`).
+turn. Events that may be lost are dropped instead of waited for (`offer`); link events, which are few, always go in
+(`post`).
 """
 
 from __future__ import annotations
@@ -39,7 +40,6 @@ class Inbox:
 
     @property
     def events(self) -> int:
-        """How many events wait."""
         return sum(len(box.events) for box in self._boxes.values())
 
     @property
@@ -48,7 +48,7 @@ class Inbox:
         return self._size
 
     def full(self, source: str) -> bool:
-        """The source has as much here as it may."""
+        """Return True if the source has reached its limit."""
         box = self._boxes.get(source)
         if box is None:
             return False

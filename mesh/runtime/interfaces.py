@@ -1,8 +1,8 @@
 """Which addresses this machine has, and where others can reach them.
 
-The kernel is asked anew each time (`getifaddrs`, under a millisecond), so that whoever polls sees a laptop change
+The kernel is asked anew each time (`getifaddrs`, under a millisecond), so that polling shows a laptop change
 networks. An address is of one of three scopes: loopback (this machine only), link-local (one cable or Wi-Fi; in IPv6
-whoever dials it has to say on which of his own interfaces), or global (anything else, private ranges included).
+the dialler must name its own interface), or global (anything else, private ranges included).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import ifaddr
 
 MAX_TOLD = 8
 _DEVICES = Path("/sys/class/net")  # of Linux; elsewhere nothing counts as a bridge
-_DOCUMENTATION = ("192.0.2.1", "2001:db8::1")  # where nobody is
+_DOCUMENTATION = ("192.0.2.1", "2001:db8::1")  # reserved addresses that no host has
 
 
 class Scope(StrEnum):
@@ -44,12 +44,10 @@ class InterfaceAddress:
 
     @property
     def ip(self) -> IPv4Address | IPv6Address:
-        """The address as a number."""
         return ip_address(self.address)
 
     @property
     def scope(self) -> Scope:
-        """How far the address reaches."""
         return scope_of(self.ip)
 
     def on_link(self, ip: IPv4Address | IPv6Address) -> bool:
@@ -58,7 +56,7 @@ class InterfaceAddress:
 
 
 def scope_of(ip: IPv4Address | IPv6Address) -> Scope:
-    """The scope of `ip`."""
+    """Return the scope of `ip`."""
     if ip.is_loopback:
         return Scope.LOOPBACK
     return Scope.LINK_LOCAL if ip.is_link_local else Scope.GLOBAL
@@ -94,8 +92,9 @@ def interface_addresses() -> tuple[InterfaceAddress, ...]:
 
 
 def is_gone(local: tuple[Any, ...]) -> bool:
-    """The kernel does not know `local`, a socket's address, as one of this machine. A list of the addresses would not
-    tell: all of 127.0.0.0/8 is here, and whatever else is routed to the loopback device."""
+    """Return True if `local`, a socket's address, no longer belongs to this machine. The list of interfaces cannot
+    tell: all of 127.0.0.0/8 is local, and so is anything else routed to the loopback device.
+    """
     try:
         with socket.socket(socket.AF_INET6 if ":" in local[0] else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.bind(local)
@@ -105,7 +104,7 @@ def is_gone(local: tuple[Any, ...]) -> bool:
 
 
 def way_to(host: str) -> str | None:
-    """The address from which this machine speaks to `host`; None without a way. Nothing is sent to find out."""
+    """Return this machine's source address for `host`, or None without a route. No packet is sent."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.connect((host, 9))
@@ -115,22 +114,20 @@ def way_to(host: str) -> str | None:
 
 
 def routed() -> tuple[str, ...]:
-    """The addresses from which this machine speaks to the rest of the world."""
+    """Return this machine's source addresses for the default routes."""
     return tuple(own for own in map(way_to, _DOCUMENTATION) if own is not None)
 
 
 def dialable(
     addresses: Iterable[InterfaceAddress], versions: Collection[int] = (4, 6), first: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """The addresses to tell others, of the families that a node listens in: at most `MAX_TOLD`.
+    """Return at most `MAX_TOLD` addresses to announce, of the families that the node listens on.
 
-    Those of `first`, which lead out of here, come first, and those of bridges last: many bridges of containers push
-    out no VPN that came up after them. Older interfaces come before newer ones, and of one interface IPv4 before
-    IPv6.
+    The routed addresses in `first` come first, and bridges last, so that container bridges do not push out a VPN.
+    Older interfaces come before newer ones, and within an interface IPv4 comes before IPv6.
 
-    Where nothing leads out, as on a cable without DHCP, link-local ones are told of interfaces that have nothing
-    else, and loopback ones only when the machine has no others: a node alone on its machine is still reachable from
-    that machine.
+    Without any route, as on a cable without DHCP, an interface that has only link-local addresses announces those.
+    Loopback is announced only if the machine has nothing else, so that the node is still reachable locally.
     """
     candidates = [entry for entry in addresses if entry.version in versions]
     by_scope = {scope: [entry for entry in candidates if entry.scope is scope] for scope in Scope}
@@ -146,14 +143,14 @@ def dialable(
 
 
 def is_wildcard(listening: str) -> bool:
-    """A node that listens at this multiaddr does so at all addresses of its machine, of one family."""
+    """Return True if this multiaddr stands for all addresses of one family."""
     return ip_address(listening.split("/")[2]).is_unspecified
 
 
 def told(
     listening: Iterable[str], addresses: Iterable[InterfaceAddress], first: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """The multiaddrs to tell others for those at which a node listens, of which some are wildcards."""
+    """Expand a node's listen addresses, which may be wildcards, into the multiaddrs to announce."""
     parts = [address.split("/")[2:5:2] for address in listening]
     places = [(ip_address(host), port) for host, port in parts]
     wild = [(ip.version, port) for ip, port in places if ip.is_unspecified]

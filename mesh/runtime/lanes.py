@@ -30,7 +30,7 @@ OPEN_S = 10.0
 MESSAGES_PER_FRAME = 50
 BYTES_PER_FRAME = MIB
 LARGE = 512 * KIB  # bytes of a message that a thread puts into a frame
-BLOCK_ABOVE = 64 * KIB  # bytes: what is larger on PRIORITY carries a block, or is a view's long beginning
+BLOCK_ABOVE = 64 * KIB  # bytes; a larger message on PRIORITY carries a block, or is a long NEW_VIEW
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,7 @@ class LanePolicy:
     size: int  # bytes
     lossy: bool
     compress: bool = True
-    keep: bool = True  # the stream, when there is nothing more to write
+    keep: bool = True  # keep the stream open when the queue is empty
 
 
 POLICIES: dict[Channel, LanePolicy] = {
@@ -55,7 +55,7 @@ BLOCKS = LanePolicy(messages=16, size=8 * MIB, lossy=True, compress=False)
 
 
 def has_block(channel: Channel, message: bytes) -> bool:
-    """`message` travels on the second stream of PRIORITY."""
+    """Return True if `message` travels on the second stream of PRIORITY."""
     return channel is Channel.PRIORITY and len(message) > BLOCK_ABOVE
 
 
@@ -77,7 +77,7 @@ class Lane:
     def put(self, message: bytes) -> bool:
         """Queue a message; False when the lane may lose nothing and is full."""
         if self.blocks and message in self._queue:
-            return True  # it is said again, and the first time is not written yet
+            return True  # the same message is still queued
         self._queue.append(message)
         self._size += len(message)
         while len(self._queue) > self._policy.messages or self._size > self._policy.size:
@@ -108,7 +108,7 @@ class Lane:
             messages, self._writing = self._take(), True
             if len(messages[0]) < LARGE:
                 frame = encode_frame(messages, compress=self._policy.compress)
-            else:  # to compress it takes as long as many small ones: the node goes on meanwhile
+            else:  # compressing it is slow, so the node keeps running meanwhile
                 frame = await trio.to_thread.run_sync(partial(encode_frame, messages, compress=self._policy.compress))
             await stream.write(frame)
             if not self._policy.keep and not self._queue:

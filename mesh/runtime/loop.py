@@ -6,7 +6,7 @@ a single fsync before any later effect of the round is released: group commit, a
 a slow disk works, the other tasks go on (`mesh.runtime.disk`).
 
 After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines are over at once, and what came in
-time lies unread. So the loop reads for a while before it lets the machine judge who is late.
+time lies unread. So the loop reads for a while before it lets the machine check its timeouts.
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(loop.run)
@@ -65,7 +65,7 @@ READ_UP = seconds(1)  # after a pause: time enough to read, and for peers that w
 
 
 class Network(Protocol):
-    """What the loop needs of a network; sending never raises because of the peer."""
+    """The loop's interface to the network. Sending never raises because of the peer."""
 
     async def receive(self) -> NetworkEvent: ...
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None: ...
@@ -77,7 +77,7 @@ class Network(Protocol):
 
 
 class Reporter(Protocol):
-    """Where trace records and offence counts go."""
+    """Receives trace records and offence counts."""
 
     def trace(self, record: TraceRecord, now: int) -> None: ...
     def offence(self, peer: PeerId, offence: Offence, detail: str) -> None: ...
@@ -91,7 +91,7 @@ Upgrade = Callable[[Joined], tuple[Machine, list[Effect]]]
 
 
 class Deliberation(Protocol):
-    """Whoever speaks for this queen where its policy is silent; never waits."""
+    """Decides this queen's votes where its policy does not. It never blocks."""
 
     def ask(self, proposal: Mapping[str, object]) -> None: ...
 
@@ -134,7 +134,7 @@ class NodeLoop:
         self._last_round = clock.now()
         self._judges_from = self._last_round
 
-    # entrances
+    # inputs
 
     def post(self, event: InEvent) -> None:
         """Queue an event of a local source (discovery, scrub)."""
@@ -166,7 +166,7 @@ class NodeLoop:
     # the loop
 
     async def run(self, first: list[Effect]) -> None:
-        """Carry out `first`, then live until cancelled.
+        """Carry out `first`, then run until cancelled.
 
         A round that has begun is finished. The machine has taken its steps by then, and `stop` vouches that they are
         on the disk.
@@ -187,7 +187,7 @@ class NodeLoop:
                     deadline = await self._round()
 
     async def stop(self) -> None:
-        """Let the machine say its last words and mark the store clean. Call once `run` was cancelled."""
+        """Carry out the machine's final effects, and mark the store clean. Call it after `run` was cancelled."""
         self._stopping = True
         await self._carry_out(self.machine.stop(clock.now()))
         self._disk.close(self.machine.clean_mark())
@@ -216,7 +216,7 @@ class NodeLoop:
             await self._wake.wait()
 
     async def _round(self) -> Instant | None:
-        """What has gathered, then what is due; when there is something to do without either."""
+        """Handle the queued events, then the due timers. Return when the next round is due."""
         effects: list[Effect] = []
         for _ in range(min(len(self._inbox), EVENTS_PER_ROUND)):
             event = self._inbox.popleft()
@@ -290,7 +290,7 @@ class NodeLoop:
                 raise Halted(reason)
 
     def _remember(self, event: InEvent) -> None:
-        """What stands, for a machine that takes over from the joiner."""
+        """Remember the current links and addresses, for the node that replaces the joiner."""
         match event:
             case AddressesChanged():
                 self._addresses = event

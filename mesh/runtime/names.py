@@ -6,7 +6,7 @@ dnsaddr. The resolver is dnspython, which blocks, so it runs in a thread with a 
 
 The system gives no deadline: where one name server is dead, each answer takes 5 s, and where all are, a minute. So a
 search goes on when the dial that began it gives up, and the next dial has its result. Searches have threads of their
-own: those that trio lends to everybody would soon all wait for dead name servers, and the disk for them.
+own: dead name servers would soon block trio's shared threads, and with them the disk writes.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ import trio
 TIMEOUT_S = 5.0
 MAX_RECORDS = 64
 SEARCH_S = 4.0  # that one dial waits
-HOPE_S = 15.0  # for an answer: the network may have changed, and the name servers with it
-KEPT_S = 60.0  # what was found, if no dial waited for it; since the search began
+HOPE_S = 15.0  # then a new search starts: the network and its name servers may have changed
+KEPT_S = 60.0  # how long a result that no dial waited for is kept, from the start of its search
 MAX_SEARCHES = 64
 _PREFIX = b"dnsaddr="
 
 
 @dataclass(slots=True)
 class _Search:
-    """For the addresses of one host name."""
+    """One lookup of a host name."""
 
     over: trio.Event = field(default_factory=trio.Event)
     since: float = field(default_factory=trio.current_time)
@@ -39,7 +39,7 @@ class _Search:
 
 
 class Hosts:
-    """Finds the IP addresses that stand behind host names."""
+    """Resolves host names to IP addresses."""
 
     def __init__(self) -> None:
         self._searches: dict[tuple[str, int], _Search] = {}
@@ -63,7 +63,7 @@ class Hosts:
         return search.found
 
     def _search(self, host: str, family: int) -> _Search:
-        """The search that is under way, or was over lately; else a new one."""
+        """Return the running or recently finished lookup, or start a new one."""
         self._searches = {key: search for key, search in self._searches.items() if not search.stale()}
         if (host, family) in self._searches:
             return self._searches[host, family]

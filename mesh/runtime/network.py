@@ -63,13 +63,13 @@ from wire.types import Channel
 
 LANES = (Channel.PRIORITY, Channel.MESH, Channel.SYNC, Channel.BULK, Channel.JOIN)
 DIAL_S = 5.0
-HEAD_START_S = 2.0  # of the direct addresses, where a carried link may do as well
+HEAD_START_S = 2.0  # for the direct addresses, before carriers are tried
 YIELD_S = 1.0  # the higher peer id lets the lower one ask first
-FLUSH_S = 0.5  # for last words before a link is closed
+FLUSH_S = 0.5  # for queued messages before a link is closed
 LINGER_S = 0.1  # for what was written to be read
 ADDRESS_POLL_S = 1.0
-REPLACE_S = 3.0  # a link that is younger crossed with another dial; an older one is dead where its peer dials anew
-MOVED_S = 0.5  # the same, where the peer comes from another address than before
+REPLACE_S = 3.0  # on a second connection: a younger link crossed with this dial, an older one is dead
+MOVED_S = 0.5  # the same, if the peer comes from another address than before
 MAX_JOINS = 8  # join conversations at once
 STREAMS_PER_LANE = {**dict.fromkeys(LANES, 4), Channel.JOIN: 1}  # a restart overlaps
 
@@ -80,7 +80,7 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkConfig:
-    """Where to listen (multiaddrs without /p2p/), what to tell others instead, and how many links to keep."""
+    """The listen addresses (multiaddrs without /p2p/), the addresses to announce instead, and the limits on links."""
 
     listen: tuple[str, ...]
     announce: tuple[str, ...] = ()
@@ -90,7 +90,7 @@ class NetworkConfig:
 
 @dataclass(slots=True)
 class _Link:
-    """A peer that at least one connection stands to; `muxed` is the first."""
+    """A peer with at least one open connection; `muxed` is the first."""
 
     muxed: Any = None
     address: str = ""  # of the other end
@@ -105,7 +105,7 @@ class _Link:
 
     @property
     def carried(self) -> bool:
-        """It goes through a third member."""
+        """Return True if the link goes through a carrier."""
         return carrier_of(self.address) is not None
 
 
@@ -129,7 +129,7 @@ async def open_network(config: NetworkConfig, node_seed: bytes, validate: Valida
 
 
 class Libp2pNetwork:
-    """What the node loop drives."""
+    """The network that the node loop drives."""
 
     def __init__(
         self, config: NetworkConfig, host: Host, stats: Counter[str], validate: Validate, nursery: trio.Nursery
@@ -144,7 +144,7 @@ class Libp2pNetwork:
         self._hosts = Hosts()
         self._links: dict[PeerId, _Link] = {}
         self._trust = host.pubsub.trust
-        self._asking: dict[PeerId, None] = {}  # carriers, for a way to these
+        self._asking: dict[PeerId, None] = {}  # the peers for which carriers are being asked
         self._dial_turn = trio.Lock()
         self._joins = 0
         self._topics: dict[str, None] = {}
@@ -283,11 +283,13 @@ class Libp2pNetwork:
     # links
 
     def is_relay(self, peer: PeerId, muxed: Any) -> bool:
-        """This node made the connection to use a relay. It is no link."""
+        """Return True if this connection only serves to use a relay, and is no link."""
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
-        """A connection to `peer` stands: its link, made now if it is the first, or better than the carried one."""
+        """Return the link of a new connection. Create it if the connection is the first, or replaces a carried
+        one.
+        """
         link = self._links.get(peer)
         address = remote_address(connection, muxed)
         if link is not None:
@@ -303,8 +305,9 @@ class Libp2pNetwork:
         return link
 
     def _replace(self, peer: PeerId, link: _Link, muxed: Any, reason: str) -> None:
-        """The other side has lost what we took for a link, and made another, or both have a better one: what is said
-        on the old one is lost."""
+        """Replace a link that the peer has lost, or for which a better one exists. Messages on the old link are
+        lost.
+        """
         del self._links[peer]
         self._trust.withdraw(peer)
         for scope in link.scopes:
@@ -316,7 +319,7 @@ class Libp2pNetwork:
                 self._nursery.start_soon(_close_quietly, connection)
 
     def _bound_strangers(self) -> None:
-        """Send off the stranger that came first: a member is known by its greeting, soon after it came."""
+        """Disconnect the oldest stranger. A member identifies itself soon after it connects."""
         strangers = [peer for peer, link in self._links.items() if peer not in self._trust and not link.leaving]
         if len(strangers) > self._config.max_strangers:
             oldest = strangers[0]
@@ -342,7 +345,7 @@ class Libp2pNetwork:
             self._trust.withdraw(peer)
 
     def disconnect(self, peer: PeerId, reason: str) -> None:
-        """Close every connection to `peer`, once what was said to it is written."""
+        """Close every connection to `peer`, once its queued messages are written."""
         link = self._links.get(peer)
         if link is not None:
             link.reason = reason
@@ -350,12 +353,14 @@ class Libp2pNetwork:
 
     def _break(self, peer: PeerId, link: _Link, reason: str) -> None:
         if link.leaving:
-            return  # for the reason that came first: its lanes break when it is closed
+            return  # keep the first reason: closing the link breaks its lanes too
         link.reason, link.leaving = reason, True
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Whom nothing was said to is not waited for: a stranger that is sent away sends on until then."""
+        """Wait for the flush only if something was sent to the peer: a rejected stranger keeps sending until the
+        close.
+        """
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
                 for channel in (Channel.PRIORITY, Channel.JOIN, Channel.MESH):
@@ -366,8 +371,9 @@ class Libp2pNetwork:
         await self._close(peer, link)
 
     async def _close(self, peer: PeerId, link: _Link) -> None:
-        """Close the connections of `link`, one after another, and none that the peer makes meanwhile: those are its
-        next link. The library would forget them all, and leave them open."""
+        """Close the connections of `link` one by one, but not those that the peer opens meanwhile: they are its next
+        link. The library would forget all of them, and leave them open.
+        """
         link.leaving = True
         if self._links.get(peer) is link:
             for connection in self._host.network.get_connections(ID.from_base58(peer)):
@@ -402,7 +408,7 @@ class Libp2pNetwork:
         del self._asking[peer]
 
     async def _try(self, peer: PeerId, addresses: list[str], pause: float = STAGGER_S) -> None:
-        """The last failure is final, unless it is a carrier's: those come on top."""
+        """Dial one address. The last direct address's failure is final; a carrier's never is."""
         failures = 0
 
         async def attempt(address: str) -> bool:
@@ -438,7 +444,7 @@ class Libp2pNetwork:
         await first(places, lambda place: swarm._dial_addr_single_attempt(Multiaddr(place), target))
 
     def _lacks(self, peer: PeerId, address: str) -> bool:
-        """A link by way of `address` would be the first, or better than the carried one."""
+        """Return True if a link through `address` would be the first, or better than the carried one."""
         link = self._links.get(peer)
         return link is None or (link.carried and carrier_of(address) is None)
 
@@ -488,13 +494,14 @@ class Libp2pNetwork:
         return self._config.announce or (*self._mapped, *told(self._listening(), interface_addresses(), routed()))
 
     def _listening(self) -> list[str]:
-        """Where it listens, but for what this machine has no more: DHCP may have taken it back."""
+        """Return the listen addresses, except those that this machine has lost, for example to DHCP."""
         addresses = [str(address) for address in self._host.libp2p.get_transport_addrs()]
         return [address for address in addresses if not is_gone((address.split("/")[2], 0))]
 
     def open_everywhere(self) -> tuple[str, ...]:
-        """The wildcards at which it listens. A neighbour needs them also where an outside address is announced: few
-        home routers lead from inside to their own outside address."""
+        """Return the wildcards that it listens on. A peer on the LAN needs them even if an outside address is
+        announced: few home routers support hairpin NAT.
+        """
         return tuple(filter(is_wildcard, self._listening()))
 
 

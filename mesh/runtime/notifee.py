@@ -1,4 +1,4 @@
-"""What libp2p tells of connections, in the words of the network, and where their other ends are."""
+"""Translates libp2p's connection events for the network, and finds the remote addresses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _TRANSLATED = "/ip6/64:ff9b::"  # with the prefix that most gateways use (RFC 60
 
 
 class LinkEvents(Protocol):
-    """Who is told; no call may block."""
+    """Receives connection events. No call may block."""
 
     def is_relay(self, peer: PeerId, muxed: Any) -> bool: ...
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> object: ...
@@ -22,7 +22,7 @@ class LinkEvents(Protocol):
 
 
 class Notifee(INotifee):
-    """Told by libp2p of connections; must not block."""
+    """Receives libp2p's connection events. It must not block."""
 
     def __init__(self, network: LinkEvents) -> None:
         self._network = network
@@ -58,7 +58,7 @@ def remote_address(connection: Any, muxed: Any) -> str:
 
 
 def untranslated(address: str) -> str:
-    """An IPv4 address that a gateway has translated, as it is known outside: this one may go into a ticket."""
+    """Return the IPv4 address behind a NAT64 address. Only that form may go into a ticket."""
     if not address.startswith(_TRANSLATED):
         return address
     _, _, host, *rest = address.split("/")
@@ -66,12 +66,12 @@ def untranslated(address: str) -> str:
 
 
 def moved(before: str, now: str) -> bool:
-    """Whether a peer at the address `now` has left the one before: both are of one kind, and of other hosts."""
+    """Return True if a peer's address `now` has the same family as the previous one, but another host."""
     (kind, host), (other_kind, other_host) = _host(before), _host(now)
     return kind == other_kind != "" and host != other_host
 
 
 def _host(address: str) -> tuple[str, str]:
-    """ip4 or ip6, and the host; nothing of a carried connection, which says nothing about its other end."""
+    """Return the family (ip4 or ip6) and the host. A carried connection has neither."""
     parts = address.split("/")
     return (parts[1], parts[2]) if parts[1:2] in (["ip4"], ["ip6"]) and carrier_of(address) is None else ("", "")

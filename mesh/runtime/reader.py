@@ -1,12 +1,13 @@
-"""Inbound streams: frames in, events out, and an end to whoever does not keep to the form.
+"""Inbound streams: reads frames, emits events, and ends streams that break the format.
 
-A frame may take long to begin but not to complete. What costs time here are messages, and bytes once they are
-unpacked, so everybody pays for these: a kilobyte on the line may hold megabytes. Strangers get smaller frames, a
-bucket of bytes, and few messages; members get a bucket of messages, far more than an honest node has to say. Who has
-no messages left waits, a stranger only until it is known as a member. Whatever breaks the form (length, compression,
-CBOR, a stranger's bytes) becomes a `StreamOffence` event and ends the stream; a member's flood becomes one for each
-second of messages that is too much, and the stream goes on. Messages about tasks have a bucket of their own, and
-are only slowed: an honest batch sends them as fast as the agents answer.
+A frame may take long to begin, but not to complete. The limits count messages and decompressed bytes, since a
+kilobyte on the wire may hold megabytes. Strangers get smaller frames, a bucket of bytes, and few messages. Members
+get a bucket of messages far larger than an honest node needs. A peer with an empty bucket waits; a stranger waits
+only until it is known as a member.
+
+A violation (length, compression, CBOR, a stranger's bytes) becomes a `StreamOffence` event and ends the stream. A
+member's flood is one offence per second of excess messages, and the stream stays open. Messages about tasks have
+their own bucket, and are only slowed: an honest batch sends them as fast as the agents answer.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ from wire.ids import PeerId
 from wire.types import KIB, MIB, Channel
 
 FRAME_S = 20.0  # from the first byte of a frame to its last
-SLOW_LINE = 8 * KIB  # bytes a second: a member has so much longer for a large frame
-BULK_FRAME_S = 60.0  # the same where frames are large, and nobody waits for them but their own transfer
+SLOW_LINE = 8 * KIB  # bytes a second; a member gets extra time for a large frame at this rate
+BULK_FRAME_S = 60.0  # the same on BULK, where frames are large and delay only their own transfer
 JOIN_S = 10.0  # for a whole join conversation of a stranger
 STRANGER_FRAME = 3 * MIB
 STRANGER_BYTES_S = 256 * KIB  # refill of a stranger's bucket
@@ -40,12 +41,12 @@ STRANGER_MESSAGES_S = 32  # refill of a stranger's messages
 STRANGER_MESSAGES = 32
 MEMBER_MESSAGES_S = 500  # refill of a member's bucket
 MEMBER_BURST = 1000
-SYNC_MESSAGES_S = 2000  # refill of a member's bucket on the lane of what was asked for
+SYNC_MESSAGES_S = 2000  # refill of a member's bucket on SYNC
 SYNC_BURST = 4000
 WORK_MESSAGES_S = 4000  # refill and burst of a member's bucket for leases and tasks
 WORK_UNIT = 8 * KIB  # as MESSAGE_UNIT: both buckets allow the same bytes a second
 MESSAGE_UNIT = 64 * KIB  # a message counts once more for each of these that it fills
-REST_S = 1.0  # a member is made to wait by the second, not by the message
+REST_S = 1.0  # a member is throttled per second, not per message
 JOIN_FRAME = 64 * KIB
 READ_CHUNK = 256 * KIB
 
@@ -54,7 +55,7 @@ _WORK = frozenset(kind for kind, sender in SENDERS.items() if sender is not Send
 
 @dataclass(slots=True)
 class Bucket:
-    """What one link may send, over all its lanes: bytes and messages of a stranger, messages of a member."""
+    """The rate limits of one link over all its lanes: bytes and messages for a stranger, messages for a member."""
 
     stranger: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_BURST, rate=STRANGER_BYTES_S))
     visit: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_MESSAGES, rate=STRANGER_MESSAGES_S))
@@ -81,7 +82,7 @@ class Reader:
         self._stats = stats
         self._trusted = trusted
         self._linked = linked
-        self._ahead = bytearray()  # what was read with the frame before
+        self._ahead = bytearray()  # bytes read ahead with the previous frame
         self._within_frame = False
 
     async def run(self, stream: Any, bucket: Bucket) -> None:
@@ -123,7 +124,7 @@ class Reader:
             raise DecodeError("a stranger sends faster than it may", Offence.FLOOD)
 
     async def _more(self, stream: Any) -> None:
-        """As much as has come: a frame is small, and each read costs. Raises EOFError at the end of the stream."""
+        """Read all available bytes, since frames are small and each read is costly. Raises EOFError at the end."""
         part = await stream.read(READ_CHUNK)
         if not part:
             raise EOFError
@@ -139,7 +140,7 @@ class Reader:
         return taken
 
     async def _keep_pace(self, message: bytes, bucket: Bucket) -> None:
-        """Wait until this message may be heard.
+        """Wait until the rate limit allows this message.
 
         Raises:
             EOFError: the stranger is gone meanwhile. A small frame holds seconds of messages.
@@ -151,8 +152,8 @@ class Reader:
                 if not self._linked():
                     raise EOFError
         elif self._channel is Channel.BULK:
-            return  # each chunk was asked for; the node blames whoever sends others
-        elif self._channel is Channel.SYNC:  # which has bounds of its own: what was asked for
+            return  # each chunk was requested; the node blames the sender of any other
+        elif self._channel is Channel.SYNC:  # SYNC is bounded by our own requests
             if (debt := bucket.sync.take(cost, now)) >= REST_S:
                 await trio.sleep(debt)
         elif self._channel is Channel.MESH and code_of(message) in _WORK:

@@ -4,7 +4,7 @@
     asker ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", why not
     asker ◄═══════ the bytes of an ordinary connection ═════► target
 
-Each word is a byte for its length, and text. The ends hand the library one half of a socket pair, and it upgrades
+Each text has a one-byte length before it. The ends hand the library one half of a socket pair, and it upgrades
 that as it does what TCP gives it. Writes on the stream of a link are shielded: one that is cancelled leaves half a
 frame on the connection below, which carries more than this stream.
 """
@@ -35,8 +35,8 @@ from wire.types import MIB
 
 RELAY = TProtocol("/zenmesh/relay/1")
 ANSWER_S = 5.0
-LINGER_S = 1.0  # for the last words of the other direction, once one has ended
-CHUNK = 4 * MAX_DATA  # whole frames: a rest of some bytes would take a frame of its own
+LINGER_S = 1.0  # for the last bytes of the other direction, once one has ended
+CHUNK = 4 * MAX_DATA  # whole frames: a remainder of a few bytes would need its own frame
 CARRIED_S = 8 * MIB  # bytes that a carrier passes on in a second, for all together
 CARRIED_BURST = 8 * MIB
 
@@ -68,7 +68,6 @@ class Relay:
 
     @property
     def carried(self) -> int:
-        """How many links it carries now."""
         return self._pipes.count
 
     async def connect(self, carrier: PeerId, target: PeerId) -> None:
@@ -110,7 +109,7 @@ class Relay:
         return stream
 
     async def _serve(self, stream: Any) -> None:
-        """Somebody asks for a pipe: to this node, or to another member."""
+        """Handle a request for a pipe to this node or to another member."""
         peer = PeerId(str(stream.muxed_conn.peer_id))
         try:
             with trio.fail_after(ANSWER_S):
@@ -123,7 +122,7 @@ class Relay:
             await reset(stream)
 
     async def _take(self, carrier: PeerId, stream: Any) -> None:
-        """The other end of a pipe is here."""
+        """Accept a pipe that ends at this node."""
         if not self._carries(carrier):
             await say(stream, "only members carry")
             return
@@ -136,7 +135,7 @@ class Relay:
             await self._host.get_network().upgrade_inbound_raw_conn(raw, address)
 
     async def _carry(self, asker: PeerId, target: PeerId, stream: Any) -> None:
-        """Pass on what two others say to each other, as long as they do."""
+        """Forward bytes between two peers until the pipe ends."""
         refusal = self._pipes.open(asker, target)
         if refusal:
             self._stats["pipes_refused"] += 1
@@ -155,7 +154,7 @@ class Relay:
             self._pipes.close(asker, target)
 
     async def _pass(self, one: Any, other: Any, budgets: Sequence[Tokens] = ()) -> None:
-        """Bytes both ways, until one side ends."""
+        """Copy bytes both ways until one side ends."""
         try:
             async with trio.open_nursery() as flows:
                 flows.start_soon(self._flow, one, other, budgets, flows.cancel_scope)
@@ -168,7 +167,7 @@ class Relay:
                     await reset(end)
 
     async def _flow(self, source: Any, sink: Any, budgets: Sequence[Tokens], both: trio.CancelScope) -> None:
-        with contextlib.suppress(Exception):  # the library has many words for the end of a stream
+        with contextlib.suppress(Exception):  # the library raises many different errors at the end of a stream
             while data := await source.read(CHUNK):
                 if budgets:
                     self._stats["bytes_carried"] += len(data)

@@ -32,7 +32,7 @@ REPEAT_S = 5.0
 ANSWER_S = 15.0
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0  # between two attempts: a tenth of the time that the relay is away
 CLOSE_S = 2.0
-_NO = (REFUSED, FULL, OTHER_PEER)  # each costs this IP address one of the few failures that a relay allows it
+_NO = (REFUSED, FULL, OTHER_PEER)  # each uses up one of the few failures that a relay allows an IP address
 
 _LOGGER = logging.getLogger("zenmesh.network")
 
@@ -47,7 +47,7 @@ class _Relay:
 
     states: dict[RelayAddress, RelayState] = field(default_factory=dict)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    news: trio.Event = field(default_factory=trio.Event)  # it or this machine has other addresses now
+    news: trio.Event = field(default_factory=trio.Event)  # set when the relay's or this machine's addresses change
 
     def candidates(self) -> list[RelayAddress]:
         """The addresses in the order of trying: members' tokens first, and refused ones last."""
@@ -105,7 +105,7 @@ class RelayClient:
         return tuple(state for relay in self._relays.values() for state in relay.states.values())
 
     def _set(self, relay: _Relay, state: RelayState) -> None:
-        """Report how an attempt went. It is the only one, so no other address is connected."""
+        """Report the outcome of an attempt. Only one runs at a time, so no other address is connected."""
         states = {one: RelayState(one, error=old.error) for one, old in relay.states.items()}
         if state.relay in states:
             states[state.relay] = state
@@ -171,7 +171,7 @@ async def _show(stream: Any, relay: RelayAddress) -> None:
 
 
 async def _rest(stream: Any, news: trio.Event) -> None:
-    """Wait until it is time to show a token again. Raises when the connection ends, for the relay says nothing."""
+    """Wait until the token is due again. Raises when the connection ends; the relay sends nothing else."""
     ended = False
     with trio.move_on_after(REPEAT_S) as scope:
         async with trio.open_nursery() as nursery:

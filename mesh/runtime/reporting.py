@@ -1,4 +1,4 @@
-"""Where a node's trace records go: the structured log, a trace file, and whoever shows them to a person.
+"""Sends a node's trace records to the structured log, a trace file, and the console.
 
 Cores emit typed records and never log. Here each record becomes one log line (text or JSON), one line of the trace
 file when there is one, and a call of the console's `show`. The level of a record is a table, not a judgement made
@@ -94,11 +94,9 @@ class TextFormatter(logging.Formatter):
         return clean(super().formatMessage(record), escape)
 
     def formatException(self, ei: object) -> str:
-        """The traceback."""
         return self._indented(super().formatException(ei))  # type: ignore[arg-type]
 
     def formatStack(self, stack_info: str) -> str:
-        """The stack, where a caller asks for it."""
         return self._indented(super().formatStack(stack_info))
 
     @staticmethod
@@ -137,7 +135,7 @@ class Reporting:
         self.offences: Counter[str] = Counter()
 
     def trace(self, record: TraceRecord, now: int) -> None:
-        """Log, write down and show one record."""
+        """Log a record, write it to the trace file, and show it."""
         level = logging.DEBUG if _repeats_a_task(record) else LEVELS[record.kind]
         if LOGGER.isEnabledFor(level):
             text = " ".join(f"{name}={value}" for name, value in record.fields.items())

@@ -1,4 +1,4 @@
-"""Importing py-libp2p without what the daemon never uses of it, which is a third of its memory.
+"""Imports py-libp2p without the parts that the daemon never uses, which take a third of its memory.
 
 `import libp2p` pulls in every transport, key type and discovery service it knows, with their dependencies. zenmesh
 speaks TCP, Noise, Yamux and Ed25519 and nothing else, so the daemon's entry point (never a library import, and before
@@ -82,7 +82,7 @@ class _HollowClass(type):
 
 
 def _hollow_class(owner: str, name: str) -> _HollowClass:
-    if name.startswith("__"):  # what Python itself looks for must not seem to be there
+    if name.startswith("__"):  # Python's special attributes must not appear to exist
         raise AttributeError(name)
     return _HollowClass(name, (Exception,), {"__module__": owner})
 
@@ -111,12 +111,12 @@ class _StubFinder(MetaPathFinder, Loader):
         return _HollowModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        """Nothing to run: the names come into being when asked for."""
+        """Do nothing: the names are created on access."""
 
 
 @contextmanager
 def third_party_stubs() -> Iterator[None]:
-    """What is imported inside sees hollow modules for the packages in `STUBBED` that were not imported before."""
+    """Inside this context, imports get stubs for the packages in `STUBBED` that were not imported before."""
     finder = _StubFinder()
     sys.meta_path.insert(0, finder)
     try:

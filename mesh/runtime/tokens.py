@@ -1,7 +1,7 @@
-"""Token buckets: what a peer may send at once, and then a second.
+"""Token buckets: the burst and the rate that a peer may send.
 
-Whoever takes more than there is goes into debt, and is told how long it takes until the debt is paid. What to do
-about that is the caller's: a stranger in debt has broken a rule, a member is made to wait, gossip is dropped.
+Taking more than the bucket holds creates a debt, and returns the time until it is paid. The caller decides what
+follows: a stranger in debt has broken a rule, a member must wait, and gossip is dropped.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Tokens:
         self.level = self.burst
 
     def take(self, cost: float, now: float) -> float:
-        """Take `cost` tokens; the seconds until they are there, 0 when they were."""
+        """Take `cost` tokens. Return the seconds until they are available, or 0."""
         self.level = min(self.burst, self.level + (now - self.at) * self.rate) - cost
         self.at = now
         return max(0.0, -self.level / self.rate)

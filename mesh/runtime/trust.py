@@ -1,9 +1,8 @@
-"""Which linked peers are trusted, and what waits for that.
+"""Tracks the trusted peers, and holds gossip streams until their peer is trusted.
 
-The node trusts whom the chain names, while the link stands. A stranger may speak on its lanes within narrow limits;
-gossip it may not hear at all. So its gossip streams are not read before it is trusted: what it subscribed to and
-grafted meanwhile waits in the stream's own window, in order, and nothing of it is lost when trust comes a moment
-after the first words. When trust is withdrawn or the link ends, so do those streams.
+The node trusts a linked peer that the chain names. A stranger may use its lanes within narrow limits, but gets no
+gossip. So its gossip streams are not read until it is trusted. Its subscriptions and grafts wait in the stream's
+window, in order, and none is lost if trust comes a moment later. The streams end with the trust or the link.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ MAX_VISITS = 4  # gossip streams of one peer at once: it needs one, and a restar
 
 @dataclass(slots=True)
 class _Visitor:
-    """The gossip streams of one peer, and what tells them that it is trusted."""
+    """The gossip streams of one peer, and the event that signals trust."""
 
     trusted: trio.Event = field(default_factory=trio.Event)
     scopes: list[trio.CancelScope] = field(default_factory=list)
@@ -38,13 +37,13 @@ class Trust:
         return peer in self._trusted
 
     def give(self, peer: PeerId) -> None:
-        """From now on `peer` hears gossip, and is heard."""
+        """Let `peer` send and receive gossip from now on."""
         self._trusted[peer] = None
         if peer in self._visitors:
             self._visitors[peer].trusted.set()
 
     def withdraw(self, peer: PeerId) -> None:
-        """`peer` is a stranger again, or gone: its gossip streams end."""
+        """End the gossip streams of a peer that is gone, or a stranger again."""
         visitor = self._visitors.pop(peer, None)
         if visitor is not None:
             for scope in visitor.scopes:

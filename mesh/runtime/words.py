@@ -10,13 +10,13 @@ MAX_WORD = 255
 
 
 async def say(stream: Any, text: str) -> None:
-    """Write one word."""
+    """Write one text."""
     data = text.encode()[:MAX_WORD]
     await stream.write(bytes((len(data),)) + data)
 
 
 async def hear(stream: Any) -> str:
-    """Read one word, and not a byte more. Raises what the stream raises."""
+    """Read exactly one text. Raises the stream's errors."""
     (left,) = await stream.read(1)
     heard = b""
     while len(heard) < left:

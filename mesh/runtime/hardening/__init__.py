@@ -1,4 +1,4 @@
-"""Where py-libp2p trusts its peers too much, and what is done about it: a module per trap, attacked by tests.
+"""Patches for the places where py-libp2p trusts its peers too much, one module for each.
 
 | module | what a stranger could do without it |
 |---|---|

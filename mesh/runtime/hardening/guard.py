@@ -1,4 +1,4 @@
-"""One bad stream ends itself, and nothing else.
+"""Confines the failure of a stream to that stream.
 
 In py-libp2p an exception that escapes the handling of a stream (a protocol name that is not UTF-8 is enough) cancels
 the whole host; one of the stream's own ends the connection's accept loop silently. Here every stream is handled

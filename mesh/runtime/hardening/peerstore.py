@@ -14,8 +14,8 @@ from multiaddr import Multiaddr
 
 
 class MeshPeerStore(PeerStore):
-    """Keeps keys and protocols of peers, and tells nobody an address."""
+    """Keeps the keys and protocols of peers, and returns no addresses."""
 
     def addrs(self, peer_id: ID) -> list[Multiaddr]:
-        """None, whatever was learned."""
+        """Return no addresses, whatever was learned."""
         return []

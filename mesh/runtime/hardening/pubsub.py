@@ -1,9 +1,10 @@
-"""Gossip that survives what it is sent.
+"""Gossip that survives malformed input.
 
 py-libp2p's Pubsub ends at the first message whose key does not decode, or whose validator raises; GossipSub at a
 heartbeat that fails, and it dials whatever addresses a stranger puts into a PRUNE. The defaults are made for
-simulations: a heartbeat of two minutes, ten messages a second, queues of 32. All of that is overridden here. And it
-lets everybody listen who connects; here a peer's stream is read, and so its subscriptions count, once it is trusted.
+simulations: a heartbeat of two minutes, ten messages a second, queues of 32. All of that is overridden here. The
+library also lets every connected peer subscribe; here a peer's stream is read, and so its subscriptions count, once
+it is trusted.
 
 The library also puts a signed record of the sender's addresses into each RPC, and checks that signature up to twice.
 That is no part of GossipSub, and addresses come from elsewhere. Here none is read, and only subscriptions have one.
@@ -40,7 +41,7 @@ MESSAGES_S = 300  # of one forwarder: refill of its bucket. A hundred members sa
 BURST = 300
 MAX_CONTROL = 100  # subscriptions and control entries in one RPC
 IDS_PER_ENTRY = 100  # so many message ids count as one more entry
-REST_S = 1.0  # a forwarder is made to wait by the second, not by the message
+REST_S = 1.0  # a forwarder is throttled per second, not per message
 MAX_PACES = 1024
 LAZY = 2  # peers that get IHAVE at each heartbeat. The library takes a quarter of all; anti-entropy repairs the rest
 
@@ -64,7 +65,9 @@ class MeshPubsub(Pubsub):
             await stream.reset()
 
     def _forget_all_subscriptions(self, peer_id: ID) -> None:
-        """Only with the connection: when just our stream to a peer broke, it subscribes to nothing anew."""
+        """Forget subscriptions only when the connection ends. A peer does not resubscribe if only our stream
+        broke.
+        """
         if not self._peer_is_connected(peer_id):
             super()._forget_all_subscriptions(peer_id)
 
@@ -91,7 +94,7 @@ class MeshPubsub(Pubsub):
             return  # the stream has ended
 
     async def _handle_rpc(self, forwarder: ID, rpc: RPC) -> None:
-        """Drop what is too much before it costs anything: gossip is lossy by contract.
+        """Drop messages over the limit before they cost anything: gossip is allowed to lose messages.
 
         The library handles all parts of an RPC without a pause, and starting its tasks takes quadratic time.
         """
@@ -129,7 +132,7 @@ class MeshPubsub(Pubsub):
 
 
 def _control_cost(rpc: RPC) -> int:
-    """For how many messages the subscriptions and control entries of an RPC count."""
+    """Return how many messages the subscriptions and control entries of an RPC count as."""
     control = rpc.control
     with_ids: tuple[Any, ...] = control.ihave, control.iwant, control.idontwant
     entries = sum(map(len, (rpc.subscriptions, control.graft, control.prune, *with_ids)))
@@ -139,7 +142,7 @@ def _control_cost(rpc: RPC) -> int:
 
 
 class MeshGossipSub(GossipSub):
-    """GossipSub that goes on, forgets in time, and dials nobody on a stranger's word."""
+    """GossipSub that survives errors, bounds its caches, and dials no address that a stranger names."""
 
     async def heartbeat(self) -> None:
         while True:
@@ -167,7 +170,7 @@ class MeshGossipSub(GossipSub):
         await super()._emit_control_msgs({}, peers_to_prune, peers_to_gossip)
 
     async def handle_prune(self, prune_msg: Any, sender_peer_id: Any) -> None:
-        """Only topics that this node knows: the books on back-off would grow with every name made up."""
+        """Accept only known topics. Otherwise the back-off table would grow with every invented name."""
         if prune_msg.topicID in self.mesh:
             await super().handle_prune(prune_msg, sender_peer_id)
 

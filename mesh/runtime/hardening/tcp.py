@@ -36,7 +36,7 @@ KEEPALIVE_INTERVAL_S = 5
 USER_TIMEOUT_MS = 30_000
 MAX_HANDSHAKES = 64  # accepted connections beyond those that may become links
 READ_AHEAD = 64 * KIB
-_PATIENCE = {  # of these each system has some
+_PATIENCE = {  # each system supports only some of these options
     "TCP_KEEPIDLE": KEEPALIVE_IDLE_S,
     "TCP_KEEPALIVE": KEEPALIVE_IDLE_S,  # the same, on macOS
     "TCP_KEEPINTVL": KEEPALIVE_INTERVAL_S,
@@ -47,7 +47,7 @@ LINGER_S = 1.0  # for the library to finish with a closed connection
 
 
 class _Stream(TrioTCPStream):
-    """A TCP stream that says when it is closed, and reads ahead: those above it take two bytes, then some hundred."""
+    """A TCP stream that reports its closing, and reads ahead: its callers read two bytes, then a few hundred."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         super().__init__(stream)
@@ -93,8 +93,9 @@ class MeshTCP(TCP):
         tcp._set_reuse_flags = _prepare  # called for each socket before it listens
 
     async def close_stranded(self) -> int:
-        """Close connections that went out from an address which this machine has no more; how many there were.
-        Nothing else ends them for half a minute."""
+        """Close the connections whose local address this machine has lost, and return their number. Otherwise they
+        would stay for half a minute.
+        """
         gone = {local for local in {stream.local for stream in self._streams} if local and is_gone(local)}
         stranded = [stream for stream in self._streams if stream.local in gone]
         for stream in stranded:
@@ -129,7 +130,7 @@ class MeshTCP(TCP):
         return super().create_listener(accept)
 
     async def _serve(self, stream: _Stream, handler: Callable[[Any], Awaitable[None]]) -> None:
-        """Hand an accepted connection to the library. A relay has a say in this."""
+        """Hand an accepted connection to the library. A relay overrides this."""
         await handler(stream)
 
     async def _dial_resolved(self, maddr: Any, source: tuple[str, int] | None = None) -> RawConnection:
@@ -151,8 +152,9 @@ class MeshTCP(TCP):
 
 
 def _prepare(sock: Any) -> None:
-    """Take the port for ourselves alone, in one family: the other has a socket of its own on the same port. Announce
-    segments that fit everywhere."""
+    """Bind the port exclusively, for one address family; the other family has its own socket on the same port.
+    Announce a segment size that fits every path.
+    """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -161,7 +163,7 @@ def _prepare(sock: Any) -> None:
 
 
 def place_of(address: tuple[str, int] | None) -> str:
-    """Where a connection comes from: an IPv4 address, or an IPv6 network of 64 bits, all of which one machine has."""
+    """Return a connection's origin: an IPv4 address, or an IPv6 /64 network, since one machine may own all of it."""
     host = "" if address is None else address[0].partition("%")[0]
     with contextlib.suppress(ValueError):
         if ipaddress.ip_address(host).version == 6:

@@ -5,14 +5,14 @@ saturated, both read loops wait for each other, for ever. Here a write from the 
 own; a peer that lets more than `MAX_REPLIES` of them pile up does not read, and is disconnected. The receive window
 is not enforced either, so a data frame that would bring a connection's unread streams over `MAX_UNREAD` ends it. The
 window that a stream may grow to is smaller here, so that peers which keep to it stay far below. Frames are no larger
-than a Noise message: the library's are, by 17 bytes, and each takes two. Where the library tells the other side after
-each read, however small, how much more it may send, here it does so once half of the window was read, as Go's does:
-a consensus message is some hundred bytes, and a reply to each of its reads cost more than the message.
+than a Noise message: the library's are, by 17 bytes, and each takes two. The library sends a window update after each
+read. Here one is sent when half of the window was read, as in Go: a consensus message has a few hundred bytes, and
+the updates cost more than the message.
 
 On a slow line everything waits for what was written before it. So control frames and those of streams that `hurry`
 wait for one other frame at most, and the frames of the others get smaller until one takes no longer than `FRAME_S`.
-The library gives a writer up when its window stays closed for five seconds: on a line that several share, that is
-soon, and `WINDOW_S` is waited here.
+The library gives a writer up when its window stays closed for five seconds: that is too short on a shared line, so
+here it waits `WINDOW_S`.
 
 The library says GO_AWAY before it closes a connection. Where the line is dead and its buffer full, that waited until
 the kernel gave up, and until then nobody dialled anew. Here the line is closed after `GO_AWAY_S`.
@@ -56,7 +56,7 @@ _release = YamuxStream._auto_tune_and_send_window_update
 
 
 def hurry(stream: Any) -> None:
-    """What is written on this stream overtakes the others of its connection."""
+    """Give this stream's writes priority over the other streams of its connection."""
     muxed = stream.muxed_stream
     muxed.conn._zenmesh_urgent.add(muxed.stream_id)
 
@@ -65,7 +65,7 @@ def _init_with_turns(self: Any, *args: Any, **named: Any) -> None:
     _init(self, *args, **named)
     self.streams_lock, self._write_lock = EagerLock(), EagerLock()
     self._zenmesh_urgent = set()
-    self._zenmesh_turn = EagerLock()  # who holds it is the only one of the others that waits for the connection
+    self._zenmesh_turn = EagerLock()  # only its holder, among the normal streams, may wait for the connection
     self._zenmesh_data = MAX_DATA  # bytes that a frame may have
 
 
@@ -94,7 +94,7 @@ async def _write_in_parts(self: Any, data: bytes) -> None:
 
 
 async def _write_part(self: Any, data: bytes, start: int) -> int:
-    """Write as much as one frame may have; its size."""
+    """Write at most one frame, and return its size."""
     part = data[start : start + min(self.send_window, self.conn._zenmesh_data)]
     self.send_window -= len(part)
     await self.conn._write_frame(struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_DATA, 0, self.stream_id, len(part)) + part)

@@ -12,7 +12,7 @@ Implementations differ, so reading is generous about where things are and strict
 * go-libp2p sends several strings in one TXT record;
 * py-libp2p adds SRV and A records, and numbers its strings `dnsaddr=`, `dnsaddr2=`, …
 
-A query lists whom the asker knows already (RFC 6762 §7.1): they need not answer. It lists our own name, too: the
+A query lists the known instances (RFC 6762 §7.1): they need not answer. It lists our own name, too: the
 multicast loop hands our queries back to us, and this is how we see that they are ours.
 """
 
@@ -50,13 +50,15 @@ _RESPONSE, _AUTHORITATIVE, _OPCODE = 0x8000, 0x0400, 0x7800
 _DNSADDR = re.compile(r"dnsaddr\d*=(.*)", re.IGNORECASE)
 # A packet without one of these labels cannot concern us; most of a LAN's mDNS traffic ends here, unparsed.
 _OUR_LABELS = (b"\x04_p2p", b"\x09_services")
-_OF_INSTANCES = (Kind.TXT, Kind.SRV, Kind.A, Kind.AAAA, Kind.ANY)  # what may be asked of an instance, or of its host
+# the record types that a query may ask of an instance or its host
+_OF_INSTANCES = (Kind.TXT, Kind.SRV, Kind.A, Kind.AAAA, Kind.ANY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Advertisement:
-    """What a node tells the LAN: multiaddrs without `/p2p/…`, best first, and attributes named `zm.…`. Where it is
-    `open_everywhere` (wildcards), each link is told the addresses that the machine has there."""
+    """A node's announcement on the LAN: multiaddrs without `/p2p/…`, best first, and attributes named `zm.…`. If it
+    listens on wildcards (`open_everywhere`), each link gets this machine's addresses on that link.
+    """
 
     peer: PeerId
     addresses: tuple[str, ...]
@@ -90,7 +92,7 @@ class Announcement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Packet:
-    """What a packet says that concerns us. `refused` counts announcements that made no sense."""
+    """The relevant content of a packet. `refused` counts invalid announcements."""
 
     query: Query | None = None
     announcements: tuple[Announcement, ...] = ()
@@ -108,8 +110,9 @@ def _host_name(label: str) -> Name:
 
 
 def build_query(own: str | None = None, known: Iterable[str] = ()) -> bytes:
-    """The question for all libp2p peers; `own` is the label that needs no answer, `known` are the instances (as in
-    what was parsed) that need none either. Those that no longer fit the frame answer once more."""
+    """Build the query for all libp2p peers. Our label `own` and the instances in `known` need not answer. Known
+    instances that do not fit into the frame answer again.
+    """
     writer = Writer()
     writer.ask(Question(SERVICE_NAME, Kind.PTR))
     if own is not None:
@@ -225,7 +228,7 @@ def _query_of(identity: int, asked: Iterable[Question], answers: Iterable[Record
         return None
     known = frozenset(
         _key(target) for target, ttl_s in _pointers(answers) if ttl_s * 2 >= TTL_S
-    )  # §7.1: an answer that is half worn out is told anew
+    )  # §7.1: an answer past half of its TTL is sent again
     return Query(
         id=identity,
         services=services,

@@ -1,8 +1,8 @@
-"""What an mDNS answer may say about a peer: `dnsaddr=/ip4/192.0.2.1/tcp/4001/p2p/12D3Koo…`.
+"""Parses a peer's address in an mDNS answer: `dnsaddr=/ip4/192.0.2.1/tcp/4001/p2p/12D3Koo…`.
 
 Only what a node can dial on a LAN passes: an IP address and a TCP port, then the peer id and nothing more. DNS names
 are left out (a hostile answer would choose what we look up), as are relays, browser transports and QUIC. The check is
-syntactic and needs no multiaddr library; who really listens there is proven by the handshake.
+syntactic and needs no multiaddr library; the handshake proves the peer's identity.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""When to ask, and how much to listen: the timing rules of RFC 6762 as values. Times are seconds."""
+"""The timing rules and rate limits of RFC 6762. Times are seconds."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_STRANGERS = 256
 
 
 class QueryPace:
-    """When the next question is due: often at first, then ever more rarely; `restart` when the network changed."""
+    """The schedule of queries: frequent at first, then rarer. Call `restart` when the network changes."""
 
     def __init__(self, rng: Rng, now: float) -> None:
         self._rng = rng
@@ -44,7 +44,7 @@ class _Bucket:
 
 
 class SourceLimiter:
-    """A token bucket per sender, for at most `max_sources` of them: the one unheard for longest makes room."""
+    """A token bucket per sender, for at most `max_sources` senders. The one silent for longest is evicted."""
 
     def __init__(self, rate_per_s: float, burst: float, max_sources: int) -> None:
         self._rate_per_s = rate_per_s
@@ -67,7 +67,7 @@ class SourceLimiter:
 
 
 class Strangers:
-    """Hosts that ask but were never heard to answer: each is asked in turn, after a second, once a minute."""
+    """Hosts that send queries but have never answered. Each is queried after a second, at most once a minute."""
 
     def __init__(self) -> None:
         self._due: dict[str, float] = {}
@@ -92,5 +92,5 @@ class Strangers:
         return ready
 
     def next_at(self) -> float:
-        """When `due` will name someone (infinity: no one waits)."""
+        """Return when the next host is due; infinity if none waits."""
         return min(self._due.values(), default=math.inf)

@@ -42,7 +42,7 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What somebody asks. The top bit of the class says that a unicast answer will do."""
+    """One question of a query. The top bit of the class says that a unicast answer will do."""
 
     name: Name
     kind: int
@@ -61,7 +61,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """What a packet holds that concerns us; records of all sections, and how many of them are answers."""
+    """The relevant content of a packet: the records of all sections, and how many of them are answers."""
 
     questions: tuple[Question, ...]
     answers: tuple[Record, ...]
@@ -136,11 +136,11 @@ class _Reader:
         self._at += 1
 
     def _name(self) -> Name:
-        """The name here, or `FOREIGN` when it has too many labels; afterwards we are behind it."""
+        """Read a name, and advance past it. Return `FOREIGN` if it has too many labels."""
         data, at = self._data, self._at
         self._skip_name()
         labels: list[bytes] = []
-        first = at  # of the present run of labels: a pointer leads to before it
+        first = at  # the start of the current run of labels; a pointer must lead to before it
         while size := data[at]:
             if size > MAX_LABEL:
                 target = (size << 8 | data[at + 1]) - _POINTER
@@ -157,7 +157,7 @@ class _Reader:
 
 @dataclass(slots=True)
 class Writer:
-    """A message on its way to the wire; a name that stood before is named by a pointer."""
+    """Builds a message. A repeated name is written as a pointer."""
 
     id: int = 0
     flags: int = 0
@@ -201,7 +201,6 @@ class Writer:
         self._end(size)
 
     def packet(self) -> bytes:
-        """The whole message."""
         return _HEADER.pack(self.id, self.flags, *self._counts) + bytes(self._body[_HEADER.size :])
 
     def _begin(self, name: Name, kind: Kind, ttl_s: int, record_class: int) -> int:

@@ -2,22 +2,22 @@
 
 One task per socket reads, one task sends, and one keeps the agenda: it looks at the interfaces and at our own
 advertisement each second, asks (quickly at first, then ever more rarely, down to once an hour, and when an entry is
-about to wear out), announces unasked at the start and after each change, and multicasts the answers that fell due.
-A question lists who need not answer. Answers wait 20–120 ms so that many hosts do not speak at once, and go out at
-most once a second per link (RFC 6762 §6). On leaving, a goodbye is sent.
+about to wear out), announces unasked at the start and after each change, and multicasts the answers that fell due. A
+question lists the known answers. Answers wait 20–120 ms so that many hosts do not speak at once, and go out at most
+once a second per link (RFC 6762 §6). On leaving, a goodbye is sent.
 
 A question from another port than ours comes from a simple resolver, which is answered directly (§6.7), or from
 rust-libp2p, which listens to the group alone: so the group is answered as well.
 
-Whoever asks but has never answered (js-libp2p does not announce itself) is asked in turn a second later, so that both
-sides know each other soon, whichever started first.
+A host that asks but has never answered (js-libp2p does not announce itself) is asked in turn a second later, so that
+both sides know each other soon, whichever started first.
 
 Links differ in what is said there: loopback addresses are told on the loopback interface only, where nodes of one
 machine meet; everything else on all links. On each link its own addresses come first, link-local ones where it has no
-others: what hangs on the cable of a laptop cannot reach the address that this has in a Wi-Fi.
+others: a device on a laptop's cable cannot reach the laptop's Wi-Fi address.
 
-Other programs' packets are a stranger's word: bounded in size, number and rate, and an answer says no more than where
-to try; the handshake proves who is there.
+Other programs' packets are untrusted, and bounded in size, number and rate. An answer only suggests an address; the
+handshake proves the peer's identity.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from wire.rng import Rng
 POLL_S = 1.0
 ANNOUNCE_GAP_S = 1.0  # between the two unasked announcements, RFC 6762 §8.3
 MIN_ANSWER_GAP_S = 1.0  # §6: a record is multicast at most once a second
-FRESH_S = codec.HOST_TTL_S / 4  # §5.4: multicast this lately, a unicast answer is enough
+FRESH_S = codec.HOST_TTL_S / 4  # §5.4: after a multicast this recent, a unicast answer is enough
 RATE_PER_S, BURST, MAX_SOURCES = 50.0, 100.0, 512
 MAX_OUTGOING = 128
 GOODBYE_S = 0.5
@@ -121,7 +121,6 @@ class Mdns:
         self._wake.set()
 
     def known(self) -> int:
-        """How many peers are known now."""
         return len(self._table)
 
     async def run(self) -> None:
@@ -183,7 +182,7 @@ class Mdns:
         return problems
 
     def _remind(self, advertisement: Advertisement) -> None:
-        """We say something new about ourselves: who was of no interest before may be now."""
+        """Report the known peers again after our advertisement changed: some may be of interest now."""
         if self._told is not None and advertisement.attributes != self._told.attributes:
             for event in self._table.told():
                 self._found(event)
@@ -258,7 +257,7 @@ class Mdns:
                 self._take(datagram, trio.current_time())
 
     def _take(self, datagram: Datagram, now: float) -> None:
-        """One packet from the network, whatever it is."""
+        """Handle one packet, which may be invalid."""
         self.stats.received += 1
         if not self._limiter.allow(datagram.address, now):
             self.stats.limited += 1

@@ -80,7 +80,7 @@ def links_of(addresses: Iterable[InterfaceAddress]) -> tuple[Link, ...]:
 
 
 class LinkSocket(Protocol):
-    """What the service needs of a socket of one IP version; tests put a simulated LAN in its place."""
+    """The service's interface to a socket of one IP version. Tests replace it by a simulated LAN."""
 
     def follow(self, links: Iterable[Link]) -> list[str]: ...
     async def send(self, data: bytes, link: Link, to: tuple[str, int] | None = None) -> None: ...
@@ -125,7 +125,7 @@ class MulticastSocket:
             plain.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
 
     def follow(self, links: Iterable[Link]) -> list[str]:
-        """Be a member of the group on exactly these links; what could not be joined, as text."""
+        """Join the group on exactly these links. Return the failures as text."""
         wanted = {link.index: link for link in links if link.version == self.version}
         self._joined = {index: True for index in self._joined if index in wanted}
         failures = []
@@ -186,7 +186,7 @@ class MulticastSocket:
 
 
 def explain(version: int, port: int, error: OSError) -> str | None:
-    """Why there is no socket of this IP version, or None when the machine simply lacks it."""
+    """Say why there is no socket of this IP version; None if the machine simply lacks that version."""
     if error.errno in _NOT_AVAILABLE:
         return None
     return f"IPv{version}: cannot listen on UDP port {port}: {error.strerror}"

@@ -1,12 +1,12 @@
-"""Who was heard on the LAN, and what is news about them.
+"""The peers found on the LAN, and the changes to report.
 
-One entry per instance name: a node has a new name each time it starts, and nobody can change another's entry without
-knowing its name. What is heard on different links (interface and IP version) is kept apart, since a node may say
-different things there, and told as one. Entries live as long as their answers say, within bounds. Whoever invents
-peers fills no more than his share, and keeps nobody out: the entry unheard for longest makes room.
+There is one entry per instance name. A node has a new name at each start, and nobody can change an entry without
+knowing its name. Answers from different links (interface and IP version) are stored apart, since they may differ, and
+reported together. Entries live for their TTL, within bounds. A sender that invents peers fills only its own share and
+locks nobody out: the entry silent for longest is evicted.
 
-A peer is told again when what it says changed, when it comes back after a goodbye or after its time ran out, and
-once a minute while its entry lives: whoever listens may have had no use for it the first time.
+A peer is reported again when its answer changes, when it returns after a goodbye or an expiry, and once a minute,
+since the listener may have had no use for it the first time.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from wire.ids import PeerId
 
 MAX_ENTRIES = 1_024
 MAX_ENTRIES_PER_SOURCE = 32  # several nodes may share a machine
-NEW_PER_S = 1.0  # entries of one address, once it has had its share
+NEW_PER_S = 1.0  # new entries per second for one address, once its share is full
 MAX_LIFE_S = TTL_S  # a hostile TTL must not pin an entry
-REMIND_S = 30.0  # after this, an answer that says nothing new is told again …
-RECALL_S = 60.0  # … and without any, after this
-WORN = 0.8  # such a part of its life an entry goes unheard until one asks after it, RFC 6762 §5.2
+REMIND_S = 30.0  # an unchanged answer is reported again after this
+RECALL_S = 60.0  # a peer is reported again after this, even without an answer
+WORN = 0.8  # the fraction of its TTL after which an entry is queried again, RFC 6762 §5.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,7 +73,7 @@ class PeerTable:
         return len(self._entries)
 
     def heard(self, announcement: Announcement, source: Source, now: float) -> PeerFound | None:
-        """Take in what was heard; the event to tell if it is news."""
+        """Record an announcement. Return the event to report if it is new."""
         endpoints = [from_here(endpoint, source.address, source.local) for endpoint in announcement.endpoints]
         addresses = tuple(dict.fromkeys(str(endpoint) for endpoint in endpoints if endpoint is not None))
         self._speak(source.address, now)
@@ -102,7 +102,7 @@ class PeerTable:
         return found
 
     def goodbye(self, instance: str) -> None:
-        """The instance says that it ends: when it is heard again, that is news."""
+        """Handle an instance's goodbye. Its next announcement counts as new."""
         self._entries.pop(instance, None)
 
     def expire(self, now: float) -> None:
@@ -113,18 +113,20 @@ class PeerTable:
             del self._speakers[address]
 
     def reminders(self, now: float) -> list[PeerFound]:
-        """Who is to be told once more."""
+        """Return the peers that are due to be reported again."""
         due = [entry for entry in self._entries.values() if entry.told and now - entry.told_at >= RECALL_S]
         for entry in due:
             entry.told_at = now
         return [entry.told for entry in due if entry.told is not None]
 
     def worn_at(self) -> float:
-        """When some entry will have gone unheard for so long that one asks after it (infinity: none)."""
+        """Return when the next entry must be queried again; infinity if none."""
         return min((entry.worn_at() for entry in self._entries.values() if not entry.asked_after), default=math.inf)
 
     def known(self, now: float) -> list[str]:
-        """The instances that need not answer a question, those heard last first; the others are asked after by it."""
+        """Return the instances that need not answer a query, the most recent first. The others are marked as
+        queried.
+        """
         fresh = []
         for instance, entry in reversed(self._entries.items()):
             if entry.worn_at() > now:
@@ -138,7 +140,7 @@ class PeerTable:
         return address in self._speakers
 
     def told(self) -> list[PeerFound]:
-        """All that is known now, as it was told."""
+        """Return all known peers, as last reported."""
         return [entry.told for entry in self._entries.values() if entry.told is not None]
 
     def _speak(self, address: str, now: float) -> None:
@@ -148,7 +150,7 @@ class PeerTable:
         self._speakers[address] = now + MAX_LIFE_S
 
     def _make_room(self, address: str) -> None:
-        """For one more entry of this owner."""
+        """Make room for one more entry of this owner."""
         own = [instance for instance, entry in self._entries.items() if entry.owner == address]
         if len(own) >= MAX_ENTRIES_PER_SOURCE:
             del self._entries[own[0]]

@@ -1,8 +1,8 @@
 """The TCP listener of a relay: it bounds what connections cost before they have shown the token.
 
-A handshake costs the relay some milliseconds of CPU. So each place on the network has a budget of handshakes, and one
-that ends with a good token is given back. A place without budget is hung up on at once. Few connections may wait for
-admission, for a short time and with few bytes. If too many do, the place that has failed most makes room.
+A handshake costs the relay some milliseconds of CPU. So each source network has a budget of handshakes, and one that
+ends with a good token is given back. A source without budget is disconnected at once. Few connections may wait for
+admission, for a short time and with few bytes. If too many do, the source with the most failures is evicted.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ COUNTERS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayConfig:
-    """Where a relay listens, whom it serves, and how much."""
+    """A relay's listen addresses, token and limits."""
 
     listen: tuple[str, ...]
     token: str = field(repr=False)
@@ -104,11 +104,11 @@ class RelayServer:
         host.set_stream_handler(ADMISSION, self._serve)
 
     def addresses(self) -> tuple[str, ...]:
-        """Where this machine has it, as multiaddrs without /p2p/."""
+        """Return the relay's addresses, as multiaddrs without /p2p/."""
         return told(map(str, self._host.get_transport_addrs()), interface_addresses(), routed())
 
     def gauges(self) -> dict[str, int]:
-        """What it does now."""
+        """Return the current values for the metrics."""
         self._day.take(0, trio.current_time())
         return {
             "nodes": len(self._nodes),
@@ -122,7 +122,7 @@ class RelayServer:
         peer = PeerId(str(stream.muxed_conn.peer_id))
         hurry(stream)
         try:
-            with contextlib.suppress(Exception):  # the library has many words for the end of a stream
+            with contextlib.suppress(Exception):  # the library raises many different errors at the end of a stream
                 while not (refusal := await self._judge(peer, stream)):
                     with trio.fail_after(SILENCE_S):
                         await say(stream, "")
@@ -136,7 +136,7 @@ class RelayServer:
             await self._hang_up(peer, lambda muxed: muxed is stream.muxed_conn)
 
     async def _judge(self, peer: PeerId, stream: Any) -> str:
-        """Read a token and admit the node; or why not."""
+        """Read a token and admit the node, or return the reason for refusing it."""
         with trio.fail_after(SILENCE_S):
             shown = await hear(stream)
         if not admits(self._config.token, shown, time.time()):
