@@ -1,4 +1,4 @@
-"""The socket of a task. It speaks what the control socket speaks, and hands each call to the borrower's node.
+"""The socket of a task. It uses the protocol of the control socket, and hands each call to the borrower's node.
 
 Nothing is decided or executed here, so an agent never acts with the lender's rights.
 """

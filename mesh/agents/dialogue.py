@@ -1,4 +1,4 @@
-"""The `lines` contract: what the node and one process of an agent say to each other, in JSON lines.
+"""The `lines` contract: the JSON lines between the node and one process of an agent.
 
     agent → {"op": "ready", "version": "1", "state": true}               loaded, nothing touched yet
     node  → {"op": "start", "resume": false, "agent": "indexer-1"}
@@ -22,8 +22,8 @@ The adapter of coding agents also gets the borrower's choices with `task`, and m
 `drain` is the node's last line. An effect is either answered before it, or never asked of the borrower. So an agent
 that exits when it reads `drain` leaves no effect granted and undone.
 
-Unknown members and operations are ignored; a line that is no such object is a line of its log. Libraries print, too:
-a message may follow text that did not end its line, and what ends a task need not end its own.
+Unknown members and operations are ignored; a line that is no such object is a line of its log. Libraries print,
+too. So a message may follow other text on its line, and a task's last message may lack its newline.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from mesh.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as
 from wire.errors import ZenmeshError
 
 MAX_RESULT = 16 << 20  # bytes, where the borrower takes it as a file: it passes through the node's memory
-AROUND_RESULT = 4096  # bytes of a line beside its result
+AROUND_RESULT = 4096  # bytes that a line may have beside its result
 NOISY = 100  # lines at once: then the agent has to wait, and the node can do other things
 PROGRESS_S = 0.1  # between two reports of how far a run is
 NOTE_CHARS = 500
@@ -80,7 +80,7 @@ class _Line(msgspec.Struct):
     granted: Any = None  # of the node's answer alone
 
 
-_ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON they stand between words alone
+_ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 _MESSAGE = re.compile(rb'\{\s*"op"\s*:')
 _ANSWER = re.compile(rb"""["']op["']\s*:\s*["'](result|error)["']""")  # also as Python prints a dictionary
 _NO_JSON = "is not valid JSON, which has no NaN, no single quotes, and is UTF-8 on one line"
@@ -88,7 +88,7 @@ _decoder = msgspec.json.Decoder(_Line)
 
 
 def _understood(line: bytes) -> tuple[bytes, _Line | None]:
-    """The text in a line, and the message that follows it, if there is one."""
+    """Split a line into its text and the message that follows it, if there is one."""
     begins = 0
     if line[:1] != b"{" and (found := _MESSAGE.search(line)):
         begins = found.start()
@@ -100,7 +100,7 @@ def _understood(line: bytes) -> tuple[bytes, _Line | None]:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return line, None
     if said.granted is not None or (begins and said.op not in HANDLERS):
-        return line, None  # it prints what the node said
+        return line, None  # the agent echoes the node's message
     return line[:begins], said
 
 
@@ -123,7 +123,7 @@ def _text(value: object) -> str:
 
 
 class Dialogue:
-    """One process. `listen` follows it, and the attributes say what it has come to."""
+    """The dialogue with one process. `listen` reads its messages, and the attributes hold the current state."""
 
     def __init__(self, place: AgentContext, process: Process, nursery: trio.Nursery) -> None:
         self.process = process
@@ -132,13 +132,14 @@ class Dialogue:
         self.ended: Ended | None = None  # set once all that it wrote is read
         self.fault = ""  # why the node killed it
         self.asked: list[str] = []  # effects that wait for their answers
-        self._dones_left = 0  # that reach the borrower: one for each answer, and some for an earlier process
+        # `done` messages that are still forwarded: one per answer, and some for an earlier process
+        self._dones_left = 0
         self.leaving = False  # it was told to drain
         self._held: list[str] | None = None  # while `drain` is due: effects that the borrower is not asked for
         self._context = place
         self._nursery = nursery
         self._given: Run | None = None
-        self._last_task: str | None = None  # the one before: what is still said of it is ignored
+        self._last_task: str | None = None  # the previous task; late messages about it are ignored
         self._told_at = 0.0  # when progress was last reported
         self._progress: RunProgress | None = None  # what is reported next
 
@@ -151,7 +152,7 @@ class Dialogue:
     def _max_result(self) -> int:
         return MAX_RESULT if self._given is not None and self._given.order.exact_output else MAX_VALUE
 
-    # what the node says
+    # messages to the agent
 
     def say(self, op: str, **members: object) -> None:
         """Write one line; never waits."""
@@ -185,7 +186,7 @@ class Dialogue:
             run.stop(f"an attached file cannot be used: {self._context.workspace.without_paths(str(error))}")
 
     def take_back(self) -> None:
-        """Hear nothing more about the task that it has answered: a check may clear the outcome."""
+        """Ignore further messages about the answered task: a check may clear the outcome."""
         self._given = None
 
     async def cancel(self) -> None:
@@ -194,7 +195,7 @@ class Dialogue:
             self.say("cancel", task=self._run.order.task)
 
     def answer(self, answer: AnswerEffect) -> None:
-        """Tell the agent whether it may."""
+        """Tell the agent whether its effect is granted."""
         if self._run is not None:
             before = {"before": answer.before} if answer.before else {}
             self.say("effect", key=answer.key, granted=answer.granted, **before)
@@ -222,7 +223,7 @@ class Dialogue:
     # reading
 
     async def listen(self, heard: bytes) -> None:
-        """Take what the process says, which begins with `heard`, until it has ended."""
+        """Read the process's output, beginning with `heard`, until the process has ended."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.process.pump)
             nursery.start_soon(self._read, heard)
@@ -281,7 +282,7 @@ class Dialogue:
         self.fault = fault
         self.process.kill()
 
-    # what the agent says
+    # messages from the agent
 
     def _on_ready(self, said: _Line) -> None:
         if self.ready is not None:
@@ -350,13 +351,13 @@ class Dialogue:
             self._context.report(progress)
 
     async def _report_progress_later(self) -> None:
-        """An agent that says nothing more is shown where it is, not where it was."""
+        """Report the latest progress after a delay, so that a silent agent does not show a stale value."""
         await trio.sleep_until(self._told_at + PROGRESS_S)
         self._report_progress()
 
     def _on_effect(self, said: _Line) -> None:
         key = _text(said.key)
-        if len(key) > EFFECT_CHARS:  # cut, it could be another one's
+        if len(key) > EFFECT_CHARS:  # a truncated key could collide with another
             self._context.log.note(f"refused: the key of an effect has at most {EFFECT_CHARS} characters")
             self.say("effect", key=key, granted=False, before="unknown")
         elif len(self.asked) + len(self._held or ()) >= MAX_ASKED:
@@ -395,8 +396,9 @@ class Dialogue:
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
 
     def _ended_by(self, said: _Line) -> Run | None:
-        """Return the run that this answer ends. An answer that names no task of the agent fails the run: else the
-        agent would wait for the next task, and everybody for this one."""
+        """Return the run that this answer ends. An answer that names no task of the agent fails the run. Otherwise
+        the agent would wait for the next task, and the node for this one.
+        """
         run = self._run
         if run is None or (self._last_task and said.task == self._last_task != run.order.task):
             return None

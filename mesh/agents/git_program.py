@@ -32,7 +32,7 @@ Record = dict[str, Any]
 
 
 class GitFailed(Exception):
-    """The message is for people."""
+    """A git command failed. The message is for people."""
 
 
 def _git(*arguments: str, stdin: str = "", check: bool = True, **variables: str) -> str:

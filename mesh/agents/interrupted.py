@@ -1,4 +1,4 @@
-"""What interrupted tasks had saved, so that their next attempt on this node goes on from there.
+"""Keeps the saved state of interrupted tasks, so that their next attempt on this node resumes from it.
 
     AGENT.ATTEMPT/state/  AGENT.ATTEMPT/out/
 

@@ -33,7 +33,7 @@ KEPT_S = 3600.0
 LOOK_S = 5.0  # between two looks at the clock and the disk
 MAX_TREES = 8
 MAX_SIZE = 4 << 30  # bytes of all trees
-FREE_SHARE = 10  # they take at most one part in so many of the free disk
+FREE_SHARE = 10  # the trees take at most 1/10 of the free disk
 
 Key = tuple[str, bytes]  # the borrower's swarm, and `Root.origin`
 

@@ -59,7 +59,7 @@ class Key(NamedTuple):
 
 
 class EntryInfo(msgspec.Struct):
-    """What the next task must know of an entry."""
+    """The metadata of an entry, for the next task."""
 
     setup: str = ""  # names the set-up that has run here
     made: list[bytes] = []  # the paths that it created, and that git does not ignore

@@ -1,4 +1,4 @@
-"""What starts inside the sandbox for a pool: its command, behind the ACP adapter and the bridge if it needs them."""
+"""Builds a pool's command for the sandbox, with the ACP adapter and the bridge if it needs them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Launch:
 
 
 def launch_of(pool: Pool) -> Launch:
-    """How to start an agent of `pool`."""
+    """Return the command that starts an agent of `pool`."""
     command, environment = pool.command, _environment(pool)
     readable: list[str] = []
     if pool.mode is Mode.ACP:

@@ -1,8 +1,8 @@
-"""Agents that stay loaded and take one task after another. `dialogue.py` has what they say; here is their life.
+"""Agents that stay loaded and take one task after another. `dialogue.py` has their messages.
 
-It alternates between two phases. While a process lives, `_serve` gives it runs. When none lives, `_settle` does what
-needs still files: it restores an arriving run, copies a frozen one, or reports the end of a run that used up its
-process. A run that outlives this phase is resumed by the next process.
+An agent alternates between two phases. While a process lives, `_serve` gives it runs. When none lives, `_settle` does
+the work that needs unchanging files: it restores an arriving run, copies a frozen one, or reports the end of a run
+that used up its process. A run that outlives this phase is resumed by the next process.
 
 A coding agent's process is paused at the end of a turn instead, and stays for the next one (`warm.py`).
 """
@@ -28,9 +28,9 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, RunCopie
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-LOAD_S = 30.0  # an agent that is not ready by then may be none
-PROVED_S = 10.0  # so long it was ready: then its end is no sign that it cannot live
-QUICK_S = 0.01  # a task that ends so soon costs less than to set up its limits and live output
+LOAD_S = 30.0  # a program that is not ready by then may not be an agent
+PROVED_S = 10.0  # a process that was ready this long counts as healthy when it exits
+QUICK_S = 0.01  # a task that ends this soon is not worth setting up limits and live output
 DRAIN_S = 2.0
 MOVE_DRAIN_S = 10.0  # for an agent that goes on elsewhere to end its step
 ANSWER_S = 5.0  # for the borrower to answer an effect before a move
@@ -39,7 +39,7 @@ RUN_ENDED = "the run has ended"
 
 
 class Move(Enum):
-    """How far the move of a run has come."""
+    """The progress of a run's move."""
 
     NONE = auto()
     FREEZING = auto()  # the node waits for the final copy
@@ -53,7 +53,7 @@ class LinesAgent:
     def __init__(self, place: AgentContext, standbys: Standbys | None, nursery: trio.Nursery) -> None:
         self.context = place
         self.run: Run | None = None
-        self.ready: AgentReady | None = None  # what to report while it is free
+        self.ready: AgentReady | None = None  # the report to send while it is free
         self._standbys = standbys
         self._nursery = nursery
         self._dialogue: Dialogue | None = None  # with the latest process
@@ -65,7 +65,7 @@ class LinesAgent:
     # orders
 
     def begin(self, order: RunTask) -> None:
-        """Take a task; it is free."""
+        """Start a task. The agent must be free."""
         self.run, self.ready = Run(order, self.context), None
         self.context.log.begin()
         self._set_move(Move.NONE)
@@ -76,22 +76,22 @@ class LinesAgent:
         self._nursery.start_soon(self._copy_early, self.run)
 
     def freeze(self) -> None:
-        """Have the process end its step and itself; then copy what it left, and wait for what becomes of the run."""
+        """Let the process finish its step and exit, copy its files, and wait for the outcome of the move."""
         if self._move is Move.NONE:
             self._set_move(Move.FREEZING)
 
     def thaw(self) -> None:
-        """The frozen run goes on here."""
+        """Resume the frozen run here."""
         if self._move is not Move.DROPPED:
             self._set_move(Move.NONE)
 
     def drop(self) -> None:
-        """The frozen run goes on elsewhere."""
+        """Forget the frozen run, which continues elsewhere."""
         if self._move is not Move.NONE:
             self._set_move(Move.DROPPED)
 
     def answer(self, answer: AnswerEffect) -> None:
-        """Tell the agent whether it may."""
+        """Tell the agent whether its effect is granted."""
         if self._dialogue is not None:
             self._dialogue.answer(answer)
 
@@ -170,7 +170,7 @@ class LinesAgent:
             await process.close()
 
     async def _next_process(self) -> tuple[Process, bytes]:
-        """A process that waits loaded, with what it said already, or else a new one."""
+        """Return a standby process with its output so far, or else start a new one."""
         standby = await self._standbys.take(self.context.workspace) if self._standbys else None
         if standby is None:
             return await self.context.start(ZENMESH_EPOCH="1"), b""

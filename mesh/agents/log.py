@@ -1,4 +1,4 @@
-"""The log of one agent: a file that never grows past its bound, and the end of it for whoever waits for a task.
+"""The log of one agent: a file of bounded size, and its tail for the result of a task.
 
 Agents write what they like, so control characters are escaped: nothing that an agent writes steers a terminal.
 """
@@ -20,7 +20,9 @@ _STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours, and moves of the cu
 
 
 def plain(line: bytes) -> str:
-    """What a terminal shows of a line in the end: a program that counts goes back to its beginning each time."""
+    """Return a line as a terminal would finally show it. Progress meters overwrite their line with carriage
+    returns.
+    """
     line = _STYLE.sub(b"", line).rstrip().rpartition(b"\r")[2]
     return escaped(line.decode(errors="replace"))
 
@@ -55,12 +57,12 @@ class AgentLog:
         self._keep(f"[zenmesh] {escaped(line)}\n")
 
     def flush(self) -> None:
-        """Keep the begun line as it is: nothing follows."""
+        """End the current line as it is."""
         if self._begun:
             self.write(b"\n")
 
     def begin(self) -> None:
-        """A task begins: `tail` is about it alone."""
+        """Start a new `tail` for the next task."""
         self.flush()
         self._tail = self.last = ""
 

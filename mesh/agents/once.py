@@ -18,7 +18,7 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, RunEnded, RunProgress,
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-TELL_S = 1.0  # between two looks at what it says
+TELL_S = 1.0  # between two progress reports
 LOOK_S = 5.0  # between two looks for a program that is missing
 MAX_OUTPUT = 1 << 30  # bytes that travel as a file
 _READY = re.compile(rb'\{"op":\s*"ready"')
@@ -30,10 +30,10 @@ class OnceAgent:
     def __init__(self, place: AgentContext) -> None:
         self.context = place
         self.run: Run | None = None
-        self.ready: AgentReady | None = None  # what to report while it is free
+        self.ready: AgentReady | None = None  # the report to send while it is free
 
     def begin(self, order: RunTask) -> None:
-        """Take a task; it is free."""
+        """Start a task. The agent must be free."""
         self.run, self.ready = Run(order, self.context), None
         self.context.changes.notify()
 
@@ -96,7 +96,7 @@ class OnceAgent:
                     await process.send(part)
             except (ZenmeshError, OSError) as error:
                 run.abort(f"its input cannot be read: {self.context.workspace.without_paths(str(error))}")
-                return  # the program must not take a part for the whole
+                return  # the program must not mistake partial input for all of it
         process.close_input()
         await process.pump()
 
@@ -150,7 +150,7 @@ class OnceAgent:
         return RunEnded(run=name, error=f"its output has more than {MAX_VALUE} bytes as JSON: write files instead")
 
     async def _tell_progress(self, order: RunTask) -> None:
-        """Long programs say how far they are on standard error."""
+        """Report the last line of standard error as progress, since long programs print it there."""
         told = ""
         while True:
             await trio.sleep(TELL_S)

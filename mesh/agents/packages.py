@@ -1,4 +1,4 @@
-"""Where package managers in a closed sandbox install, and which indexes they ask.
+"""Configures where package managers in a closed sandbox install, and which indexes they use.
 
 All that a task installs or caches goes below two directories of its home, `KEPT`. It stays in the workspace of a
 conversation, and never travels with its history.

@@ -75,7 +75,7 @@ from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 
 DISK_S = 0.25  # between two looks at the machine
-ROOM = SPARE_DISK * 5 // 4  # so much has to be free before they begin anew
+ROOM = SPARE_DISK * 5 // 4  # free space needed before agents take work again
 INODE_BYTES = 64 * 1024  # that a free inode counts for, so agents leave 4,096
 FULL = "the disk of its machine is nearly full"
 RETIRED = "it starts again with new settings"
@@ -95,9 +95,10 @@ class _Generation:
 
 
 class Agents:
-    """The agents of `pools`. `directory` is theirs, `report` takes what the node should know, the directories that
-    travel with tasks are in `chunks`, `sandbox` decides what they see, and `call_server` serves tasks' sockets.
-    A Ray worker has its own `make_shared`."""
+    """Runs the agents of `pools` below `directory`. `report` sends notices to the node, `chunks` stores the
+    directories of tasks, `sandbox` isolates the agents, and `call_server` serves tasks' sockets. A Ray worker has its
+    own `make_shared`.
+    """
 
     def __init__(
         self,
@@ -123,13 +124,13 @@ class Agents:
         self._agents: dict[str, OnceAgent | LinesAgent | RayAgent] = {}
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
         self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
-        self._full = False  # the disk: nobody takes work
+        self._full = False  # the disk is full: no agent takes work
         self._covered: list[int] = []  # the inodes that the sandboxes of running processes hide
         self._utc_offset_s = time.localtime().tm_gmtoff
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Callable[[Any], None]]:
-        """Who takes which order of the node; none of them waits."""
+        """Return the handler of each order type. None of them blocks."""
         of_runs = (StopRun, LimitRun, TellRun, AnswerCall, AnswerEffect, CopyRun, FreezeRun, ThawRun, DropRun)
         return {
             ReportAgents: self._report_agents,
@@ -156,7 +157,7 @@ class Agents:
                 await self._host.launcher.close()
 
     def change(self, pools: Sequence[Pool], sandbox: Sandbox) -> None:
-        """Have these pools from now on. Running tasks go on."""
+        """Replace the pools. Running tasks go on."""
         self.pools, self.sandbox = tuple(pools), sandbox
         self._apply()
         self._host.warm.recall_all()
@@ -166,7 +167,7 @@ class Agents:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
     def upstream_errors(self) -> dict[str, UpstreamError]:
-        """Why the model of each type has failed, until it answers again."""
+        """Return the upstream error of each type whose model has not answered since."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
@@ -237,7 +238,9 @@ class Agents:
         self._changes.notify()
 
     async def _keep(self, name: str) -> None:
-        """Have an agent for as long as a pool wants it, also after a disk that refused: the node lives on."""
+        """Keep an agent running while a pool wants it. A disk error restarts the agent, and does not stop the
+        node.
+        """
         backoff = Backoff()
         while generation := self._wanted.get(name):
             generation.users.add(name)
@@ -307,7 +310,9 @@ class Agents:
         return inodes
 
     def _watch_disk(self) -> None:
-        """A node that cannot write stops, so no agent may take the last room, nor tasks that it could not finish."""
+        """Stop agents before the disk is full, since a node that cannot write stops. Take no tasks until there is
+        room.
+        """
         directory = self._host.directory
         free = _free_disk(directory) if directory.exists() else SPARE_DISK
         if free < SPARE_DISK:
@@ -414,7 +419,7 @@ def _free_disk(directory: Path) -> int:
 
 
 def _without_terms(pool: Pool) -> Pool:
-    """The pool without what only the node reads: a change of that restarts no process."""
+    """Return the pool without the settings that only the node reads, whose change restarts no process."""
     count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0, keep_mib=0)
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -18,7 +18,9 @@ LONGEST_ANSWER = 32_000  # tokens, in a context window that the lender names
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preset:
-    """How to start one vendor's agent. In an environment, $url is the gateway and $model the pool's first model."""
+    """The command and settings of one vendor's agent. In an environment, $url is the gateway and $model the pool's
+    first model.
+    """
 
     command: tuple[str, ...]
     package: str  # on npm

@@ -1,4 +1,4 @@
-"""Starting agents from the node, by way of the supervisor (`supervisor.py`): nothing of an agent outlives its end.
+"""Starts agents through the supervisor (`supervisor.py`), so that no child process outlives its agent.
 
 process = await launcher.start(Program(command=("python3", "agent.py"), directory=path))
 process.write(b"…")
@@ -31,12 +31,12 @@ _INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|ruby|perl|php|lua|Rscri
 _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", re.DOTALL)
 _CODE = ("-c", "-m", "-e", "-r", "--eval")  # no script follows
 _PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the fork server imports psutil
-END_S = 8.0  # a process that the system cannot end, such as one that waits for a lost disk, holds up nobody
+END_S = 8.0  # the longest wait for a process that cannot be killed, such as one blocked on a lost disk
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Program:
-    """What to start, where, and with what limits."""
+    """A command with its directory, environment and limits."""
 
     command: tuple[str, ...]
     directory: Path
@@ -50,7 +50,7 @@ class Program:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How a process came to its end."""
+    """The exit status of a process, and the cause of its end."""
 
     status: int  # its exit status, negative for a signal
     failure: str = ""  # why it was ended from outside, or never began
@@ -80,7 +80,7 @@ def script_of(command: Sequence[str]) -> int | None:
 
 
 def obstacle(program: str, *arguments: str) -> str:
-    """Why `program` cannot be started; empty when it can, as far as one sees."""
+    """Say why `program` cannot be started; empty if no obstacle is known."""
     found = shutil.which(program)
     if found is None and os.path.isfile(program):
         return f"{program!r} is not executable for the user of this node: run `chmod +x` on it"
@@ -104,12 +104,12 @@ def _beginning(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             return file.read(256)
-    except OSError:  # one may run what one may not read
+    except OSError:  # a file may be executable but not readable
         return b""
 
 
 class Process:
-    """One running agent. `output` and `errors` are what it writes."""
+    """One running agent. `output` and `errors` are its output streams."""
 
     def __init__(self, control: trio.SocketStream, pipes: tuple[int, int, int]) -> None:
         self._control = control
@@ -146,7 +146,7 @@ class Process:
             await self._send_some()
 
     def close_input(self) -> None:
-        """Its standard input ends, after all that was written."""
+        """Close its standard input, after all pending data is written."""
         self._closing = True
         self._more.set()
 
@@ -171,7 +171,7 @@ class Process:
             return os.write(self._input, data)
         except BlockingIOError:
             return 0
-        except BrokenPipeError:  # it listens no more; whether it ends is another matter
+        except BrokenPipeError:  # it closed its input, but may still be running
             self._unsent.clear()
             self._drop_input()
             return len(data)
@@ -210,7 +210,7 @@ class Process:
             self._control.socket.shutdown(socket.SHUT_WR)
 
     async def wait(self) -> Ended:
-        """How it ended, once nothing of it is left."""
+        """Return how it ended, once all its descendants have exited."""
         with suppress(trio.BrokenResourceError):
             async for part in self._control:
                 self._told += part
@@ -234,21 +234,22 @@ class Process:
 
 
 class Launcher:
-    """Starts agents; the program that does it runs from `open`, or the first start, until `close`."""
+    """Starts agents. Its helper process runs from `open`, or the first start, until `close`."""
 
     def __init__(self) -> None:
         self._fork_server: _ForkServer | None = None
         self._lock = trio.Lock()
 
     async def open(self) -> None:
-        """Be ready before the first start: an upgrade may replace the code of this node while it runs. Where that
-        cannot be now, the first start tries again."""
+        """Start the helper process early, since an upgrade may replace this node's code while it runs. If that fails,
+        the first `start` tries again.
+        """
         async with self._lock:
             with suppress(OSError):
                 self._fork_server = self._fork_server or await trio.to_thread.run_sync(_start_fork_server)
 
     async def start(self, program: Program) -> Process:
-        """Start a program. Whatever is wrong with it shows in how it ends."""
+        """Start a program. A failure to start is reported as its end."""
         mine, its = socket.socketpair()
         pipes = [os.pipe() for _ in range(3)]
         handles = [pipes[0][0], pipes[1][1], pipes[2][1], its.fileno()]

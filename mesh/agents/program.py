@@ -35,7 +35,7 @@ from mesh.agents.tools import ToolMounts, needs_of
 from mesh.agents.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Mode, Pool
 
-# What an agent gets of the node's own environment. The rest may be secret; the pool names what it needs beyond these.
+# The variables that an agent inherits from the node. The others may be secret; the pool names any more that it needs.
 INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
 TASK_SOCKET = "task.sock"
 
@@ -84,7 +84,7 @@ def write_shared_files(shared: Path) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class Setup:
-    """How the processes of one pool start."""
+    """The settings with which the processes of one pool start."""
 
     pool: Pool
     sandbox: Sandbox
@@ -102,7 +102,7 @@ class Setup:
 
     @property
     def keeps(self) -> Retention:
-        """What stays of an agent's directories after a task."""
+        """Return which of an agent's directories stay after a task."""
         if keeps_process(self.pool):
             return Retention.WORK
         return Retention.NOTHING if self.pool.runs_code and not self._has_fixed_paths else Retention.TOP
@@ -150,7 +150,8 @@ class Setup:
         shown = (*SYSTEM, *self._readable) if self._closed else ("/",)
 
         def is_here(kind: str, name: str) -> bool:
-            if kind == "program" and "/" not in name and name.isprintable():  # nobody asks us for any path
+            # a peer must not probe for arbitrary paths
+            if kind == "program" and "/" not in name and name.isprintable():
                 found = (shutil.which(name, path=directory) for directory in self._search_path)
                 return any(path and is_below(Path(path), shown) for path in found)
             return kind == "variable" and name in variables

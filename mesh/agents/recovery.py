@@ -1,4 +1,4 @@
-"""What the node needs to save the work of a coding agent after it was killed.
+"""The notes that let the node save the work of a coding agent after the node was killed.
 
     side/running   the order of the run, and what its directory held at the start
     side/ended     the report of its end, which may not have reached the journal
@@ -81,7 +81,7 @@ def take_left(side: Path) -> KeptPaths | None:
 
 
 def noted(side: Path) -> Running | RunEnded | None:
-    """Return what the last life of this agent's place noted. This blocks."""
+    """Return what this agent noted before the restart. This blocks."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.msgpack.decode((side / RUNNING).read_bytes(), type=Running)
     with suppress(OSError, msgspec.DecodeError):

@@ -1,4 +1,4 @@
-"""One run, as all modes have it: its files, its gateway and socket, its limits, and the report of its end.
+"""The parts of a run that all modes share: its files, gateway, socket and limits, and the report of its end.
 
 if await run.open():                      # files, gateway, socket, the project's set-up
     async with run.attended(process, …):  # time, disk, live output, calls
@@ -37,7 +37,7 @@ from wire.errors import ZenmeshError
 from zenmesh import files
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
-MEASURE_SHARE = 10  # and so many times as long as the last one took
+MEASURE_SHARE = 10  # and at least this many times as long as the last one took
 MEND_IT = "Mend the cause, and do not weaken the check. Then answer the whole request again."
 
 
@@ -81,7 +81,7 @@ class Run:
 
     @property
     def caps(self) -> files.Caps:
-        """How much is packed at most."""
+        """Return the size limits for packing."""
         return self._files.caps
 
     @property
@@ -96,10 +96,10 @@ class Run:
         """Whether it has ended, and its files wait in place for the next turn."""
         return self._files.hold is not None and not self._files.hold.is_recalled
 
-    # what ends it
+    # ending the run
 
     def stop(self, reason: str = "it was stopped") -> None:
-        """End it, politely at first."""
+        """End it, gracefully at first."""
         self.reason = self.reason or reason
         self._context.changes.notify()
 
@@ -134,12 +134,12 @@ class Run:
             self._context.shared.gateway.limit(self.order.run, max_tokens, quota)
 
     def tell(self, order: TellRun) -> None:
-        """Take news of the borrower."""
+        """Take an update from the borrower."""
         if order.duration_s is not None:
             self.deadline = trio.current_time() + order.duration_s
         self.talk.tell(order)
 
-    # its course
+    # lifecycle
 
     @staticmethod
     async def recover(context: AgentContext) -> None:
@@ -183,7 +183,7 @@ class Run:
         await self._files.put_away()
 
     def release(self) -> None:
-        """Let nobody wait for those files any more."""
+        """Release the workspace, so that nothing waits for it."""
         self._files.release()
 
     async def open(self) -> bool:
@@ -308,7 +308,7 @@ class Run:
             self.resumed = True
         context.workspace.begin_attempt(self.attempt)
 
-    # what goes back
+    # results
 
     async def _with_files(self, ended: RunEnded, *, in_place: bool = False) -> RunEnded:
         """Pack the agent's work, and keep its workspace."""

@@ -1,4 +1,4 @@
-"""The files of one run: what its agent starts with, what goes back, and what stays for the next turn.
+"""The files of one run: its input, its results, and the workspace that stays for the next turn.
 
     task/    the borrower's files, then the changes of an earlier attempt, then the ignored files of the workspace
     state/   the history, then what was installed into it
@@ -65,7 +65,7 @@ class RunFiles:
 
     @property
     def caps(self) -> files.Caps:
-        """How much is packed at most. A sparse file takes no room, but would take hours to read."""
+        """Return the size limits for packing. A sparse file takes no room, but would take hours to read."""
         most = self._context.pool.disk_mib << 20
         return files.Caps(size=most) if most else files.Caps()
 
@@ -77,7 +77,7 @@ class RunFiles:
 
     @property
     def news(self) -> str:
-        """What an agent that goes on must know of its workspace. Empty if that is as the agent left it."""
+        """Describe how the workspace differs from how the agent left it. Empty if it does not."""
         if not self.is_warm:
             return NEW_WORKSPACE if self.goes_on else ""
         return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE

@@ -1,4 +1,4 @@
-"""What agents see of the machine, as options for bubblewrap.
+"""Builds the options for bubblewrap that limit an agent's view of the machine.
 
 An open sandbox shows the whole machine, except the node's home, its socket and the key files of its pools. A closed
 one shows the system's programs and what is mounted for the agent. It has no network, and only the agent's own
@@ -25,7 +25,7 @@ _PROBE_S = 10.0
 
 
 class Isolation(StrEnum):
-    """What stands between the agents of a pool and the machine."""
+    """The kind of sandbox around the agents of a pool."""
 
     CLOSED = "closed"
     OPEN = "open"
@@ -53,7 +53,7 @@ def read_only(paths: Iterable[str | Path]) -> list[Mount]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sandbox:
-    """How to start an agent so that it does not see the files and directories `hidden`.
+    """Starts an agent so that it does not see the files and directories `hidden`.
 
     `program` is bubblewrap. Where it is None, agents see all that the node's user may see, and `problem` says why.
     """
@@ -65,7 +65,7 @@ class Sandbox:
 
     @property
     def remedy(self) -> str:
-        """What the lender can do about `problem`."""
+        """Say what the lender can do about `problem`."""
         if sys.platform != "linux":
             return "this system has no sandbox: run the node in a Linux virtual machine, or as a user of its own"
         if "not installed" in self.problem:
@@ -82,13 +82,13 @@ class Sandbox:
         )
 
     def isolation(self, pool: Pool) -> Isolation:
-        """What the agents of `pool` really get on this machine."""
+        """Return the isolation that the agents of `pool` really get on this machine."""
         if self.program is None:
             return Isolation.NONE
         return Isolation.CLOSED if wants_closed(pool) else Isolation.OPEN
 
     def around(self, pool: Pool, mounts: Sequence[Mount], directory: Path) -> tuple[str, ...]:
-        """The words to put before a command, so that it starts in `directory` of the pool's sandbox."""
+        """Return the command prefix that starts a command in `directory` of the pool's sandbox."""
         if self.program is None:
             return ()
         closed = wants_closed(pool)
@@ -143,13 +143,13 @@ def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[P
 
 
 def _open() -> list[str]:
-    """The whole machine. Nobody can take off what covers a part of it."""
+    """Return the options that show the whole machine. The agent cannot remove the mounts that hide parts of it."""
     drops = ["--cap-drop", "CAP_SYS_ADMIN", "--cap-drop", "CAP_SYS_PTRACE"]
     return ["--dev-bind", "/", "/", "--unshare-pid", "--proc", "/proc", *drops]
 
 
 def _closed() -> list[str]:
-    """Nothing of the machine."""
+    """Return the options that start from an empty file system."""
     words = ["--unshare-all", "--new-session", "--cap-drop", "ALL", "--proc", "/proc", "--dev", "/dev"]
     if os.access("/proc/sys/kernel/core_pattern", os.W_OK):  # root needs no capability to change kernel settings
         words += ["--ro-bind", "/proc/sys", "/proc/sys"]

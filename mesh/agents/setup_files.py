@@ -13,7 +13,7 @@ from pathlib import Path
 from mesh.protocol.agent_io import Project
 from zenmesh.files.disk import READ, opened, parent_of
 
-# What names the dependencies of a project, unless `setup_files` does.
+# The files that declare a project's dependencies, unless `setup_files` names others.
 USUAL = (
     "*.lock", "*-lock.json", "*-lock.yaml", "*.lockb", "*.lockfile", "*.lock.json", "npm-shrinkwrap.json",
     "package.json", "pnpm-workspace.yaml", ".npmrc", ".yarnrc.yml", "patches/*.patch", "pyproject.toml", "setup.py",

@@ -1,4 +1,4 @@
-"""Processes that wait loaded, so that an agent whose process ended is back at once, and one that moves here goes on.
+"""Preloaded processes, so that an agent restarts at once after its process ended, or after a move to this node.
 
 A process says that it is ready once it has loaded and before it touches anything, so it can still become any agent of
 its type. It waits in directories of its own. The agent's files move into those, and then it hears "start".
@@ -21,7 +21,7 @@ _START_S = 5.0  # by then a silent process has started, too
 
 
 class Standby:
-    """One process that waits. `heard` is what it said so far."""
+    """One standby process. `heard` is its output so far."""
 
     def __init__(self, process: Process, place: AgentContext) -> None:
         self.process = process
@@ -43,13 +43,12 @@ class Standbys:
         self._changes = Notifier()
 
     def ask(self) -> None:
-        """Have one waiting, until it is taken."""
+        """Keep one standby ready until it is taken."""
         self._is_asked = True
         self._changes.notify()
 
     async def take(self, workspace: Workspace) -> Standby | None:
-        """Hand over one with the files of `workspace`: one that has loaded, or else one that has begun to; None if
-        there is none."""
+        """Return a standby with the files of `workspace`: a loaded one, else one that is loading, else None."""
         self._is_asked = False
         standby = next((standby for standby in self._waiting if _READY in standby.heard), None)
         if standby is None and self._waiting:
@@ -70,7 +69,9 @@ class Standbys:
         return standby
 
     async def _await_start(self, standby: Standby) -> None:
-        """Wait for a first word or the end. Until then it may not have its mounts, and its directories must stay."""
+        """Wait for its first output or its exit. Until then it may not have its mounts, and its directories must
+        stay.
+        """
         if not standby.heard:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(standby.context.log_errors, standby.process)

@@ -42,7 +42,7 @@ DESCRIPTORS = 4  # input, output, error, and the agent's socket
 _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 _SUBREAPS = sys.platform == "linux"
 _MANY = 1 << 16  # descriptors, where there is no limit
-_NICE = 5  # the node comes first: others would take it for dead
+_NICE = 5  # the node has priority, or its peers would consider it dead
 _LOOK_S = 0.2  # between two looks at what an agent uses
 _PAUSED_LOOK_S = 1.0
 _PAUSE_S = 2.0  # for all processes to stop
@@ -107,7 +107,7 @@ def _receive(node: socket.socket) -> list[int]:
 
 
 def _supervise(handles: list[int]) -> None:
-    """Be the supervisor of one agent; never returns."""
+    """Supervise one agent. Never returns."""
     status = 1
     try:
         for place, handle in enumerate(handles):  # the fork server's own are 0 to 4, so `handle` is above `place`
@@ -128,8 +128,9 @@ def _supervise(handles: list[int]) -> None:
 
 
 def _run(order: dict[str, object], control: socket.socket, wake: int) -> dict[str, object]:
-    """Start the agent and wait until all of it has gone: `status` is its exit status, negative for a signal;
-    `failure` says why it was ended or never began."""
+    """Start the agent, and wait until all its processes have exited. `status` is its exit status, negative for a
+    signal; `failure` says why it was ended or never began.
+    """
     agent, failure = _start(order)
     if failure:
         os.waitpid(agent, 0)
@@ -264,7 +265,7 @@ def _become_subreaper() -> None:
 
 
 def _end_all(agent: int) -> dict[int, int]:
-    """Kill whatever is below this process and wait until it has gone; how the children ended."""
+    """Kill all descendants, wait until they have exited, and return the children's exit statuses."""
     ended: dict[int, int] = {}
     while True:
         below = _descendants(os.getpid())
@@ -280,7 +281,7 @@ def _end_all(agent: int) -> dict[int, int]:
 
 
 def _ask_to_end(agent: int) -> None:
-    """SIGTERM to the agent and all below, but for the sandbox around it: that would end at once, and all in it."""
+    """Send SIGTERM to the agent and its descendants, but not to the sandbox, which would kill them all at once."""
     for process in [agent, *_descendants(agent)]:
         if not _is_sandbox(process):
             with contextlib.suppress(OSError):
@@ -324,7 +325,7 @@ def _descendants(process: int) -> list[int]:
 
 
 def _children(process: int) -> list[int]:
-    """The children of a process, some perhaps missing while others end: ask again until there are none."""
+    """Return the children of a process. Some may be missing while others exit, so repeat until there are none."""
     children: list[int] = []
     if not _SUBREAPS:
         import psutil

@@ -1,4 +1,4 @@
-"""What a closed sandbox shows of the system: its programs, and the settings without which they do not run.
+"""The parts of the system that a closed sandbox shows: its programs, and the settings that they need.
 
 Settings are named one by one, because files that all local users may read still hold tokens: pip.conf, npmrc,
 gitconfig, environment, Maven's settings.xml. Among those that are named, a file that not every user may read is
@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-FRESH_S = 5  # so long, new sandboxes share one look at /etc
+FRESH_S = 5  # new sandboxes share one scan of /etc for this long
 
 _PROGRAMS = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt", "/nix/store")
 _BASICS = (

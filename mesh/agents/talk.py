@@ -1,4 +1,4 @@
-"""What the borrower tells the coding agent of one run: its choices, words, replies and attached files.
+"""The borrower's input to the coding agent of one run: choices, words, replies and attached files.
 
 A run may use several processes. Each gets all words again, and the adapter skips those that its history has.
 """
@@ -27,7 +27,7 @@ class Talk:
     def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.heard: list[str] = []  # the ids of words and replies that the agent has got
         self.planning = order.plan  # the turn began in plan mode, and no plan is approved
-        self.rejected = False  # the last plan was. An agent may also plan unasked
+        self.rejected = False  # the last plan was rejected; an agent may also plan unasked
         self.members: dict[str, object] = {}  # of the line that gives the task to the adapter
         self._order, self._context = order, context
         self._attended = order.attended
@@ -52,7 +52,7 @@ class Talk:
         return ""
 
     def tell(self, order: TellRun) -> None:
-        """Take news of the borrower. A repeat changes nothing."""
+        """Take an update from the borrower. A repeat changes nothing."""
         if order.words is not None and order.words.id not in self._words:
             self._words[order.words.id] = order.words
             self._due.append(order.words)

@@ -1,4 +1,4 @@
-"""What a closed sandbox must show, so that a program outside of the system runs in it.
+"""Finds the files that a closed sandbox must show, so that a program outside of the system runs in it.
 
 A pool names each tool by its path. The rest follows from the files around it, and no program is asked:
 
@@ -41,7 +41,7 @@ _VENV_HOME = re.compile(r"^home *= *(/.*)$", re.MULTILINE)
 
 @dataclass(slots=True)
 class ToolMounts:
-    """What tools need in the sandbox. `links` are made there, each with its target."""
+    """The mounts that tools need in the sandbox. `links` are created there, each with its target."""
 
     readable: list[str] = field(default_factory=list)
     links: dict[Path, Path] = field(default_factory=dict)

@@ -42,7 +42,7 @@ _MAX_BASELINE = 256 << 20  # bytes
 
 
 class Retention(Enum):
-    """What stays from one task to the next."""
+    """The directories that stay from one task to the next."""
 
     WORK = auto()  # `work`, and whatever else is in `top`
     TOP = auto()  # only what else is in `top`: the lender may have a directory of this name
@@ -100,7 +100,7 @@ class Workspace:
     def mend(self) -> None:
         """Give the next process real directories, and empty temporary ones."""
         self._trash.take(self._scratch)
-        self._use(self.side / f"scratch-{os.urandom(4).hex()}")  # a new name: a standby takes its own along
+        self._use(self.side / f"scratch-{os.urandom(4).hex()}")  # a new name: a standby keeps its own
         for directory in (self.top, self.work, *self._of_task, self._scratch, self.tmp, self.shm, self.sockets):
             _make(directory)
 
@@ -124,7 +124,9 @@ class Workspace:
         self._next.rename(self.top)
 
     def restore(self, root: bytes, *, with_work: bool) -> None:
-        """Put in place what an agent left elsewhere. If it brings its `work`, this agent's own steps aside."""
+        """Restore an agent's checkpoint from another node. If it includes `work`, this agent's own `work` is set
+        aside.
+        """
         self.reset()
         _make(self._arriving)
         files.restore(root, self._store, self._arriving)

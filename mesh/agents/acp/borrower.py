@@ -1,4 +1,4 @@
-"""The borrower as the adapter sees her during one task: her choices, the words that wait, and her replies."""
+"""The adapter's state of the borrower during one task: choices, waiting words and replies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What keeps an agent from misreading a prompt, and from spending tokens on a title that nobody sees."""
+"""Prepares prompts so that an agent does not misread them, or spend tokens on a title that nobody sees."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the adapter must remember of a conversation. It lies beside the agent's history, and travels with it."""
+"""The adapter's record of a conversation. It is stored beside the agent's history, and travels with it."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ class Record(msgspec.Struct):
 
     session: str = ""
     turns: int = 0  # that have ended
-    unfinished: str = ""  # the task of a turn that has not
+    unfinished: str = ""  # the task of a turn that has not ended
     last: str = ""  # the task of the last turn: an agent may end a turn that its node takes for lost
     model: str = ""  # that the borrower chose. Agents forget this and the effort when they load a session
     effort: str = ""
     planning: bool = False  # the task `last` is in plan mode
     owes_plan: bool = False  # the repository wants a plan. Once there is one, the borrower's node holds the mode
     notes: list[str] = []  # for the next prompt: the last one was a command that takes none
-    heard: dict[str, str] = {}  # by id: how the words begin that the agent has got in the task `last`
+    heard: dict[str, str] = {}  # by id: the first characters of the words that the agent got in the task `last`
 
     @classmethod
     def load(cls, home: str) -> Record:

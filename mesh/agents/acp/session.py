@@ -61,7 +61,7 @@ class Session:
 
     @property
     def accepts(self) -> schema.PromptCapabilities:
-        """What a prompt may hold beside text."""
+        """Return the kinds of content that a prompt may hold beside text."""
         can = self._hello.agent_capabilities
         return (can and can.prompt_capabilities) or schema.PromptCapabilities()
 
@@ -152,7 +152,7 @@ class Session:
         return (self._hello.field_meta or {}).get(name)
 
     async def _lives(self) -> bool:
-        """Any answer will do, also that there is no such method."""
+        """Check that the agent responds. Any answer will do, even that there is no such method."""
         try:
             await asyncio.wait_for(self.connection.ext_method("zenmesh/ping", {}), EXIT_S)
         except acp.RequestError:

@@ -30,7 +30,7 @@ from mesh.protocol.task_events import Answered, Plan, Question, Said
 
 CANCEL_S = 2.5  # for the agent to end a turn
 REPLY_S = 0.2  # for the agent to read a reply. Claude Code keeps words that come before it until its turn ends
-BEGINNING = 200  # characters by which the record knows words again
+BEGINNING = 200  # characters by which the record recognises words
 
 UNKNOWN_OUTCOME = (
     "Your last turn was interrupted, and all processes that it had started have ended. If a tool call was under way, "
@@ -200,7 +200,7 @@ class _Turn:
         return self._record.planning and any(words.id and words.id == self._borrower.approval for words in all_words)
 
     def _note(self, all_words: Sequence[Message]) -> None:
-        """The record has words before the agent does. So a checkpoint never has them in the history alone."""
+        """Record words before the agent gets them, so that no checkpoint has them only in the history."""
         self._record.heard |= {words.id: words.text.strip()[:BEGINNING] for words in all_words if words.id}
         self._record.save(self._home)
 
@@ -274,7 +274,7 @@ class _Turn:
                 self._record.heard.pop(words.id, None)
                 self._may_steer = False
 
-    # what the agent sends
+    # requests from the agent
 
     async def update(self, update: object) -> None:
         """Take an update of the session. An agent that works again may take the words that it has refused."""

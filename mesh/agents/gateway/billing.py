@@ -32,7 +32,7 @@ class Billing:
         self._cached_share = 0.0
 
     def most(self, upstream: Upstream) -> Usage:
-        """The reservation for a request: the longest prompt at its dearest rate, and the longest answer."""
+        """Return the reservation for a request: the longest prompt at its highest rate, and the longest answer."""
         if not upstream.most_tokens:
             return NO_USAGE
         prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)

@@ -27,7 +27,7 @@ class Account:
         self._changed = trio.Event()
 
     def update(self, quota: Quota) -> None:
-        """Take the node's word. Its count may lack the last reports, so within a day it can only raise this one."""
+        """Take the node's count. It may lack the last reports, so within a day it can only raise this one."""
         self.spent = self.spent + (quota.spent - self.spent) if quota.day == self._day else quota.spent
         self.limits, self._day = quota.limits, quota.day
         self.notify()

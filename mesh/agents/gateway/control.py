@@ -84,7 +84,8 @@ class Gateway:
     """The gateway of one pool. `serve` must run while the other methods are used."""
 
     def __init__(self, pool: Pool) -> None:
-        self.trouble: UpstreamError | None = None  # the lender's, in the run that last showed whether the model works
+        # the upstream error of the last run that showed whether the model works
+        self.trouble: UpstreamError | None = None
         self.refused = RefusedHosts(pool)
         self._pool = pool
         self._runs: dict[str, _Run] = {}

@@ -1,4 +1,4 @@
-"""Tell whose fault an error of a model server is, when to try again, and what the lender can do."""
+"""Classifies the errors of a model server: whose fault they are, when to retry, and what the lender can do."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def error_in(body: bytes) -> dict[str, Any]:
 
 
 def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> UpstreamError | None:
-    """The lender's trouble that an answer shows. None if it succeeded, or if the request itself was at fault."""
+    """Return the upstream error in an answer. None if it succeeded, or if the request itself was at fault."""
     code, message = error.get("code"), str(error.get("message"))
     if status == 200:
         status = code if type(code) is int else _STATUS.get(str(code)) or _STATUS.get(str(error.get("type")), 200)
@@ -128,7 +128,7 @@ def is_too_long(error: Mapping[str, Any]) -> bool:
 
 
 def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str], key: str) -> UpstreamError:
-    """What a failed request means for its run, with the server's words."""
+    """Return the effect of a failed request on its run, with the server's message."""
     words = words_of(error.get("message") or error.get("code") or f"HTTP {status}", key)
     if failure := upstream_error_of(status, error, headers):
         return replace(failure, words=words)

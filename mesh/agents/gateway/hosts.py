@@ -1,8 +1,8 @@
 """An HTTP proxy to the hosts that `allow_hosts` names, so that an agent can install packages.
 
 A name is resolved once, and the connection goes to an address that was checked. An address that is not public must
-stand in `allow_hosts` itself: whoever controls a name could otherwise point it into the lender's network. Nobody
-else controls the name `localhost`, so it is never resolved, and means the lender's loopback.
+stand in `allow_hosts` itself: the owner of a name could otherwise point it into the lender's network. Nobody else
+controls the name `localhost`, so it is never resolved, and means the lender's loopback.
 """
 
 from __future__ import annotations

@@ -42,7 +42,8 @@ USUAL_IMAGE = 1600  # tokens
 USED_UP = UpstreamError(reason="what this task may spend is used up", limit=True)
 
 _ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
-_HEADERS = (b"content-type", b"retry-after", b"retry-after-ms", b"x-should-retry")  # others name the account
+# the other headers would reveal the account
+_HEADERS = (b"content-type", b"retry-after", b"retry-after-ms", b"x-should-retry")
 
 _Note = Callable[[UpstreamError | Ending], None]
 
@@ -71,7 +72,7 @@ class Inference:
 
     @property
     def trouble(self) -> UpstreamError | None:
-        """Why the run must not count as done if it ends now."""
+        """Return the reason why the run must not count as done if it ends now."""
         return self.progress.trouble
 
     async def serve(self, request: h11.Request, connection: Connection) -> None:
@@ -93,7 +94,9 @@ class Inference:
                 await self._forward(upstream, most, connection)
 
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
-        """No retry mends `trouble`. It ends the run, unless the request was a helper: the work may be done."""
+        """Handle an error that no retry can fix. It ends the run, unless the request was a helper: the work may be
+        done.
+        """
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         self.progress.failed(asked, failure)
         if asked.is_work:
@@ -193,7 +196,9 @@ class Inference:
         await connection.write(self._without_key(body))
 
     async def _refuses_everything(self, refused: Upstream) -> bool:
-        """A coding agent's first work is refused: is that the fault of the task, or of the lender's settings?"""
+        """Find out whether the task or the lender's settings caused the refusal of a coding agent's first work
+        request.
+        """
         is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
         return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 

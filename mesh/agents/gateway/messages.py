@@ -1,4 +1,4 @@
-"""What the node and its gateway process say to each other, as JSON lines over pipes."""
+"""The messages between the node and its gateway process, as JSON lines over pipes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ SOCKET = "socket"  # its name in the directory of a run
 
 
 class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
-    """Why a run could not use its model. The borrower reads `reason`. Only the lender reads `words` and `remedy`."""
+    """An upstream error: a run could not use its model. The borrower reads `reason`; only the lender reads `words`
+    and `remedy`.
+    """
 
     reason: str
     limit: bool = False  # a limit of its spending ends the run; otherwise the lender's key or server is at fault
@@ -35,7 +37,7 @@ NOT_ASKED = UpstreamError(reason="the agent ended its turn without an answer fro
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run may reach. It has no model if `api` is empty, and may use every model if `models` is."""
+    """A run's access rights. It has no model if `api` is empty, and may use every model if `models` is empty."""
 
     api: str = ""
     url: str = ""
@@ -84,11 +86,11 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Spent(RunUsage, frozen=True, kw_only=True, tag=True):
-    """All that the run has used."""
+    """The run's total usage."""
 
 
 class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The run begins or ends to wait for its model."""
+    """The run starts or stops waiting for its model."""
 
     run: str
     wait: Wait

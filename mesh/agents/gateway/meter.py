@@ -89,7 +89,7 @@ class Meter:
 
     @property
     def cached_for_an_hour(self) -> int:
-        """The tokens that were written to Anthropic's dearer cache."""
+        """Return the tokens that were written to Anthropic's more expensive one-hour cache."""
         return self._counts.get("ephemeral_1h_input_tokens", 0)
 
     def usage(self, least_output: int = 0) -> Usage:

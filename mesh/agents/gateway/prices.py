@@ -1,4 +1,4 @@
-"""Find the price of a model: the lender's own word first, then the table of `genai-prices`.
+"""Find the price of a model: the lender's own price first, then the table of `genai-prices`.
 
 The table takes memory and time to load, so the node never imports this module. Its updater stays off.
 """
@@ -20,7 +20,8 @@ from mesh.protocol.spending import MAX_TOKENS, USD, Usage
 
 MAX_NAME = 200  # characters of a model's name
 
-# Only these sell their models, so an unknown server that has one is a proxy. Others' may run at home for nothing.
+# These vendors only sell their models, so an unknown server that has one is a proxy. Other models may run locally for
+# free.
 _CLOSED_VENDORS = ("anthropic", "openai", "google")
 _OPEN_MODELS = re.compile(r"gpt-oss|gemma")
 # These choose a context window at Anthropic and a route at OpenRouter, or are Google's long form of a name.

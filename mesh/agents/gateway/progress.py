@@ -47,7 +47,7 @@ class Progress:
 
     @property
     def trouble(self) -> UpstreamError | None:
-        """Why the run must not count as done if it ends now."""
+        """Return the reason why the run must not count as done if it ends now."""
         if self.final or self._answered or self._of_helper is None:
             return self.final or self._of_work
         if self._of_work in (None, NOT_ASKED) or not self._of_helper.of_task:

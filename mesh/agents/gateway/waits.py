@@ -1,4 +1,4 @@
-"""What a run waits for at its model: an answer, or the pause of its agent after the server failed."""
+"""Tracks a run's waits for its model: for an answer, or for its agent's retry after the server failed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Waits:
         self._set(Wait(what="model"))
 
     def end(self, failure: UpstreamError | None) -> None:
-        """A request has ended. After the lender's `trouble`, agents pause and ask again."""
+        """Record the end of a request. After an upstream error (`trouble`), agents pause and ask again."""
         self._under_way -= 1
         if self._under_way:
             return

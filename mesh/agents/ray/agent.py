@@ -72,7 +72,7 @@ class RayAgent:
     def __init__(self, place: AgentContext, cluster: Cluster) -> None:
         self.context = place
         self.run: RemoteRun | None = None
-        self.ready: AgentReady | None = None  # what to report while it is free
+        self.ready: AgentReady | None = None  # the report to send while it is free
         self.started = False  # a worker has accepted it
         self.sandbox_problem = ""  # of that worker
         self._cluster = cluster
@@ -86,7 +86,7 @@ class RayAgent:
     # orders
 
     def begin(self, order: RunTask) -> None:
-        """Take a task; it is free."""
+        """Start a task. The agent must be free."""
         self.run, self.ready = RemoteRun(order, self.context, self._channel, self._nursery), None
         self._runs.append(order.run)
         self._channel.send(order)
@@ -216,7 +216,7 @@ class RayAgent:
         except (OSError, ZenmeshError) as error:
             self._fail(str(error))
 
-    # what the bridge and the worker say
+    # messages from the bridge and the worker
 
     def _take(self, message: msgspec.Struct) -> None:
         pool = self.context.pool
@@ -260,7 +260,7 @@ class RayAgent:
         return await self.run.serve(request)
 
     async def _pass_reports(self, reports: trio.MemoryReceiveChannel[msgspec.Struct]) -> None:
-        """Tell the node, in the worker's order."""
+        """Pass the worker's reports to the node, in order."""
         async for report in reports:
             match report:
                 case AgentReady() if self.run or self.context.retired:

@@ -74,7 +74,7 @@ class Cluster:
                 return trio.SocketStream(trio.socket.from_stdlib_socket(mine.dup()))
 
     def why_ended(self) -> str:
-        """Say why a stream has ended without a word."""
+        """Say why a stream has ended without a message."""
         if self._bridge is not None and self._bridge[1].is_readable():
             with suppress(OSError):
                 self._said += os.read(self._bridge[1].fileno(), READ_BYTES)

@@ -1,4 +1,4 @@
-"""What node, bridge and worker say beside the orders and reports of `agent_io`, and the frames that carry it all."""
+"""The messages and frames between node, bridge and worker, beside the orders and reports of `agent_io`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the runtime on a worker uses in place of the things that stay with the node: the gateway and the project."""
+"""A worker's proxies for the resources that stay with the node: the gateway and the project."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class GatewayProxy(Gateway):
 
 
 class SharedProxy(PoolContext):
-    """What the agents of a pool have in common, as one of them sees it from a worker."""
+    """A worker's view of the resources that the agents of a pool share."""
 
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox, *, channel: Channel, gateway: Gateway) -> None:
         super().__init__(host, pool, sandbox)
