@@ -40,7 +40,7 @@ VERSION = 1  # in `Root.version`: the oldest version that can read the root
 
 # Where a shared chunk or a page ends depends on the paths in it, so that one new file moves few of the later ends.
 _PAGE = 128 * KIB  # bytes of entries after which a page ends at the latest
-_PAGE_ENDS = 1024  # one path in so many ends a page
+_PAGE_ENDS = 1024  # on average, one path in this many ends a page
 _SHARED_ENDS = 512 * KIB  # a shared chunk ends after about so many bytes
 
 _NO_NAMES = frozenset((b"", b".", b".."))
@@ -54,7 +54,7 @@ class ManifestError(ValueError):
 
 
 class Kind(IntEnum):
-    """What an entry is."""
+    """The type of an entry."""
 
     DIRECTORY = 0
     FILE = 1
@@ -84,7 +84,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.kind is Kind.DELETED or (self.kind is Kind.LINK and not self.content)
 
     def chunks(self) -> Iterator[tuple[bytes, int, int]]:
-        """Hash of each chunk, with where the file's part of it begins and how long that is."""
+        """Yield the hash of each chunk, with the offset and length of the file's part in it."""
         left, offset = self.size, self.offset
         for at in range(0, len(self.content), HASH_SIZE):
             length = min(left, CHUNK - offset)
@@ -107,7 +107,7 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Checkout(msgspec.Struct, frozen=True, array_like=True):
-    """Where a directory lies in its git repository."""
+    """The position of a directory in its git repository."""
 
     prefix: bytes = b""  # from the top of the repository: empty, or with a final slash
     ignores: tuple[bytes, ...] = ()  # rules from outside: for the top, then for each directory down to this one
@@ -116,7 +116,7 @@ class Checkout(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Root(msgspec.Struct, frozen=True, array_like=True):
-    """The first chunk of a directory: how much there is, and the hashes of the pages."""
+    """The first chunk of a directory: its size, and the hashes of the pages."""
 
     version: Natural
     entries: Natural
@@ -164,7 +164,7 @@ def _refuse_tag(*_arguments: object) -> NoReturn:
 
 
 def hashes_of(joined: bytes) -> list[bytes]:
-    """The hashes that stand one behind the other in `joined`."""
+    """Split `joined` into its hashes."""
     return [joined[at : at + HASH_SIZE] for at in range(0, len(joined), HASH_SIZE)]
 
 
@@ -193,7 +193,7 @@ def check_size(entries: int, size: int) -> None:
 
 
 def read_page(chunk: bytes) -> tuple[Entry, ...]:
-    """The entries in `chunk`, each for itself as it must be; raises ManifestError."""
+    """Return the entries in `chunk`, each one validated. Raises ManifestError."""
     entries = _decode(chunk, Page).entries
     for entry in entries:
         _check(entry)
@@ -207,10 +207,8 @@ def chunks_of_page(chunk: bytes) -> list[bytes]:
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """The entries of a whole directory, as long as each comes once, behind the directory that it is in.
-
-    Raises:
-        ManifestError: at the first that does not.
+    """Yield the entries of a whole directory. Raises ManifestError unless each comes once, after its parent
+    directory.
     """
     last: list[bytes] = []
     parents = 0  # so many parts of `last` are directories
@@ -266,21 +264,21 @@ def stays_inside(path: bytes, target: bytes) -> bool:
 
 
 def shown(path: bytes) -> str:
-    """A path for people: what is no text is escaped, and a very long one is shortened."""
+    """Format a path for display: escape bytes that are not text, and shorten a very long one."""
     text = (path if len(path) <= 300 else path[:150] + b"..." + path[-150:]).decode("utf-8", "backslashreplace")
     return text if text.isprintable() else text.encode("unicode_escape").decode()
 
 
 def ends_shared_chunk(path: bytes, size: int) -> bool:
-    """Whether a shared chunk ends behind this file: larger files do it more often."""
+    """Return True if a shared chunk ends after this file. That is more likely for a larger file."""
     return _draw(path) * _SHARED_ENDS < size << 32
 
 
 def ends_page(path: bytes, size: int) -> bool:
-    """Whether a page ends behind this entry; it has `size` bytes by then."""
+    """Return True if a page ends after this entry, when it has `size` bytes."""
     return size >= _PAGE or _draw(path) * _PAGE_ENDS < 1 << 32
 
 
 def _draw(path: bytes) -> int:
-    """A number of 32 bits that only the path decides."""
+    """Hash a path to 32 bits."""
     return int.from_bytes(sha256(path).digest()[:4], "big")

@@ -73,7 +73,7 @@ class Memory:
         operation, fields = "memory/get" if swarm else "shared/get", given(key=key, swarm=swarm)
         try:
             return self._session.retry(operation, fields, deadline)["value"]
-        except OperationFailed:  # a missing key is one such failure; no other may pass for it
+        except OperationFailed:  # a missing key is one such failure; the others must not be mistaken for it
             if key not in self.keys(key, swarm=swarm):
                 return default
         return self._session.retry(operation, fields, deadline)["value"]

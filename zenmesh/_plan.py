@@ -35,11 +35,11 @@ class Plan:
         return f"<Plan {self.name} {self.info['state']}>"
 
     def refresh(self) -> PlanInfo:
-        """Ask the node how the plan stands."""
+        """Fetch the current state of the plan."""
         return self._update(self._session.retry("plan/show", {"name": self.name}))
 
     def wait(self, timeout: float | None = None, *, on_change: Callable[[PlanInfo], None] | None = None) -> PlanInfo:
-        """Wait until every step has ended, well or not. Raises WaitTimeout; the plan then goes on."""
+        """Wait until every step has ended, successfully or not. Raises WaitTimeout; the plan then goes on."""
         deadline = Deadline(timeout, f"the plan {self.name} did not end")
         answers = self._session.poll("plan/show", lambda: {"name": self.name}, deadline, LOOK_S)
         while self.info["state"] == "RUNNING":

@@ -409,7 +409,7 @@ class _Alias(SourceFileLoader):
         sys.modules[self.name] = import_module(MODULES[self.name])
 
     def get_code(self, fullname: str) -> CodeType:
-        """What `python -m` runs."""
+        """Return the code that `python -m` runs."""
         return compile(f"import runpy; runpy.run_module({MODULES[self.name]!r}, None, '__main__')", self.path, "exec")
 
 

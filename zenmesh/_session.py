@@ -27,7 +27,7 @@ Fields = Mapping[str, object]
 
 
 class Session:
-    """What a client shares with its tasks and its memory."""
+    """The state that a client shares with its tasks and its memory."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Which node a program means: a home on this machine, a URL, or the socket of the task that it runs in."""
+"""Finds a program's node: a home on this machine, a URL, or the socket of the task that it runs in."""
 
 from __future__ import annotations
 

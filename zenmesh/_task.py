@@ -56,11 +56,11 @@ class Task:
         return f"<Task {self.id[:8]} {self.info['type']} {self.info['state']}>"
 
     def refresh(self) -> TaskInfo:
-        """Ask the node how the task stands."""
+        """Fetch the current state of the task."""
         return self._update(self._session.retry("task/show", {"task": self.id}))
 
     def wait(self, timeout: float | None = None, *, on_change: Callable[[TaskInfo], None] | None = None) -> TaskInfo:
-        """Wait until the task has ended, well or not. Raises WaitTimeout; the task then goes on."""
+        """Wait until the task has ended, successfully or not. Raises WaitTimeout; the task then goes on."""
         answers = self._session.poll(
             "task/wait",
             lambda: given(task=self.id, seen=self.info["revision"] if on_change else None),

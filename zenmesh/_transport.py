@@ -1,4 +1,4 @@
-"""How a request reaches a node: the interface, and HTTP on a Unix socket."""
+"""The transport interface, and its implementation as HTTP on a Unix socket."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ class SocketTransport:
             raise NotRunning(f"{path} cannot be reached: {error}") from error
 
     def _await_answer(self, sock: socket.socket) -> None:
-        """Return once something has come. Raises TimeoutError, and Busy when nothing can come."""
+        """Return once data has arrived. Raises TimeoutError, or Busy if the node is suspended."""
         deadline = time.monotonic() + self._timeout_s
         while (left := deadline - time.monotonic()) > 0:
             sock.settimeout(min(_LOOK_S, left))

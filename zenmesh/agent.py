@@ -146,7 +146,9 @@ class Task:
 
 
 class _Node:
-    """The line to the node. It takes over standard input and output, so that no library or child can disturb it."""
+    """The channel to the node. It takes over standard input and output, so that no library or child can disturb
+    it.
+    """
 
     def __init__(self) -> None:
         sys.stdout.flush()

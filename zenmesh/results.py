@@ -1,4 +1,4 @@
-"""What the operations of a node return, as typed dictionaries.
+"""The results of a node's operations, as typed dictionaries.
 
 These are the objects that commands print with `--json`. The JSON schemas and the reference page are generated from
 this file. New versions add fields and never change them.
@@ -27,14 +27,14 @@ Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
 
 
 class Tokens(TypedDict):
-    """What a task spent at its model."""
+    """The tokens that a task spent at its model."""
 
     input_tokens: int
     output_tokens: int
 
 
 class ModelCost(TypedDict):
-    """What tokens cost at list prices, as the lender estimates it."""
+    """The cost of tokens at list prices, as the lender estimates it."""
 
     usd: Annotated[float | None, _doc("null if no price is known")]
     cache_read_tokens: Annotated[int, _doc("the part of the input that was read from the cache")]
@@ -43,7 +43,7 @@ class ModelCost(TypedDict):
 
 
 class Attempt(TypedDict):
-    """One stay of a task with one agent. A move begins a new one."""
+    """One attempt at a task by one agent. A move begins a new one."""
 
     swarm: str
     agent: str
@@ -433,7 +433,7 @@ class Staying(TypedDict):
 
 
 class Drain(Moves):
-    """How far this node is in handing over its work."""
+    """The progress of this node in handing over its work."""
 
     draining: bool
     working: Annotated[int, _doc("agents that still work here")]
@@ -483,7 +483,7 @@ class LentRun(TypedDict):
 
 
 class LentRuns(TypedDict):
-    """What ran on this node's agents."""
+    """The runs on this node's agents."""
 
     runs: list[LentRun]
     next: Annotated[int | None, _doc("pass it as `before` to get the page of older runs")]
@@ -525,7 +525,7 @@ class Value(TypedDict):
 
 
 class SharedValue(TypedDict):
-    """What all swarms share under a key."""
+    """The value that all swarms share under a key."""
 
     key: str
     kind: Literal["value", "set", "count"]
@@ -648,7 +648,7 @@ class Health(TypedDict):
 
 
 class Quorum(TypedDict):
-    """What the reachable members can decide."""
+    """The decisions that the reachable members can make."""
 
     rule: Literal["majority", "two-thirds"]
     state: Literal["QUORATE", "DEGRADED", "MINORITY"]
@@ -743,7 +743,7 @@ class RelaysReloaded(TypedDict):
 
 
 class DialBack(TypedDict):
-    """What one relay or member found when it dialled this node back."""
+    """The result of one relay or member dialling this node back."""
 
     peer_id: PeerId
     seen_at: Annotated[str, _doc("the IP address that this node's connection comes from")]
@@ -765,7 +765,7 @@ class Joining(TypedDict):
 
 
 class Admitted(TypedDict):
-    """This operator's yes to a swarm."""
+    """This operator's approval of a swarm."""
 
     admitted: str
     state: Annotated[Literal["admitted", "approved"], _doc("approved: the other queens must approve too")]
@@ -792,7 +792,7 @@ class Renewed(TypedDict):
 
 
 class TakeoverPlan(TypedDict):
-    """How the members would take over from a lost creator."""
+    """The plan by which the members would take over from a lost creator."""
 
     federation_id: Hash
     federation_name: str
@@ -850,7 +850,7 @@ class Peers(TypedDict):
 
 
 class Capabilities(TypedDict):
-    """What a swarm announces about itself."""
+    """The capabilities that a swarm announces."""
 
     worker_types: list[str]
     max_workers: int
@@ -887,7 +887,7 @@ class LogHead(TypedDict):
 
 
 class Handover(TypedDict):
-    """Why the creator still governs."""
+    """The reason why the creator still governs."""
 
     reason: str
     remedy: str
@@ -947,7 +947,7 @@ class _Aged(TypedDict):
 
 
 class MemberActivity(_Aged):
-    """What a member's node does."""
+    """The current activity of a member's node."""
 
     lifecycle: str
     height: int
@@ -988,7 +988,7 @@ class MemberMetrics(_Aged):
 
 
 class MemberReport(Swarm):
-    """What a member says about itself."""
+    """A member's report about itself."""
 
     answer: Annotated[
         Literal["ok", "asking", "refused", "unreachable", "unsupported"],

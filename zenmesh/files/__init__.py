@@ -1,4 +1,4 @@
-"""How the files of tasks travel. Clients and the node use the same functions; all of them block.
+"""Sends and receives the files of tasks. Clients and the node use the same functions; all of them block.
 
     sent = send_repository(Path("."), store, print)            # borrower: 32 bytes name the whole tree
     baseline = receive(sent, store, task, repo=True)           # lender; then the agent works in `task`

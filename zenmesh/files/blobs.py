@@ -71,5 +71,5 @@ class Edits:
 
     @property
     def renames(self) -> Mapping[bytes, bytes]:
-        """The old path of each renamed file, by its new path."""
+        """Return the old path of each renamed file, by its new path."""
         return self._renames

@@ -90,7 +90,7 @@ class Worktree(msgspec.Struct, frozen=True):
 
 
 class Work(msgspec.Struct, frozen=True):
-    """What the agent did with git."""
+    """The agent's git work: commits, refs, stashes and worktrees."""
 
     commits: Annotated[tuple[Commit, ...], Meta(max_length=MAX_COMMITS)] = ()  # parents first
     head: Name = BASE  # a ref, or the id of a commit
@@ -116,7 +116,7 @@ class Work(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """What the agent's repository needs beside the packs."""
+    """The data that the agent's repository needs beside the packs."""
 
     refs: dict[str, str] = {}
     default: str = ""  # the ref that origin/HEAD points to
@@ -127,7 +127,7 @@ class History(msgspec.Struct, frozen=True):
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """Where the files stand in the borrower's repository."""
+    """The position of the sent files in the borrower's repository."""
 
     head: str = ""  # her commit; empty before the first
     branch: str = "refs/heads/main"  # that the agent starts on; empty for a detached HEAD

@@ -213,6 +213,6 @@ def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, os.stat
 
 def _enter(parent: int | None, name: bytes, status: os.stat_result, rights: int) -> int:
     if stat.S_ISDIR(status.st_mode) and status.st_mode & rights != rights:
-        with suppress(NotImplementedError, ValueError):  # Python's words for "it is a link by now"
+        with suppress(NotImplementedError, ValueError):  # Python raises these if it has become a link
             os.chmod(name, status.st_mode & 0o777 | rights, dir_fd=parent, follow_symlinks=False)
     return os.open(name, DIRECTORY, dir_fd=parent)

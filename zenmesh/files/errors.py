@@ -1,4 +1,4 @@
-"""What can go wrong with files, and how people hear of what was left out."""
+"""The errors of file transfers, and the reports of paths that were left out."""
 
 from __future__ import annotations
 

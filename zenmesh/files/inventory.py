@@ -1,4 +1,4 @@
-"""What was written for a task on a repository, and which of it is still untouched when the agent has ended.
+"""Records the files written for a task on a repository, and finds those that the agent left untouched.
 
 The agent is not trusted. A file is untouched only if its inode, its ctime and its contents are the same. No agent can
 set a ctime, and a new mode, owner, extended attribute or hard link changes it. Contents can change without it, for

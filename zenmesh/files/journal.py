@@ -1,4 +1,4 @@
-"""What an apply replaces. It is on the disk before the first file changes, so the apply can be finished or undone.
+"""The journal of an apply. It is on disk before the first file changes, so the apply can be finished or undone.
 
 Each task has one journal for each directory, among the user's notes:
 
@@ -28,7 +28,7 @@ _Version = tuple[Kind, int | None, int, int]  # kind, mode, offset and size
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """Which result of which task was applied."""
+    """The task and the result that were applied."""
 
     task: str
     sent: bytes

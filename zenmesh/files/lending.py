@@ -32,7 +32,7 @@ _CHANGED = 0  # a stamp that no file has
 
 
 class Baseline(msgspec.Struct):
-    """What a task's directory held before the agent began."""
+    """The contents of a task's directory before the agent began."""
 
     stamps: dict[bytes, int] = {}
     checkout: Checkout | None = None  # set for a repository

@@ -46,7 +46,8 @@ class Overlay:
 
 
 class Merge:
-    """`writes` brings the edits into `ours`; None deletes. In `conflicts`, the user's lines or files stay.
+    """A merge of edits into `ours`. `writes` has the new files; None deletes. In `conflicts`, the user's version
+    stays.
 
     With a `label` for the side of the edits, lines in conflict get git's markers instead.
     """

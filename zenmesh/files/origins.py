@@ -24,7 +24,7 @@ KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
 
 @dataclass
 class Origin:
-    """Where a root came from."""
+    """The directory and the rules that a root was sent from."""
 
     directory: str
     exclude: list[str] = field(default_factory=list)

@@ -29,7 +29,7 @@ _MAX_SHOWN = 64 * MIB  # the same, for a diff that the node makes
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What happens to one file. Paths are relative to the directory that was sent, and the agent chose them."""
+    """The change of one file. Paths are relative to the directory that was sent, and the agent chose them."""
 
     path: str
     status: Literal["added", "modified", "deleted", "renamed", "conflict"]

@@ -1,4 +1,4 @@
-"""Which paths and links are safe in a person's directory."""
+"""Checks that paths and links are safe in a user's directory."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from zenmesh.files.store import Chunks, entries_of
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """What a task would send."""
+    """The files that a task would send."""
 
     files: dict[str, int]  # the bytes of each file or link, by its path
     git_bytes: int  # of commits, and of the history if that is sent
@@ -42,7 +42,7 @@ class _Scratch:
         return name
 
     def settle(self) -> None:
-        """Nothing here must last."""
+        """Do nothing: a preview need not be durable."""
 
     def get(self, name: bytes) -> bytes:
         if name not in self._places:

@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Rules:
-    """What one conversation may send. Paths and patterns start at the directory that was sent."""
+    """The rules for the files that one conversation may send. Paths and patterns start at the sent directory."""
 
     exclude: tuple[str, ...] = ()
     include: tuple[str, ...] = ()  # overrides `git` and `held`, and never an exclude

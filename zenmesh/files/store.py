@@ -32,7 +32,7 @@ WRONG_SIZE = "the directory does not have the size that it claims"
 
 
 class Chunks(Protocol):
-    """Where chunks are kept: the node's store, or a connection to it. Its errors pass through this package."""
+    """A chunk store: the node's own, or a connection to it. Its errors pass through this package."""
 
     def put(self, chunk: bytes) -> bytes: ...
     def settle(self) -> None: ...
@@ -41,7 +41,7 @@ class Chunks(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caps:
-    """How much of a directory is taken."""
+    """The limits on a directory's size and number of entries."""
 
     entries: int = MAX_ENTRIES
     size: int = MAX_SIZE  # bytes of all files

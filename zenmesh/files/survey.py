@@ -1,4 +1,4 @@
-"""One look at a user's directory: the files that git knows, and the rules that are in force there now."""
+"""A scan of a user's directory: the files that git knows, and the rules that are in force there now."""
 
 from __future__ import annotations
 
