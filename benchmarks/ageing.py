@@ -1,7 +1,7 @@
-"""A node that has decided a lot, against a young one: the CPU time of a start and of a decision. Real processes.
+"""Compares the CPU time of a start and of a decision on a node with many past decisions and on a new one.
 
-Each is alone in its federation, so that it decides by itself and nothing but the past differs. That past is put on
-its disk as it would lie there.
+Each is a real process, alone in its federation, so only the history differs. The history is written directly to its
+disk.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from wire import cbor
 from wire.ids import sha256
 
 YOUNG, OLD = 100, 10_000  # decisions
-MEASURED = 100  # more of them
+MEASURED = 100  # further decisions that are timed
 PATIENCE_S = 300.0
 AIM = 1.5
 
@@ -48,7 +48,7 @@ def run() -> Iterator[Figure]:
 
 
 def _costs(federation: Federation, decisions: int) -> tuple[float, float]:
-    """CPU seconds of (a start, a decision) once there were so many."""
+    """Return the CPU seconds of a start and of a decision, after this many decisions."""
     home = federation.home(f"after{decisions}").init().configure(govern=True, voting={"default": "approve"})
     home.create_federation()
     _live(home.directory, decisions)
@@ -79,7 +79,7 @@ def _decide(home: Home, target: str) -> None:
 
 
 def _live(directory: Path, decisions: int) -> None:
-    """Let the queen of a home decide so often, half of it about priorities and half about agents."""
+    """Give a home this many decisions, half about priorities and half about agents."""
     home = HomeFiles.open(directory)
     member = load_standing(home, clock.wall_ms)
     assert isinstance(member, Member)

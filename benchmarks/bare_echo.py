@@ -1,4 +1,4 @@
-"""What the network alone costs: round trips between two py-libp2p hosts as the library makes them, in two processes.
+"""The baseline of the network: round trips between two plain py-libp2p hosts in two processes.
 
 `python -m benchmarks.bare_echo` is the far side: it prints its address and sends back whatever comes, on a stream and
 on a gossip topic, until its standard input ends.
@@ -28,7 +28,7 @@ NEAR, FAR = 1, 2  # seeds
 
 @dataclass(frozen=True, slots=True)
 class RoundTrips:
-    """Seconds there and back."""
+    """Round-trip times in seconds."""
 
     stream: list[float]
     gossip: list[float]
@@ -101,7 +101,7 @@ async def _timed(trip: Callable[[bytes], Awaitable[None]], count: int, pause_s: 
 
 
 async def exactly(stream: INetStream, size: int) -> bytes:
-    """The next so many bytes of a stream."""
+    """Read exactly this many bytes of a stream."""
     data = b""
     while len(data) < size:
         data += await stream.read(size - len(data))

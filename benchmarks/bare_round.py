@@ -1,9 +1,9 @@
-"""What a decision costs a machine when the library carries the messages and nobody looks at them.
+"""The baseline of a decision: its messages over plain py-libp2p, with no processing.
 
 As many processes as there are nodes, each a py-libp2p host linked to every other, exchange what a decision exchanges:
 as many messages, one after the other where one waits for another, an fsync before each, and no other work. There is
-no signature, no block and no line of zenmesh in it. So nothing that decides by the same messages on this machine and
-library can be much quicker; what a decision takes beyond it is ours.
+no signature, no block and no line of zenmesh in it. So it is close to a lower bound for these messages on this
+machine; any time beyond it is zenmesh's.
 
     to all      proposal, ballots to the leader, block, PREPARE and COMMIT from everyone to everyone
     collected   the same, but votes go to the leader, who hands a certificate of each phase on
@@ -41,7 +41,7 @@ SEED = 1  # of the first node's key
 
 
 class Who(Enum):
-    """Who sends in a step, or hears."""
+    """The senders or the receivers of a step."""
 
     ASKER = "the asker"
     LEADER = "the leader"
@@ -50,14 +50,14 @@ class Who(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A message of each sender to each hearer, who goes on when it has a quorum of them (of one sender: that one)."""
+    """One message from each sender to each receiver, which goes on once it has a quorum, or the only sender's."""
 
     by: Who
     to: Who
 
 
 class Pattern(StrEnum):
-    """Which messages."""
+    """The message pattern of a round."""
 
     TO_ALL = "to all"
     COLLECTED = "collected"
@@ -124,11 +124,11 @@ class _Node:
         self.over = trio.Event()
 
     async def take(self, stream: INetStream) -> None:
-        """One of the others, numbered below, has made its stream to us."""
+        """Accept the stream of a process with a lower number."""
         await self.link(_peers(self._nodes).index(stream.muxed_conn.peer_id), stream)
 
     async def link(self, peer: int, stream: INetStream) -> None:
-        """Hear `peer` on its stream, and speak on it, for as long as it stands."""
+        """Receive and send on the stream of `peer` until it closes."""
         self.streams[peer] = stream
         if len(self.streams) == self._nodes - 1:
             self.linked.set()
@@ -137,7 +137,7 @@ class _Node:
             await self._hear(number, step)
 
     async def begin(self, number: int) -> None:
-        """As the asker: round `number`."""
+        """Start round `number` as the proposer."""
         self.over = trio.Event()
         await self._send(number, 0)
 

@@ -1,4 +1,4 @@
-"""What lending costs: a turn of Claude Code beside the same agent at home, the gateway's delay, and idle memory.
+"""The cost of lending: a turn of Claude Code beside the same agent at home, the gateway's delay, and idle memory.
 
 The model is scripted and answers at once. This needs bubblewrap and Node.js, as `make interop` does.
 """

@@ -1,4 +1,4 @@
-"""How long short commands take, beside an interpreter that imports what they are made of."""
+"""The time of short commands, beside an interpreter that only imports their dependencies."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Deciding, in real processes whose queens vote by policy: how long it takes, how much goes through, beside what.
+"""The latency and throughput of decisions, in real processes whose queens vote by policy.
 
-A decision is timed as its user sees it: from the question at the control socket of a node that does not lead to the
-answer that names the outcome. The baseline is the floor of the same minute, on the same machine (`benchmarks.floor`).
-Everything runs on this one machine, so that a decision of ten nodes is the work of ten machines done by one. How much
-of the ratio that is, the same messages say when the library carries them and nobody looks (`benchmarks.bare_round`).
+A decision is timed as its user sees it: from the request at the control socket of a follower to the answer with the
+outcome. The baseline is the lower bound measured in the same run (`benchmarks.floor`). All nodes share this machine,
+so one machine does the work of ten. `benchmarks.bare_round` shows how much of the ratio that explains.
 
-Beside it stands etcd (Raft, which survives crashes and no liars), with as many members, each with its own fsync.
+etcd (Raft, which tolerates crashes but no Byzantine faults) runs for comparison, with as many members, each with its
+own fsync.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def run() -> Iterator[Figure]:
 
 
 def decide(home: Home, target: str) -> None:
-    """Have something decided."""
+    """Propose something, and wait for the decision."""
     details = {"kind": "task", "target": target, "priority": "high"}
     asked = {"subject": "PRIORITY_CHANGE", "action": "set_priority", "details": details, "deadline_s": 60}
     decided = home.call("propose", {**asked, "wait": True})
@@ -84,7 +84,7 @@ def _beside_the_floor(size: int, took: list[float], least: list[float]) -> Itera
 
 
 def _beside_bare_rounds(size: int, took: list[float], least: list[float]) -> Iterator[Figure]:
-    """Our messages without us, and the fewest that would do, each beside the floor; and us beside ours."""
+    """Compare our message pattern and the minimal one with the lower bound, and our decisions with our pattern."""
     ours = Pattern.TO_ALL if size <= ReplicaConfig().all_to_all else Pattern.COLLECTED
     floor_p50 = percentile(least, 0.5)
     for pattern in (ours, Pattern.FEWEST):
@@ -97,7 +97,7 @@ def _beside_bare_rounds(size: int, took: list[float], least: list[float]) -> Ite
 
 
 def _through(homes: Sequence[Home]) -> Iterator[Figure]:
-    """As many decisions as can be, with so many under way."""
+    """Measure the throughput with a fixed number of decisions in flight."""
     start = time.perf_counter()
     with ThreadPoolExecutor(OPEN) as pool:
         turns = [(homes[number % len(homes)], f"t{number % 50}") for number in range(THROUGH)]

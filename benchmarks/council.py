@@ -88,7 +88,7 @@ def _decisions(swarms: int, count: int) -> Iterator[Figure]:
 
 
 def _decide(world: World, number: int) -> None:
-    """Have something decided, and wait until every node knows it."""
+    """Propose something, and wait until every node has the decision."""
     nodes = [host.process.node for host in world.hosts.values() if host.process is not None]
     before = [len(node.context.chain.standing.outcomes) for node in nodes]
     details = {"kind": "task", "target": f"t{number}", "priority": "high"}

@@ -1,7 +1,7 @@
-"""How soon a killed member is known to be failed, on every other node: ten real nodes, beside ten agents of serf.
+"""The time until all other nodes see a killed member as failed: ten real nodes, beside ten agents of serf.
 
-The clock runs from the kill until the last of the others shows it: `failed` in `zenmesh status`, which takes the word
-of more than half of the weight; `failed` in `serf members`, which takes the word of one and nobody's refutation.
+The clock runs from the kill until the last node shows `failed`. In `zenmesh status` that needs accusations from more
+than half of the weight. In `serf members` it needs one accusation and no refutation.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def run() -> Iterator[Figure]:
 
 
 def _ours() -> list[float]:
-    """Seconds, for one kill after another; who was killed comes back in between."""
+    """Return the seconds for each of several kills. The killed node restarts in between."""
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         homes = federation.govern(*(f"n{number}" for number in range(NODES)), default="approve")
         took = []
@@ -65,7 +65,7 @@ def _ours() -> list[float]:
 
 
 def _shows(name: str, health: str, home: Home) -> bool:
-    """Whether a node shows a member's health so; one that starts shows nothing yet."""
+    """Return True if a node shows this health for a member. A node that is starting shows nothing yet."""
     with contextlib.suppress(NotRunning):
         return any(row["health"] and row["health"]["state"] == health for row in _rows(home, name))
     return False

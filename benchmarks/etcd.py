@@ -1,4 +1,4 @@
-"""etcd beside us: a group of real members on this machine, and how long a put takes that is on their disks."""
+"""etcd for comparison: the latency of a durable put in a real cluster on this machine."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ START_S = 30.0
 
 
 def missing() -> str:
-    """Why it cannot be measured here; empty when it can."""
+    """Say why it cannot be measured here; empty when it can."""
     return "" if shutil.which("etcd") else "etcd is not installed (Debian: etcd-server)"
 
 
@@ -38,7 +38,7 @@ def puts(members: int, count: int, warm_up: int) -> list[float]:
 
 @contextlib.contextmanager
 def _group(directory: Path, members: int) -> Iterator[list[int]]:
-    """Running members that take puts; the ports for clients."""
+    """Run a cluster that takes puts, and yield its client ports."""
     clients, peers = ([free_port() for _ in range(members)] for _ in range(2))
     everyone = ",".join(f"e{number}=http://127.0.0.1:{port}" for number, port in enumerate(peers))
     with contextlib.ExitStack() as stack:

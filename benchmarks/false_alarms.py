@@ -1,8 +1,7 @@
-"""Whether a living queen is ever declared failed: ten real nodes on a machine without a free moment, hanging in turn.
+"""Checks that no live queen is declared failed: ten real nodes on a fully loaded machine, which hang in turn.
 
-As many processes as there are cores do nothing but compute, and every few seconds a node that the seed draws is
-stopped (SIGSTOP) for two seconds, on a LAN's profile, which suspects after three. Suspicions may come and go; one
-that was confirmed by more than half of the weight is one too many.
+One busy process runs per core. Every few seconds a random node is stopped (SIGSTOP) for two seconds; the LAN profile
+suspects after three. Suspicions are allowed, but none may be confirmed by more than half of the weight.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ KINDS = (TraceKind.SUSPECTED, TraceKind.FAILED)
 
 
 def told(home: Home) -> dict[TraceKind, int]:
-    """How often a node's log says that another is suspected, and failed."""
+    """Count the suspicions and the failures in a node's log."""
     text = home.log_path.read_text()
     return {kind: len(re.findall(rf"zenmesh: {kind.value} swarm=", text)) for kind in KINDS}
 
@@ -70,7 +69,7 @@ def _no_free_moment() -> Iterator[None]:
 
 
 def _hang(homes: list[Home]) -> int:
-    """Stop one after the other; how often."""
+    """Stop one node after another, and return the number of stops."""
     draws, end, stops = Random(SEED), time.monotonic() + LENGTH_S, 0
     while time.monotonic() < end:
         home = draws.choice(homes)

@@ -1,4 +1,4 @@
-"""What a decision costs at the least: the hops over bare streams and the writes to the disk that no protocol saves.
+"""The lower bound of a decision: the hops over bare streams and the disk writes that every protocol needs.
 
     proposal ──hop──► ballot, fsync ──hop──► PRE_PREPARE, fsync ──hop──► PREPARE, fsync
                                              ──hop──► COMMIT, fsync ──hop──► the block, fsync
@@ -19,7 +19,7 @@ RECORD = 400  # bytes, about those of a vote
 
 
 def floor(directory: Path, samples: int) -> list[float]:
-    """So many decisions that do nothing but wait, in seconds; on the disk of `directory`."""
+    """Return the seconds of this many decisions that only wait for the network and the disk of `directory`."""
     hops = [trip / 2 for trip in bare_echo.stream_trips(samples * HOPS)]
     writes = _fsyncs(directory / "floor", samples * FSYNCS)
     return [
@@ -29,7 +29,7 @@ def floor(directory: Path, samples: int) -> list[float]:
 
 
 def _fsyncs(file: Path, count: int) -> list[float]:
-    """Seconds to append a record so that it lasts."""
+    """Return the seconds to append a record durably."""
     took = []
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:

@@ -1,4 +1,4 @@
-"""How soon both sides of a long partition are equal again: three machines on one LAN, one cut off for a minute.
+"""The time to converge after a long partition: three machines on one LAN, one cut off for a minute.
 
 The machines are network namespaces, which need root. Both sides write while they are apart, and the two that are a
 quorum decide; the clock runs from the moment at which packets pass again until all three show one state root and one

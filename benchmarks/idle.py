@@ -1,4 +1,4 @@
-"""What an idle node costs in a small and in a large federation: real processes, then counts in the simulated world.
+"""The cost of an idle node in a small and in a large federation: real processes, then counts in the simulated world.
 
     ZENMESH_BENCH_NODES=16 ZENMESH_BENCH_SIMULATED=30 python -m benchmarks idle
 
@@ -133,7 +133,7 @@ def _settled(status: Status, members: int) -> bool:
 
 
 def _rates(homes: list[Home]) -> dict[str, float]:
-    """What a node uses in a second, on average. Nobody asks a node anything while its CPU time counts."""
+    """Return a node's average use per second. Nothing queries a node while its CPU time is measured."""
     pids = [home.status()["pid"] for home in homes]
     meters = {
         "frames": lambda: sum(home.metrics()["network_frames_received_total"] for home in homes),

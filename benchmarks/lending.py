@@ -1,4 +1,4 @@
-"""Work on agents of other swarms, on real nodes: what the way there and back costs beside a bare stream."""
+"""The round trip of a task to another swarm's agent, on real nodes, beside a bare stream."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How soon members that know no address of each other meet by mDNS: each node on a machine of its own, on one LAN.
+"""The time until members without any addresses meet by mDNS, each on its own machine on one LAN.
 
 The machines are network namespaces, which need root. The clock runs from the start of the last process, so Python's
 own start is part of the figure; it is measured beside it.

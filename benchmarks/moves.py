@@ -1,4 +1,4 @@
-"""How long an agent stands still when it moves between real nodes, where one waits loaded at its destination.
+"""The pause of an agent that moves between real nodes, with a standby process at its destination.
 
 The agent says so itself: it writes the time into a file at every step, and its next process looks there first.
 """

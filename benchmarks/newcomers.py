@@ -1,4 +1,4 @@
-"""How soon a newcomer on a slow line is in step, by what the bytes that it needs take there.
+"""The time for a newcomer on a slow line to catch up, relative to the transfer time of the bytes that it needs.
 
 The members have logs of 2.7 MB and wrote everything three times. The world is simulated, so the time is virtual: what
 counts is how often something comes twice, and how long the line is idle.

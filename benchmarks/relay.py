@@ -1,4 +1,4 @@
-"""What a relay costs: a coding turn and 100 MiB through it beside a direct link, and its memory with idle nodes.
+"""The cost of a relay: a coding turn and 100 MiB through it beside a direct link, and its memory with idle nodes.
 
 Two pairs of real nodes run on loopback. The nodes of one pair announce an address at which nobody listens.
 """

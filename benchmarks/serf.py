@@ -1,4 +1,4 @@
-"""serf beside us: real agents on this machine (SWIM with Lifeguard), and how soon they know that one was killed."""
+"""serf for comparison: how soon real agents (SWIM with Lifeguard) on this machine detect a killed one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ START_S = 60.0
 
 
 def missing() -> str:
-    """Why it cannot be measured here; empty when it can."""
+    """Say why it cannot be measured here; empty when it can."""
     return "" if shutil.which("serf") else "serf is not installed (Debian: serf)"
 
 

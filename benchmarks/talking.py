@@ -1,4 +1,4 @@
-"""What a warm conversation costs: Claude Code at another swarm, beside the same agent at home, on 5,000 files.
+"""The cost of a warm conversation: Claude Code at another swarm, beside the same agent at home, on 5,000 files.
 
 At home, an editor's side of the Agent Client Protocol drives the agent. The model is scripted, answers at once, and
 notes the time. In each turn the agent edits a file and the person edits another. The two sides take turns, and the

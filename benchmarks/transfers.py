@@ -34,7 +34,7 @@ Fill = Callable[[Path, int], None]
 BARE = TProtocol("/bare/1")
 SIZE = 100 * MIB
 LARGE = 1024 * MIB
-ROUNDS = 3  # of which the best counts: what else runs on this machine only ever adds
+ROUNDS = 3  # the best counts, since other load on this machine only adds time
 NEAR, FAR = 1, 2  # seeds
 
 

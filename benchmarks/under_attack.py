@@ -1,4 +1,4 @@
-"""How long a write takes to be readable elsewhere: beside a bare round trip, and while its writer is attacked.
+"""The time until a write is readable elsewhere: beside a bare round trip, and while its writer is attacked.
 
 The attacker has a core of its own; the nodes and this process share the others, in quiet and under attack alike. Each
 write comes after a pause, so that it leaves at once: what is measured is the way, not the 100 ms that writes wait for

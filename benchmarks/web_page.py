@@ -50,7 +50,7 @@ _BATCH = 100
 
 @dataclass(frozen=True)
 class Cost:
-    """Of one view: seconds until it shows its content, and the share of a core that it costs the node."""
+    """The cost of one view: seconds until it shows its content, and the share of a core that the node needs."""
 
     usable_s: float
     cpu: float

@@ -1,4 +1,5 @@
-"""What installed packages cost a turn: a repository whose set-up makes 30,000 ignored files, beside one without.
+"""The cost of installed packages for a turn: a repository whose set-up makes 30,000 ignored files, beside one
+without.
 
 The agent is a shell in the closed sandbox, on real nodes. A turn has started when that shell runs its first command.
 The two repositories take turns, and the medians count. Before each turn the lender comes to rest, as it does while a
@@ -29,7 +30,7 @@ from tests.support.trees import write
 TRACKED, IGNORED = 1_000, 30_000  # files
 TURNS, TASKS = 9, 3  # of each repository
 MAX_RATIO, MAX_MORE_S = 1.2, 2.0
-REST_S = 0.3  # so long the lender takes next to no CPU
+REST_S = 0.3  # the lender is idle once it uses almost no CPU for this long
 PATIENCE_S = 300.0
 
 # Fifty files in each package. They are empty: some disks take minutes to free the blocks of so many files.

@@ -1,4 +1,4 @@
-"""How fast the simulated world is: a federation forms on simulated hosts, then lives with a write a second in all.
+"""The speed of the simulator: a federation forms on simulated hosts, then runs with one write a second in all.
 
 Every node is the real one, so that the figures say two things: how long a scenario takes, and what the protocol costs
 a node. The links of a full mesh grow with the square of the members, and all are made in the first moment.
@@ -43,12 +43,12 @@ def run() -> Iterator[Figure]:
         gc.collect()
         yield _torture()
         for swarms, seconds, budget in LIVES:
-            gc.collect()  # a world is full of cycles, and slows the next one down while it lies about
+            gc.collect()  # a world has many reference cycles, and slows the next one until it is collected
             yield from _life(swarms, seconds, budget)
 
 
 def _partition() -> Figure:
-    """What `zenmesh chaos run partition` does: writes, tasks and decisions, with all checkers."""
+    """Run the scenario of `zenmesh chaos run partition`: writes, tasks and decisions, with all checkers."""
     began = time.process_time()
     report = run_scenario(named("partition", swarms=PARTITIONED, faults_s=PARTITIONED_S))
     return Figure(
@@ -76,7 +76,7 @@ def _life(swarms: int, seconds: int, budget: int) -> Iterator[Figure]:
 
 
 def _torture() -> Figure:
-    """Faults as the generator draws them, all checkers on; what is not done within the limit breaks it."""
+    """Run random faults with all checkers. A run that does not finish within the limit fails."""
     scenario = tortured()
     world = World(scenario, (Panel([checker() for checker in ALL]),))
     for action in scenario.actions:

@@ -1,4 +1,4 @@
-"""What the command line may override for one run; None leaves the configuration alone."""
+"""The options that the command line may override for one run; None keeps the configured value."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 class LogFormat(StrEnum):
-    """How log lines look."""
+    """The format of log lines."""
 
     TEXT = "text"
     JSON = "json"

@@ -1,7 +1,7 @@
-"""The three standard streams, open whatever started this process, and written out before it ends.
+"""Makes sure that the three standard streams are open at the start, and flushed at the end.
 
-Who starts a program with one of them closed (`zenmesh run >&-`, some service managers) leaves its number free, and
-the next file that is opened gets it: a journal as standard error, where every library writes its warnings.
+If a program starts with one of them closed (`zenmesh run >&-`, some service managers), the next opened file gets its
+number. A journal could become standard error, where every library writes its warnings.
 """
 
 from __future__ import annotations
@@ -12,8 +12,9 @@ import sys
 
 
 def keep_open() -> None:
-    """Let what is closed lead nowhere, and show as an escape what a terminal has no character for. Call before
-    anything else is opened."""
+    """Point closed streams at /dev/null, and escape characters that the terminal cannot show. Call this before any
+    file is opened.
+    """
     for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         try:
             os.fstat(number)
@@ -35,8 +36,9 @@ def share_a_file() -> bool:
 
 
 def write_out() -> OSError | None:
-    """Write what standard output still holds back; what went wrong, if it takes no more. Left to the interpreter's
-    end, that would be shown as a traceback, with an exit code of its own."""
+    """Flush standard output, and return the error if that fails. At the interpreter's exit the error would be a
+    traceback, with a different exit code.
+    """
     try:
         sys.stdout.flush()
     except OSError as error:

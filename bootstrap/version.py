@@ -1,4 +1,4 @@
-"""What `zenmesh version` says, without reading what is installed: that takes longer than all the rest."""
+"""The version for `zenmesh version`. It is a constant, because reading the package metadata is slow."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ class Options:
         values = {"lender": dict(sorted(lenders.items())), "mode": dict(MODES)}
         for name in ("model", "effort"):
             now = self.chosen.get(name, DEFAULT)
-            # What a turn has named holds for the conversation, so there is no way back to the default.
+            # A turn's choice holds for the whole conversation, so there is no way back to the default.
             first = {DEFAULT: (f"Default {name}", "")} if now == DEFAULT or self.fixed_type is None else {}
             if named := [one for one in (*self._offered(f"{name}s"), now) if one != DEFAULT]:
                 values[name] = first | {one: (one, "") for one in named}

@@ -33,7 +33,7 @@ MAX_FILES = 200  # that are shown, or named
 
 @dataclass(frozen=True, slots=True)
 class Review:
-    """What an apply would do to the user's files as they are now."""
+    """The changes that an apply would make to the user's files as they are now."""
 
     changes: list[Change]
     conflicts: dict[str, str]

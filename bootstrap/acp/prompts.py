@@ -31,7 +31,7 @@ MAX_INLINE = 16_000  # characters of resources in the words; more are attached
 
 @dataclass(slots=True)
 class Prompt:
-    """What the agent gets. An attached file is on the disk, or is a name with bytes."""
+    """A prompt for the agent. An attached file is on the disk, or is a name with bytes."""
 
     words: list[str] = field(default_factory=list)
     context: list[str] = field(default_factory=list)

@@ -156,7 +156,7 @@ async def _send_menu(editor: Editor) -> None:
 
 @contextmanager
 def _told() -> Iterator[None]:
-    """Make an error the answer, which the editor shows. It may quote a lender."""
+    """Turn an error into the answer, which the editor shows. It may quote a lender."""
     try:
         yield
     except ZenmeshError as error:

@@ -1,4 +1,4 @@
-"""The lines that say how the chat stands: what runs, above the input, and the lender and the cost below it."""
+"""The status lines of the chat: the current activity above the input, and the lender and the cost below it."""
 
 from __future__ import annotations
 

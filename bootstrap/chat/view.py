@@ -1,4 +1,4 @@
-"""What the parts of the chat share: the scrollback, open choices, and what the user waits for."""
+"""The state that the parts of the chat share: the scrollback, open choices, and the current wait."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class View:
         self._closed = False
 
     def close(self) -> None:
-        """Nobody answers any more."""
+        """Stop taking answers."""
         self._closed = True
         for choice in self.choices:
             choice.close()

@@ -1,8 +1,8 @@
-"""Bootstrap addresses: told to the node again and again, for a member that was down may come back at any time.
+"""Gives the bootstrap addresses to the node repeatedly, since a member that was down may return at any time.
 
-The node's own address book does the rest: what it learns here it dials, remembers and passes on. `/dnsaddr` names are
-resolved anew each time, so that a federation can move without anybody's configuration changing. One that does not
-resolve is tried again sooner at first: a laptop starts its services before it has a network.
+The node's address book dials, stores and shares them. `/dnsaddr` names are resolved each time, so that a federation
+can move without a change of configuration. A name that does not resolve is retried sooner at first: a laptop starts
+its services before it has a network.
 """
 
 from __future__ import annotations

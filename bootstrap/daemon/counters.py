@@ -1,5 +1,7 @@
-"""Every counter that a node exports, so that each begins at 0: an alert on growth would miss the first failure of one
-that appears with it."""
+"""All counters that a node exports, so that each starts at 0.
+
+An alert on growth would miss the first failure if its counter appeared only then.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
 """The daemon: the composition root of `zenmesh run`.
 
 Everything is opened from the bottom up (lock, store, machine, network, control socket, mDNS) and closed from the top
-down; what is wrong is said before anything is open to others. Then one task drives the node, and the others feed it:
-the network, the control API, discovery, the scrub. SIGTERM and SIGINT end it in order: the last writes become
-durable, the store is marked clean, peers see the links close. So does SIGHUP, which a terminal sends as it closes,
-unless `nohup` has it ignored.
+down; errors are reported before any port is open. Then one task drives the node, and the others feed it: the network,
+the control API, discovery, the scrub. SIGTERM and SIGINT end it in order: the last writes become durable, the store
+is marked clean, peers see the links close. So does SIGHUP, which a terminal sends as it closes, unless `nohup` has it
+ignored.
 """
 
 from __future__ import annotations
@@ -84,18 +84,18 @@ if TYPE_CHECKING:
     from bootstrap.daemon.port_mapping.mapper import PortMapper
     from mesh.runtime.network import Libp2pNetwork
 
-SCRUB_REST_S = 0.0125  # between two pieces, so at most 5 MiB a second: a slow pass is a cheap one
+SCRUB_REST_S = 0.0125  # between two pieces, so at most 5 MiB a second, which costs little
 SCRUB_PAUSE_S = 3600.0
-SPARE_DISK = 256 * MIB  # that directories of others leave free: the node itself needs some
-STOP_S = 5.0  # for last words and the clean mark
+SPARE_DISK = 256 * MIB  # free space that transfers must leave for the node itself
+STOP_S = 5.0  # for the final effects and the clean mark
 
 Between = Callable[[Network], Network]
 
 
 def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, between: Between | None = None) -> None:
-    """Be the node of `home` until told to stop. `show` gets every trace record, for a live view.
+    """Run the node of `home` until told to stop. `show` gets every trace record, for a live view.
 
-    `between` puts something between the node and its network, such as what makes it lie.
+    `between` wraps the node's network, for example to inject Byzantine faults.
 
     Raises:
         ConfigError: something in the home or the options is wrong; nothing was started.
@@ -242,7 +242,7 @@ class Daemon:
         self._loop.post(Notice(body=body))
 
     async def _scrub(self) -> None:
-        """Read everything on disk again, slowly, for ever; what is damaged is written anew from memory."""
+        """Reread the store slowly and for ever, and rewrite damaged data from memory."""
         while True:
             await trio.sleep(SCRUB_PAUSE_S)
             pass_ = self._store.scrub()
@@ -292,8 +292,8 @@ class Daemon:
         return _Birth(node, node.begin(now))
 
     def _upgrade(self, joined: Joined) -> tuple[Machine, list[Effect]]:
-        """The federation said yes: keep what makes this home a member, then be one."""
-        if joined.certificate:  # a backup has none: the one of its queen names it
+        """After an admission, save the membership in the home, and replace the joiner by the node."""
+        if joined.certificate:  # a backup has none: its queen's certificate names it
             self._home.write_certificate(joined.certificate)
         if joined.anchor is not None:
             self._home.write_anchor(joined.anchor)
@@ -346,7 +346,7 @@ class Daemon:
     # the control API
 
     async def execute(self, operation: Operation) -> Outcome:
-        """Hand an operation to the node; what only the process knows is added to its status."""
+        """Hand an operation to the node, and add the process's own facts to its status."""
         assert self._loop is not None, "the API is served while the loop stands"
         if isinstance(operation, ReloadAgents):
             return await self._pools.reload()
@@ -373,7 +373,7 @@ class Daemon:
         return Success(result={"configured": len(self._config.relays)})
 
     def metrics(self) -> Metrics:
-        """Everything countable, for Prometheus."""
+        """Return all counters and gauges, for Prometheus."""
         assert self._loop is not None, "the API is served while the loop stands"
         machine = self._loop.machine
         counters: dict[str, int | float] = dict.fromkeys(counted.OFFENCES, 0)
@@ -418,7 +418,7 @@ _END = object()
 
 
 def _ending() -> list[signal.Signals]:
-    """The signals that end a node in order."""
+    """Return the signals that stop a node gracefully."""
     ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, *([] if ignored else [signal.SIGHUP])]
 
@@ -430,7 +430,7 @@ async def _stop_on_signal(signals: AsyncIterator[int], scope: trio.CancelScope) 
 
 
 def _raise_first(group: BaseExceptionGroup[BaseException]) -> NoReturn:
-    """The one error that a person can act on, out of what the tasks raised together."""
+    """Raise the one error of an exception group that the user can act on."""
     expected = group.subgroup((ZenmeshError, Halted)) or group.subgroup(KeyboardInterrupt)  # before it listens
     if expected is None:
         raise group

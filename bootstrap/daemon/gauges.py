@@ -1,4 +1,4 @@
-"""What can be read off a node and its machine: gauges for metrics, memory for its capabilities."""
+"""Reads a node's gauges for the metrics, and the machine's free memory for its capabilities."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FREE_MEMORY = "MemAvailable:"
 
 
 def gauges_of(node: Node) -> dict[str, int | float]:
-    """What goes up and down in a member's node."""
+    """Return the gauges of a member's node."""
     context = node.context
     now = clock.now()
     seen = common_reach(context, now)

@@ -1,4 +1,4 @@
-"""The voting hook of a home: whether its program can be started is known before the node is."""
+"""Finds the voting hook of a home, and checks its program before the node starts."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def hook_of(home: Home, config: Config, execute: Execute) -> Hook | None:
 
 
 def find_program(config: Config) -> str:
-    """Where the hook's program is. Raises ConfigError when it is nowhere, or cannot be run."""
+    """Return the path of the hook's program. Raises ConfigError if it is missing or not executable."""
     name = config.hook.program[0]
     found = shutil.which(name) if "/" not in name or os.path.isabs(name) else None
     if found is None:

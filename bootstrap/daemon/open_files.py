@@ -1,4 +1,4 @@
-"""How many files a node may have open: each connection and each pipe of an agent is one.
+"""Raises the limit on open files. Each connection and each pipe of an agent needs one.
 
 Shells start programs with a low limit (256 on macOS, 1024 on most others) that any program may raise for itself.
 """

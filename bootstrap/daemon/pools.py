@@ -1,4 +1,4 @@
-"""The agents of a home, as its node starts them: where their programs are, and what stands around them."""
+"""Prepares a home's pools for its node: the paths of their programs, and their sandbox."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Pools:
         return [self._row(pool) for pool in self.agents.pools]
 
     def warnings(self) -> list[str]:
-        """What `status` must say."""
+        """Return the warnings for `status`."""
         failures = [f"agents of type {type_}: {failure}" for type_, failure in self.agents.upstream_errors().items()]
         return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *failures]
 
@@ -100,7 +100,7 @@ def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:
 
 
 def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> PoolStatus:
-    """What the agents of `pool` get of `sandbox`. On Ray, the worker with the least protection counts."""
+    """Return the isolation that the agents of `pool` get. On Ray, the worker with the least protection counts."""
     if pool.engine is Engine.RAY:
         lack = max((agent.sandbox_problem for agent in on_ray), default="")
         return {
@@ -114,7 +114,7 @@ def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> 
 
 
 def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
-    """What hides `home`, its socket and the key files of all pools from agents, if this machine has it."""
+    """Return the sandbox that hides `home`, its socket and all key files from agents, if this machine has one."""
     pools = config.agents if config else ()
     keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
     if any(pool.engine is Engine.RAY for pool in pools):  # a user of the cluster can run code as this node
@@ -170,7 +170,7 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
 
 
 def _located(word: str, home: Home, *, needed: bool) -> str:
-    """Where the file is that a word of a command may name, or where one that is `needed` has to be."""
+    """Resolve a word of a command that may name a file. A `needed` file gets its path even if it is missing."""
     if word.startswith("~/"):
         return os.path.expanduser(word)
     inside = home.agents / word
@@ -185,7 +185,7 @@ def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str
 
 
 def _to_show(word: str, home: Home) -> str:
-    """What the sandbox has to show of a file that a command names: it, or its program's directory in `agents/`."""
+    """Return the path that the sandbox must show for a file in a command: the file, or its directory in `agents/`."""
     path = Path(os.path.normpath(word))
     if home.agents in path.parents:  # perhaps it is put there later
         return str(home.agents / path.relative_to(home.agents).parts[0])

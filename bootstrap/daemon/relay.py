@@ -23,7 +23,7 @@ Started = Callable[[RelayServer, list[str]], None]  # gets the addresses of the 
 
 
 def run_relay(config: RelayConfig, seed: bytes, metrics: str | None, started: Started) -> None:
-    """Be a relay until told to stop. Raises ConfigError or Busy if it cannot listen."""
+    """Run a relay until told to stop. Raises ConfigError or Busy if it cannot listen."""
     configure_logging("text", logging.INFO)
     one_arena()
     raise_limit(2 * config.max_nodes + _SPARE_FILES, "--max-nodes")

@@ -1,7 +1,7 @@
-"""A certificate that has ended is renewed by the node itself, as long as the root key lies in its home.
+"""Renews an expired certificate automatically, if the root key is in the node's home.
 
-Until then `zenmesh renew` does it, and `status` asks for it in time. But who began with a clock that was years behind
-has a certificate that ended long ago once the clock is right, and never did anything wrong.
+Normally `zenmesh renew` does this, and `status` asks for it in time. But a home that was created with a clock years
+behind has a certificate that is long expired once the clock is corrected.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ LOOK_AGAIN_S = 20.0
 
 
 async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outcome]]) -> None:
-    """Look now and then; never ends."""
+    """Check the certificate at intervals, for ever."""
     while True:
         if has_key(home.keys, ROOT) and (renewal := renewal_of(home, await execute(GetMembers()), clock.wall_ms())):
             await execute(renewal)
@@ -32,9 +32,9 @@ async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outco
 
 
 def renewal_of(home: Home, members: Outcome, wall_ms: int) -> Renew | None:
-    """What replaces the certificate of this node's queen, if it has ended."""
+    """Return the replacement for the certificate of this node's queen, if it has expired."""
     if not isinstance(members, Success):
-        return None  # it belongs nowhere yet
+        return None  # it has no federation yet
     found = cast(dict[str, Any], members.result)
     me = peer_id_of(read_key(home.keys, NODE).public)
     ended = [row for row in found["members"] if row["peer_id"] == me and row["expires_ms"] <= wall_ms]

@@ -1,4 +1,4 @@
-"""Carries out what a node orders for its own tasks: writes to their archive, their calls, and merges."""
+"""Executes a node's orders for its own tasks: writes to their archive, their calls, and merges."""
 
 from __future__ import annotations
 

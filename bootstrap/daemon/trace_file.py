@@ -1,4 +1,4 @@
-"""The file of `zenmesh run --trace`. It is for curiosity: that its disk is full ends no node.
+"""The file of `zenmesh run --trace`. It is only for diagnosis, so a full disk does not stop the node.
 
 `logrotate` may move it away: then the next record begins a new one.
 """
@@ -32,7 +32,7 @@ class _Appended(io.RawIOBase):
         return True
 
     def write(self, data: Any) -> int:
-        """Never fails: what cannot be written is lost, which is said once."""
+        """Never fails. Data that cannot be written is dropped, with one warning."""
         try:
             if not self._path.exists():
                 replaced, self._handle = self._handle, self._opened()

@@ -1,4 +1,4 @@
-"""The two kinds of hive: where their memory is, who works in them, and what they decided. This module only reads."""
+"""Reads the two kinds of hive: their memory, their agents and their decisions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What became of each request, on disk in the node's home. Its lock allows one bridge for each node."""
+"""The outcome of each request, on disk in the node's home. Its lock allows one bridge for each node."""
 
 from __future__ import annotations
 

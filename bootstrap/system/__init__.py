@@ -1,1 +1,1 @@
-"""What zenmesh keeps on a machine outside of a home: its service and the coding agents that it installs."""
+"""The things that zenmesh installs outside of a home: its service, and coding agents."""

@@ -7,12 +7,12 @@ from pathlib import Path
 
 
 def data_directory() -> Path:
-    """Where zenmesh keeps programs that it has fetched. `install.sh` uses the same place."""
+    """Return the directory for programs that zenmesh has fetched. `install.sh` uses the same one."""
     return _base("XDG_DATA_HOME", ".local/share") / "zenmesh"
 
 
 def config_directory() -> Path:
-    """Where the user's programs keep their settings."""
+    """Return the directory for the user's settings."""
     return _base("XDG_CONFIG_HOME", ".config")
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 
 class Platform(StrEnum):
-    """What this Linux runs in."""
+    """The environment that this Linux runs in."""
 
     WSL1 = "WSL 1"
     WSL2 = "WSL 2"

@@ -49,7 +49,9 @@ class Service(ABC):
 
     @property
     def command(self) -> list[str]:
-        """What the manager starts. The shell becomes the node, and Python's path is the same after an upgrade."""
+        """Return the command that the manager starts. The shell execs the node, and Python's path survives an
+        upgrade.
+        """
         node = [sys.executable, "-P", "-m", "bootstrap.cli", "run", "--home", str(self.home)]
         return ["/bin/sh", "-c", _START, str(self.home / FILE), *node]
 
@@ -78,7 +80,7 @@ class Service(ABC):
     @staticmethod
     @abstractmethod
     def directory() -> Path:
-        """Where the user's services are."""
+        """Return the directory of the user's services."""
 
     @staticmethod
     @abstractmethod
@@ -92,7 +94,7 @@ class Service(ABC):
 
     @abstractmethod
     def content(self) -> bytes:
-        """What belongs into the file."""
+        """Return the content of the service's file."""
 
     @abstractmethod
     def check_manager(self) -> None:
@@ -112,7 +114,7 @@ class Service(ABC):
 
     @abstractmethod
     def state(self) -> ServiceState:
-        """What the manager says of the node."""
+        """Return the node's state, as the manager reports it."""
 
     @abstractmethod
     def lingers(self) -> bool | None:

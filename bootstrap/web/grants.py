@@ -1,4 +1,4 @@
-"""Who may use this node from other hosts.
+"""The grants that let clients on other hosts use this node.
 
     access/authority     the key and certificate of the swarm's certificate authority
     access/NAME.grant    the scope, the end and the certificate's thumbprint of one client
@@ -32,7 +32,7 @@ from wire.errors import ConfigError, UsageError
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """What one client may do, and until when."""
+    """One client's scope and expiry."""
 
     name: str
     scope: Scope

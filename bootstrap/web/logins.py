@@ -1,4 +1,4 @@
-"""How a request proves who sent it.
+"""Authenticates the requests to the web server.
 
 | who | logs in with | its tokens are bound to |
 |---|---|---|
@@ -68,7 +68,7 @@ class Logins:
         return response
 
     def issue(self, request: Request) -> Token:
-        """Return a new token. A token never buys the next one."""
+        """Return a new token. A token cannot be used to get another."""
         grant = self._grant(request)
         if grant is None and not (self._has_cookie(request) and _same(_bearer(request), self._page_key)):
             raise _unauthorized(f"you are not logged in: {_HOW}")

@@ -33,4 +33,4 @@ class Peeking:
         return self._node.request(method, target, body)
 
     def close(self) -> None:
-        """The connections are the server's."""
+        """Do nothing: the server owns the connections."""

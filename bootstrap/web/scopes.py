@@ -1,4 +1,4 @@
-"""Which operations the web server offers, and the scope that each needs.
+"""The operations that the web server offers, and the scope that each needs.
 
 An operation without a row is not served, whatever the token. Never add one that names a path of this host, adds a
 program to run, or signs tickets or certificates: those stay on the control socket.
@@ -11,7 +11,7 @@ from enum import StrEnum
 
 
 class Scope(StrEnum):
-    """What a token allows. Each scope includes those before it."""
+    """The rights of a token. Each scope includes those before it."""
 
     READ = "read"
     TASKS = "tasks"

@@ -1,4 +1,4 @@
-"""An agent that indexes a directory of texts: which word stands where.
+"""An agent that indexes a directory of texts: the positions of each word.
 
 It speaks JSON lines (mode = "lines"), needs Python alone, and takes tasks such as
 
@@ -37,7 +37,7 @@ Places = dict[str, list[int]]  # by word: where it stands in one text
 
 @agent(version="2")
 def indexer(task: Task) -> dict[str, object]:
-    """Index the task's directory into its `out`; what to tell about it."""
+    """Index the task's directory into its `out`, and return a summary."""
     corpus, out = task.dir, task.out
     asked = task.input or {}
     if not isinstance(asked, dict):
@@ -64,7 +64,7 @@ def indexer(task: Task) -> dict[str, object]:
 
 
 def places_of(text: Path, kept: Path) -> Places:
-    """Where each word stands in `text`: as kept by an earlier process, or read now and kept."""
+    """Return the positions of each word in `text`, from an earlier process's saved result if there is one."""
     data = text.read_bytes()
     file = kept / hashlib.sha256(data).hexdigest()
     if file.exists():
@@ -75,7 +75,7 @@ def places_of(text: Path, kept: Path) -> Places:
         places.setdefault(word, []).append(number)
     half = file.with_suffix(".half")
     half.write_text(json.dumps(places))
-    half.replace(file)  # whole, or not there
+    half.replace(file)  # atomic
     return places
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 OUTPUT = Path("test-output.txt")
 END_CHARS = 4000
 
-# What a directory holds, and how its tests are run; the first that fits.
+# Marker files, and the test command for each. The first match is used.
 WAYS = (
     ("package.json", ["npm", "test"]),
     ("Cargo.toml", ["cargo", "test"]),

@@ -48,7 +48,7 @@ class _Fault(RouterError):
 
 
 class Upnp(Router):
-    """It looks before it writes, so it never replaces or removes the mapping of another program."""
+    """A UPnP client. It reads before it writes, so it never replaces or removes another program's mapping."""
 
     protocol = "UPnP"
 
