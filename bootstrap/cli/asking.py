@@ -1,4 +1,4 @@
-"""How commands reach a home and its node, and how they hand over what they found.
+"""Helpers by which commands reach a home and its node, and print their results.
 
 Reading a home takes no node. Asking the node goes over its control socket; heavy modules are imported only when a
 command needs them, so that the command line answers at once.
@@ -26,7 +26,7 @@ Result = Mapping[str, Any]
 
 
 class _HomeTransport(SocketTransport):
-    """Reaches the node of a checked home, and tells a node that starts from one that does not run."""
+    """Reaches the node of a checked home, and distinguishes a starting node from one that is not running."""
 
     def __init__(self, option: str | None) -> None:
         from bootstrap.home.format import check_format, locate
@@ -63,7 +63,7 @@ def warn(text: str) -> None:
 
 
 def home_of(option: str | None) -> Home:
-    """The home that the command line means, checked to be one. Raises ConfigError and UsageError."""
+    """Return the home that the command line names, after checking it. Raises ConfigError and UsageError."""
     from bootstrap.home.home import Home
 
     return Home.open(Home.locate(option))
@@ -93,7 +93,7 @@ def ask(option: str | None, operation: str, fields: Mapping[str, object] | None 
 
 
 def hand_over(result: Result, as_json: bool, show: Callable[[Result], None]) -> None:
-    """The end of a command: one JSON object for programs, or `show` for people."""
+    """Print a command's result: one JSON object for programs, or `show` for people."""
     if as_json:
         print_json(result)
     else:
@@ -101,10 +101,8 @@ def hand_over(result: Result, as_json: bool, show: Callable[[Result], None]) -> 
 
 
 def typed_text(text: str) -> str:
-    """What was given on the command line: `-` reads it from standard input, however a shell spells it there.
-
-    Raises:
-        UsageError: that is no text, or empty, as where the program before the pipe has failed.
+    """Return a text argument; `-` reads standard input. Raises UsageError if that is no text, or is empty, as after a
+    failure of the program before the pipe.
     """
     if text != "-":
         return text
@@ -119,15 +117,13 @@ def typed_text(text: str) -> str:
 
 
 def print_json(value: object) -> None:
-    """One line of JSON on standard output, escaped where the terminal speaks less than UTF-8, and where it would do
-    what it is told instead of showing it."""
+    """Print one line of JSON. It escapes control characters, and all that the terminal's encoding lacks."""
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
     print(dump_json(value, ascii_only=codecs.lookup(encoding).name != "utf-8"))
 
 
 def typed_ticket(text: str) -> str:
-    """A ticket as it was given: `-` reads it from standard input, as far as it goes. On the command line it stands in
-    the history of the shell, and other users see it in `ps`."""
+    """Return a ticket argument; `-` reads standard input, which keeps it out of the shell's history and `ps`."""
     from consensus.tickets import MAX_PASTED, parse_ticket
 
     if text != "-":

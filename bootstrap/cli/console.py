@@ -1,8 +1,8 @@
-"""What people see: facts, tables and lines. Coloured and fitted to the window on a terminal, plain lines elsewhere.
+"""Output for people: facts, tables and lines. Coloured and fitted to the window on a terminal, plain lines elsewhere.
 
 Plain output has no wrapping, no cutting and no colour, so that a pipe gets whole addresses; for programs there is
-`--json`. Nothing that comes from outside is read as markup, and control characters of foreign names do not reach
-the terminal.
+`--json`. Nothing that comes from outside is read as markup, and control characters of foreign names do not reach the
+terminal.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ __all__ = ["clean", "facts", "harmless", "on_terminal", "rich_console", "say", "
 
 _GAP = "  "
 _WORD = 12  # a column as narrow as this is not folded
-_TURNS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})  # the order of what follows
+# these change the direction of the text that follows
+_TURNS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})
 
 
 def on_terminal() -> bool:
@@ -30,20 +31,21 @@ def on_terminal() -> bool:
 
 
 def rich_console() -> Console:
-    """The terminal, for what is drawn on it. Imported late: most commands print a line and are done."""
+    """Return the rich console. It is imported late, since most commands only print a line."""
     from rich.console import Console
 
     return Console(highlight=False, markup=False, emoji=False)
 
 
 def say(text: object) -> None:
-    """One line."""
+    """Print one line."""
     _line(clean(text))
 
 
 def show_text(text: str) -> None:
-    """What an agent wrote, in its lines and as it is, but for what would steer the terminal. Tabs belong to tables,
-    and the spaces and joiners that `clean` replaces to French, Persian and emoji."""
+    """Print an agent's text unchanged, except for control characters. Unlike `clean`, this keeps tabs for tables, and
+    the special spaces and joiners that French, Persian and emoji need.
+    """
     for line in text.splitlines():
         _line(harmless(line))
 
@@ -71,8 +73,9 @@ def facts(pairs: Mapping[str, object]) -> None:
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Rows below their columns; None is shown as a dash. On a terminal columns move together, then those that are
-    long fold; where that would break every word, each row is a paragraph of its own."""
+    """Print a table; None is shown as a dash. To fit a terminal, columns first move closer, then long ones wrap. If
+    that would break every word, each row becomes a paragraph.
+    """
     cells = [["-" if cell is None else clean(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
     if not on_terminal():

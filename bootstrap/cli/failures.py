@@ -1,4 +1,4 @@
-"""What is said when a command fails: what happened, why, and what to do; one sentence, one exit code, no traceback.
+"""Reports a failed command in one sentence (what happened, why, what to do) and an exit code, without a traceback.
 
 | exit | kind | |
 |---|---|---|
@@ -40,7 +40,7 @@ from wire.errors import (
 from wire.text import clean
 from zenmesh.errors import StorageError, TaskFailed
 
-DEBUG = "ZENMESH_DEBUG"  # set: an error of our own making is raised, with its traceback
+DEBUG = "ZENMESH_DEBUG"  # if set, an internal error is raised with its traceback
 
 KINDS: tuple[tuple[type[Exception], FailureKind], ...] = (  # the first row that fits
     (NotMember, FailureKind.NOT_MEMBER),
@@ -59,7 +59,7 @@ KINDS: tuple[tuple[type[Exception], FailureKind], ...] = (  # the first row that
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Complaint:
-    """A failure as it is told."""
+    """A failure as it is reported to the user."""
 
     kind: FailureKind
     message: str
@@ -67,7 +67,7 @@ class Complaint:
 
 
 def complaint_of(error: Exception) -> Complaint:
-    """How to tell `error`. An error that nobody foresaw is raised anew when $ZENMESH_DEBUG is set."""
+    """Return the report for `error`. An unexpected error is raised again if $ZENMESH_DEBUG is set."""
     match error:
         case CallFailed(kind=kind, retry_after_s=retry_after_s):
             return Complaint(kind=kind, message=str(error), retry_after_s=retry_after_s)
@@ -98,18 +98,18 @@ def _lost() -> bool:
 
 
 def is_foreseen(error: Exception) -> bool:
-    """Whether `error` is somebody's doing that we know of; any other is a mistake of ours."""
+    """Return True if `error` is an expected kind of failure. Any other is a bug in zenmesh."""
     return isinstance(error, ZenmeshError | OSError)
 
 
 def unforeseen(error: Exception, where: str) -> str:
-    """The sentence about a mistake of ours; `where` tells how to see more."""
+    """Return the sentence for an internal error; `where` tells how to see more."""
     what = f"{type(error).__name__}: {error}".strip(": ")
     return f"an error that zenmesh did not foresee ({what}); {where}, and report it"
 
 
 def tell(complaint: Complaint, as_json: bool) -> int:
-    """Say it where it belongs; the exit code."""
+    """Print the failure on the right stream, and return the exit code."""
     if as_json:
         error = {
             "kind": complaint.kind.name.lower(),

@@ -24,7 +24,7 @@ from bootstrap.streams import keep_open, write_out
 from mesh.protocol.commands import FailureKind
 
 NAME = "zenmesh"
-COMPLETE = "_ZENMESH_COMPLETE"  # set by shells that ask how a line may go on
+COMPLETE = "_ZENMESH_COMPLETE"  # set by shells that ask for completions
 INTERRUPTED = 130  # as shells count it: 128 + SIGINT
 
 
@@ -176,7 +176,7 @@ _TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
 def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
     """The command line, with the commands of `paths` alone."""
     root = _typer(_HELP, add_completion=paths is COMMANDS)
-    root.callback()(_no_command)  # with a single command, too, it has its name
+    root.callback()(_no_command)  # keeps the command's name even if it is the only one
     groups: dict[str, typer.Typer] = {}
     for path in paths:
         group, _, name = path.rpartition(" ")
@@ -197,14 +197,14 @@ def _no_command() -> None:
 
 
 def _asked(given: Sequence[str]) -> str | None:
-    """The command that these words call; None where it takes all commands to tell, or to help."""
+    """Return the command that these words call; None if all commands are needed to parse them, or for help."""
     if COMPLETE in os.environ:
         return None
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command; the exit code. Says whatever went wrong, and never raises."""
+    """Run one command, and return the exit code. Reports every error, and never raises."""
     keep_open()
     refused: OSError | None = None
     try:
@@ -214,7 +214,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     refused = write_out() or refused
     if refused is None:
         return code
-    if not isinstance(refused, BrokenPipeError):  # who left, as `head` does, has what it wanted
+    if not isinstance(refused, BrokenPipeError):  # a reader that closed the pipe, such as `head`, has what it wanted
         sys.stderr.write(f"zenmesh: standard output: {refused.strerror}\n")
     return code or int(FailureKind.FAILED)
 

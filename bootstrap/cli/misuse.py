@@ -1,4 +1,4 @@
-"""A command line that cannot be understood, told in our own words: which command, what is wrong, where help is."""
+"""Explains an invalid command line: which command, what is wrong, and where to find help."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from typer.exceptions import TyperException
 from bootstrap.cli.failures import Complaint
 from mesh.protocol.commands import FailureKind
 
-_OF_COMMANDS = ("--home", "--json")  # which other programs take before it
-_VALIDATOR = "Value error, "  # how the validator of options begins what its own checks say
+_OF_COMMANDS = ("--home", "--json")  # other programs accept these before the command
+_VALIDATOR = "Value error, "  # the validator's prefix for the messages of our own checks
 
 
 def misuse_of(error: TyperException) -> Complaint:
-    """How to tell `error`."""
+    """Return the report for `error`."""
     context = getattr(error, "ctx", None)
     path = "zenmesh" if context is None else context.command_path
     command = path.removeprefix("zenmesh").strip() or "zenmesh"

@@ -1,8 +1,8 @@
-"""The process that is the node: what `zenmesh run` turns into once it has understood what it was told.
+"""The node's process: `zenmesh run` execs it after parsing its options.
 
-Reading a command line takes modules (10 MB of them) that a node would carry for life and never use. So `run` replaces
-itself by a fresh interpreter that imports what a node needs and nothing else. For everybody around it (shell, service
-manager, `kill`) that is one process: the same id, the same streams, the same exit code.
+Parsing a command line loads 10 MB of modules that a node never uses. So `run` replaces itself by a fresh interpreter
+that imports only what a node needs. For the shell, a service manager and `kill` it is one process, with the same id,
+streams and exit code.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CRASH = "crash.txt"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """What to run, and how to show it; `log_format` None leaves standard output to the start screen."""
+    """The options of the node's process. With `log_format` None, standard output is left to the start screen."""
 
     home: str
     options: RunOptions
@@ -48,10 +48,10 @@ def become_node(order: Order) -> NoReturn:
 
 
 def main(order_text: str) -> int:
-    """Be the node; the exit code."""
+    """Run the node, and return the exit code."""
     keep_open()
     order = msgspec.convert(json.loads(order_text), Order, dec_hook=lambda kind, text: kind(text))
-    os.umask(0o077)  # whatever a node writes is its user's alone
+    os.umask(0o077)  # only the node's user may read its files
     try:
         _run(order)
     except KeyboardInterrupt:
@@ -60,18 +60,18 @@ def main(order_text: str) -> int:
         complaint = failures.complaint_of(error) if failures.is_foreseen(error) else _crashed(error, Path(order.home))
         return failures.tell(complaint, order.as_json)
     finally:
-        write_out()  # whoever read it may have left long ago
+        write_out()  # the reader may have closed the pipe long ago
     return 0
 
 
 def _crashed(error: Exception, home: Path) -> failures.Complaint:
-    """A mistake of ours may not come again: keep where it happened, so that it can be mended."""
+    """Save the traceback of an internal error, since it may be hard to reproduce."""
     file = home / CRASH
     happened = "".join(traceback.format_exception(error))
     try:
         file.write_text(happened, errors="backslashreplace")
         where = f"where it happened is in {file}: keep that file"
-    except OSError as refused:  # a full disk may be what it all began with
+    except OSError as refused:  # a full disk may be the original cause
         sys.stderr.write(happened)
         where = f"where it happened stands above ({file} cannot be written: {refused.strerror}): keep it"
     return failures.Complaint(kind=FailureKind.FAILED, message=failures.unforeseen(error, where))
@@ -80,7 +80,7 @@ def _crashed(error: Exception, home: Path) -> failures.Complaint:
 def _run(order: Order) -> None:
     from mesh.runtime.stubs import import_libp2p_lean
 
-    import_libp2p_lean()  # before anything that libp2p would share with us is there for real
+    import_libp2p_lean()  # before anything imports the real modules that are stubbed for libp2p
     from bootstrap.daemon.daemon import run_daemon
     from bootstrap.home.home import Home
     from mesh.runtime.loop import Halted

@@ -62,11 +62,7 @@ _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 def duration(text: str) -> float:
-    """Seconds in a duration as people write it: 90s, 24h, 7d.
-
-    Raises:
-        ValueError: it is none.
-    """
+    """Parse a duration such as 90s, 24h or 7d into seconds. Raises ValueError."""
     found = _DURATION.fullmatch(text.strip())
     if found is None:
         raise ValueError("no duration: write a number with its unit (ms, s, m, h, d), such as 90s or 24h")
@@ -74,11 +70,7 @@ def duration(text: str) -> float:
 
 
 def between(option: str, text: str, low: str, high: str) -> float:
-    """Seconds in the duration `text`, given for `option`, which lies between two others.
-
-    Raises:
-        UsageError: it is no duration, or lies outside.
-    """
+    """Parse the duration `text` of `option` into seconds. Raises UsageError if it is invalid or out of range."""
     try:
         seconds = duration(text)
     except ValueError as error:

@@ -1,4 +1,5 @@
-"""Where every process of `zenmesh` begins: with its own modules, and a Ctrl-C that shows no traceback.
+"""The entry point of every `zenmesh` process. It loads zenmesh's own packages, and keeps Ctrl-C from showing a
+traceback.
 
 While modules load, which is most of the time that a command takes, Ctrl-C ends the process like any other program.
 Afterwards it is what the command makes of it. Programmers often have their project in $PYTHONPATH, and a package in
@@ -14,7 +15,7 @@ from pathlib import Path
 
 
 def start(module: str, *arguments: str) -> int:
-    """Load `module` of this package and run its `main`; the exit code."""
+    """Load `module` of this package, run its `main`, and return the exit code."""
     handler = signal.getsignal(signal.SIGINT)
     plain = signal.SIG_IGN if handler is signal.SIG_IGN else signal.SIG_DFL  # a shell's `&` has it ignored
     signal.signal(signal.SIGINT, plain)
@@ -22,12 +23,12 @@ def start(module: str, *arguments: str) -> int:
     run = import_module(f"bootstrap.cli.{module}").main
     signal.signal(signal.SIGINT, handler)
     code: int = run(*arguments)
-    signal.signal(signal.SIGINT, plain)  # nothing is left to do in order
+    signal.signal(signal.SIGINT, plain)  # nothing is left to clean up
     return code
 
 
 def _find_own_packages() -> None:
-    """Load those beside this one before anything asks for them; what they contain is then found in them."""
+    """Import the packages beside this one first, so that those of the same name on $PYTHONPATH cannot shadow them."""
     sys.path.insert(0, str(Path(__file__).parents[2]))
     for name in ("wire", "crdt", "consensus", "mesh", "chaos"):
         import_module(name)

@@ -1,4 +1,4 @@
-"""What was typed, without a library to validate it where nothing is to validate: a text, or nothing at all.
+"""Parses options without Pydantic where there is nothing to validate: a text, or no value.
 
 typer hands every value to Pydantic, whose import takes longer than most commands.
 """
@@ -10,7 +10,7 @@ from typing import Any
 
 
 class _Value:
-    """Takes a value as typer's own parameter does, which is asked for anything but a text."""
+    """Passes a text through, and hands any other value to typer's own parameter."""
 
     def __init__(self, usual: Callable[[], Any]) -> None:
         self._usual = usual

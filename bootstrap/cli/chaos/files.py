@@ -30,7 +30,7 @@ def read(file: Path) -> Scenario:
 
 
 def write_new(wanted: Path, scenario: Scenario) -> Path:
-    """Write a scenario under a name that no other has; the name."""
+    """Write a scenario under a new name, and return the name."""
     from chaos.scenario import dump
 
     for path in _names(wanted):
@@ -44,7 +44,7 @@ def write_new(wanted: Path, scenario: Scenario) -> Path:
 
 
 def command(name: str, file: Path) -> str:
-    """What to type for a file."""
+    """Return the command that replays a file."""
     return f"zenmesh chaos {name} {shlex.quote(str(file))}"
 
 

@@ -53,7 +53,7 @@ def fuzz(
     if not out.is_dir():
         raise UsageError(f"--out {out}: there is no such directory")
     plan = Plan(swarms=swarms, faults_s=seconds_of_faults(faults_for), canary=canary, govern=govern)
-    rules_of(plan.scenario(first).canary)  # what is wrong with them is said here, and not by a worker
+    rules_of(plan.scenario(first).canary)  # report an invalid scenario here, and not in a worker
     limit_s = None if limit is None else between("--time", limit, "1s", "366d")
     most = SEEDS if seeds is None and limit_s is None else seeds
     verdicts = _hunt(plan, first, most, limit_s, jobs, as_json)
@@ -92,7 +92,7 @@ def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs:
 
 
 def _failure(plan: Plan, verdict: Verdict, out: Path) -> dict[str, Any]:
-    """Write what failed, and tell how to go on from there."""
+    """Save the failing scenario, and print the next steps."""
     from msgspec.structs import replace
 
     assert verdict.violation is not None, "it failed"

@@ -1,10 +1,7 @@
-"""`zenmesh chaos live`: the same torture for real nodes in real processes, on namespaces or on loopback.
+"""`zenmesh chaos live`: fault injection for real nodes in real processes, on namespaces or on loopback.
 
-| exit | |
-|---|---|
-| 0 | everything held |
-| 1 | something broke; homes, logs and traces are kept, and the directory is named |
-| 2 | there is no such scenario, or not with so many swarms, or not on the network that can be had here |
+| exit | | |---|---| | 0 | everything held | | 1 | something broke; homes, logs and traces are kept, and the directory
+is named | | 2 | there is no such scenario, or not with so many swarms, or not on the network that can be had here |
 """
 
 from __future__ import annotations
@@ -177,14 +174,14 @@ def _cores(status: Mapping[str, Any]) -> float:
 
 
 def _latencies(result: Result, share: str) -> str:
-    """How long it takes that share of writes and tasks."""
+    """Return the latency of writes and tasks at this percentile."""
     what = {"writes": "readable everywhere", "allocation": "with an agent", "tasks": "done"}
     found = {text: result["latency_ms"][name] for name, text in what.items()}
     return ", ".join(f"{text} after {_time(spread[share])}" for text, spread in found.items() if spread)
 
 
 def _spread(times: list[int]) -> dict[str, int] | None:
-    """The median, and what one in a hundred takes at least."""
+    """Format the median and the 99th percentile."""
     if not times:
         return None
     ordered = sorted(times)

@@ -1,10 +1,7 @@
-"""`zenmesh chaos`: torture a federation in a simulated world. Needs no home and no network.
+"""`zenmesh chaos`: test a federation under faults in a simulated world. Needs no home and no network.
 
-| exit | |
-|---|---|
-| 0 | every invariant held |
-| 1 | one broke; the last line is the command that does the same again |
-| 2 | what was asked for is wrong: no such scenario, no such file, a file that is no scenario |
+| exit | | |---|---| | 0 | every invariant held | | 1 | one broke; the last line is the command that does the same
+again | | 2 | what was asked for is wrong: no such scenario, no such file, a file that is no scenario |
 """
 
 from __future__ import annotations
@@ -98,7 +95,7 @@ def replay(
 
 
 def seconds_of_faults(option: str) -> int:
-    """What `--for` means."""
+    """Parse `--for`."""
     return int(between("--for", option, "1s", "24h"))
 
 
@@ -178,7 +175,7 @@ def _show_run(result: Result) -> None:
 
 
 def _compared(result: Result) -> str | None:
-    """How a replay relates to the run that wrote the file."""
+    """Compare a replay with the run that wrote the file."""
     recorded = result.get("recorded_digest")
     if recorded is None:
         return None

@@ -1,4 +1,4 @@
-"""How far a chaos run has come: a bar on a terminal, a plain line now and then elsewhere, nothing for programs.
+"""The progress of a chaos run: a bar on a terminal, occasional plain lines elsewhere, nothing with --json.
 
 with meter(total=200, as_json=False) as show:
     show(17, "17 of 200 seeds held")
@@ -18,7 +18,7 @@ _LINES = 10  # plain lines in all, where the total is known
 
 @contextlib.contextmanager
 def meter(total: float | None, as_json: bool) -> Iterator[Show]:
-    """What to call with how much is done, and a sentence; without a total every new sentence is shown."""
+    """Yield a function that shows the amount done and a sentence. Without a total, each new sentence is shown."""
     if as_json:
         yield lambda done, text: None
     elif on_terminal():

@@ -1,4 +1,4 @@
-"""`zenmesh chaos twins`: everything that can happen to four queens of whom one has a twin, none of it left out."""
+"""`zenmesh chaos twins`: an exhaustive search of the histories of four queens, one of which has a twin."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Ways(StrEnum):
-    """`chaos.twins.Grain` by another name: that is not loaded for other commands."""
+    """A copy of `chaos.twins.Grain`, so that other commands need not import it."""
 
     VIEW = "view"
     PHASE = "phase"

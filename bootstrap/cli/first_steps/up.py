@@ -1,4 +1,4 @@
-"""`zenmesh up`: whatever is missing of `init`, `federation create` or `join`, and `run`."""
+"""`zenmesh up`: runs the missing steps of `init`, `federation create` or `join`, and `run`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `propose`, `expel` and `reinstate` share: from the command line to a proposal, and on to its decision."""
+"""The common part of `propose`, `expel` and `reinstate`: make a proposal, and wait for its decision."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from mesh.protocol.commands import FailureKind
 from wire.errors import NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client
 
-GRACE_S = 30.0  # after the deadline; then nobody is there who could close it
+GRACE_S = 30.0  # after the deadline; by then no quorum is there to close the proposal
 _WAIT_S = 30.0  # of one request: the node answers as soon as the proposal is decided
 
 OPEN = "OPEN"
@@ -48,7 +48,7 @@ class Asked:
         return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s)
 
     def opened(self) -> dict[str, Any]:
-        """What is known of it so far."""
+        """Return the known fields of the open proposal."""
         return {"proposal": self.proposal, "status": OPEN, "height": self.height}
 
 
@@ -80,7 +80,9 @@ def await_decision(asked: Asked) -> dict[str, Any]:
 
 
 def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
-    """Hand over what came of it, so far or in the end; the exit code says whether it is done, or asked for."""
+    """Print the current or final outcome. The exit code says whether the proposal succeeded, or was only
+    submitted.
+    """
     result = await_decision(asked) if wait else asked.opened()
     hand_over(result, as_json, lambda result: _show(result, names_in(asked.client)))
     done = result["status"] in (OPEN, APPROVED) and not result.get("void")
@@ -110,10 +112,8 @@ def details_of(home: str | None, text: str, credentials: str | None = None) -> d
 
 
 def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
-    """The id of the swarm that is called so, or has this id; of those in `states`, if any are named.
-
-    Raises:
-        UsageError: no swarm, or several.
+    """Return the id of the swarm with this name or id, among `states` if given. Raises UsageError for none or
+    several.
     """
     if is_swarm_id(swarm):
         return swarm

@@ -45,7 +45,7 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
 
 
 def details_text(details: Mapping[str, object], names: Names, short: bool) -> str:
-    """Details on one line; what is null is left out, and of a certificate there is whom it is for."""
+    """Format details on one line. Null values are left out, and a certificate is shown as the swarm that it names."""
     parts = {name: value if isinstance(value, str) else json.dumps(value) for name, value in details.items()}
     parts |= {name: names.get(part, part) for name, part in parts.items() if name in names_of_swarms(details)}
     if "certificate" in parts:
@@ -56,7 +56,9 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
 
 
 def _named_in(certificate: str) -> str:
-    """Whom a certificate says that it is for: it takes effect only if that is true. As it is, where it is none."""
+    """Return the swarm that a certificate claims to be for, unverified; or the text itself if it is no
+    certificate.
+    """
     from consensus.certificates import peek_cert
 
     try:
@@ -67,7 +69,7 @@ def _named_in(certificate: str) -> str:
 
 
 def names_of_swarms(details: Mapping[str, object]) -> tuple[str, ...]:
-    """Which of these details name a swarm."""
+    """Return those of these details that name a swarm."""
     return (*_NAMED, "target") if details.get("kind") == "swarm" else _NAMED
 
 

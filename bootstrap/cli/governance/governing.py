@@ -131,7 +131,7 @@ def decisions(
 
 
 def _write(document: Result, path: Path) -> dict[str, Any]:
-    """Write a decision file; what is told about it instead. Raises UsageError when something is there."""
+    """Write a decision file, and return the summary to print. Raises UsageError if the file exists."""
     from bootstrap.client.verify import spelled
 
     try:

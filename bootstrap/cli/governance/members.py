@@ -1,4 +1,4 @@
-"""Commands about who belongs: `members` shows it, `expel` and `reinstate` ask the queens, `leave` asks nobody."""
+"""Commands about membership: `members` shows it, `expel` and `reinstate` need a vote, and `leave` does not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `zenmesh lend` does: change a pool, check and try it, save it, and tell the running node."""
+"""The steps of `zenmesh lend`: change a pool, check and try it, save it, and tell the running node."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ MISSING = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """How a trial ended, and what it printed."""
+    """The exit status and the output of a trial."""
 
     status: int | None  # None: it still ran
     output: str
@@ -36,7 +36,7 @@ class Ran:
 
     @property
     def complaint(self) -> str:
-        """The line of its errors that says most."""
+        """Return the most informative line of its errors."""
         missing = MISSING.search(self.errors)
         return (missing[0] if missing else self.errors.strip().rpartition("\n")[2])[:300] or "it printed no error"
 

@@ -1,4 +1,4 @@
-"""`migrate`, `migration …` and `drain`: agents that work go on elsewhere."""
+"""`migrate`, `migration …` and `drain`: move working agents to other nodes."""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ except urllib.error.HTTPError as error:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tried:
-    """What a trial showed. `problem` is empty if the model answered."""
+    """The result of a trial. `problem` is empty if the model answered."""
 
     problem: str = ""
     remedy: str = ""

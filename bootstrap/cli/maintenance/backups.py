@@ -1,4 +1,4 @@
-"""Commands about who takes over: `backup add`, `backup list`, `backup remove`, on the node of the queen."""
+"""Commands for a queen's backups: `backup add`, `backup list`, `backup remove`, on the node of the queen."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 def _change(
     home: str | None, root_file: Path | None, as_json: bool, change: Callable[[Result, str], list[Backup]]
 ) -> None:
-    """Have another certificate, with other backups, ordered."""
+    """Submit a new certificate with other backups."""
     row = reissue(home, root_file, change)
     result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": row["backups"]}
     hand_over(result, as_json, _show)

@@ -1,4 +1,4 @@
-"""The certificate of this swarm: `renew`, and whatever else has its root key sign another one."""
+"""`renew`, and the code that has the root key sign a new certificate for this swarm."""
 
 from __future__ import annotations
 
@@ -48,8 +48,9 @@ def reissue(
     backups: Callable[[Result, str], list[Backup]],
     until_ms: int | None = None,
 ) -> Result:
-    """Sign a certificate with these backups and have it ordered: the row of this swarm afterwards. Without `until_ms`
-    it holds for a year, and it never ends earlier than the one that it replaces."""
+    """Sign and submit a certificate with these backups, and return this swarm's new row. Without `until_ms` it is
+    valid for a year. It never expires before the one that it replaces.
+    """
     from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock
 
@@ -63,7 +64,7 @@ def reissue(
 
 
 def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, str]:
-    """(the row of this node's swarm, the federation's id)."""
+    """Return the row of this node's swarm, and the federation's id."""
     node = node_of(home, credentials)
     status, federation = node.call("status"), node.call("members")
     for row in federation["members"]:

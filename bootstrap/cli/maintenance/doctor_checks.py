@@ -48,7 +48,7 @@ _ISOLATIONS = {
 
 
 class State(StrEnum):
-    """What a check came to."""
+    """The outcome of a check."""
 
     OK = "ok"
     WARNING = "warning"
@@ -73,7 +73,7 @@ class Check:
 class _Patient:
     home: Home
     status: dict[str, Any] | None  # of the running node
-    silence: str = ""  # why it runs and does not answer
+    silence: str = ""  # the reason, if it runs but does not answer
 
 
 def examine(path: Path, *, models: bool = False) -> list[Check]:
@@ -279,7 +279,7 @@ def _ports(patient: _Patient) -> Iterator[Check]:
             )
         else:
             yield Check(name="ports", state=State.OK, found=f"listening at {addresses}")
-    if patient.status is not None or patient.silence:  # it has them itself
+    if patient.status is not None or patient.silence:  # the running node holds the ports itself
         return
     for address in patient.home.config().listen:
         _, family, host, _, port = address.split("/")[:5]

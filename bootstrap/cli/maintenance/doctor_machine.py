@@ -1,4 +1,4 @@
-"""What `zenmesh doctor` says about WSL, containers and the service."""
+"""The checks of `zenmesh doctor` for WSL, containers and the service."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 
 
 class Finding(NamedTuple):
-    """It needs attention if it has advice."""
+    """One finding. It needs attention if it has advice."""
 
     found: str
     advice: str = ""
@@ -26,7 +26,7 @@ class Finding(NamedTuple):
 
 
 def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
-    """Nothing on a plain machine."""
+    """Return the findings about the platform; none on a plain machine."""
     platform, (point, file_system) = platform_of(root), mount_of(home, root)
     if platform is Platform.WSL1:
         advice = "change to WSL 2: `wsl --set-version DISTRIBUTION 2` in Windows"
@@ -67,7 +67,7 @@ def _wsl_findings(root: Path) -> Iterator[Finding]:
 
 
 def service_findings(home: Path, config: Config) -> Iterator[Finding]:
-    """Nothing if the home has no service."""
+    """Return the findings about the service; none if the home has no service."""
     try:
         service = service_class()(home)
     except ZenmeshError:  # such a path cannot have one

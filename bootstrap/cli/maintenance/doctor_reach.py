@@ -36,7 +36,7 @@ def relay_findings(status: Row) -> Iterator[Finding]:
 
 
 def reach_finding(status: Row, answers: Sequence[Row]) -> Finding:
-    """What the dials back show. `answers` are those of the operation `reach`."""
+    """Return the finding of the dial-back test. `answers` are those of the operation `reach`."""
     names = {peer["peer_id"]: peer["swarm"] for peer in status["peers"]}
     names |= {relay["peer_id"]: f"the relay {relay['name']}" for relay in status.get("relays", [])}
     relays = [relay["address"] for relay in status.get("relays", []) if relay["connected"]]

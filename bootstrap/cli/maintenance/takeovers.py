@@ -86,7 +86,7 @@ def _show_signed(result: Result) -> None:
 
 
 def _what(result: Result) -> dict[str, object]:
-    """What the members take over, and who has a vote then."""
+    """Describe the takeover, and the members that have a vote after it."""
     return {
         "file": result["file"],
         "federation": f"{result['federation_name']} {result['federation_id']}",

@@ -1,4 +1,4 @@
-"""Commands about belonging together: `federation create`, `admit`, `genesis`; `invite`, `join`, `discover`."""
+"""Commands for founding and joining: `federation create`, `admit`, `genesis`; `invite`, `join`, `discover`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from mesh.api.client import Client
     from mesh.protocol.commands import Join
 
-_ANSWER_S = 10.0  # how long `join` waits for the federation's word, once a running node asks for it
+_ANSWER_S = 10.0  # how long `join` waits for the federation's answer through a running node
 _POLL_S = 0.1
 
 
@@ -201,7 +201,7 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
 
 
 def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
-    """Give the join to the running node and wait a moment for the federation's word. Raises NotRunning."""
+    """Give the join to the running node, and wait briefly for the federation's answer. Raises NotRunning."""
     fields = {"ticket": operation.ticket, "peer": operation.peer, "federation": operation.federation}
     given = {name: text for name, text in fields.items() if text is not None}
     client = client_of(home)
@@ -210,7 +210,7 @@ def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
 
 
 def _word(client: Client) -> dict[str, Any] | None:
-    """What became of a join. Raises Rejected."""
+    """Return the outcome of a join. Raises Rejected."""
     last: dict[str, Any] | None = None
     deadline = time.monotonic() + _ANSWER_S
     while time.monotonic() < deadline:

@@ -1,10 +1,10 @@
-"""How members and the quorum are, in words for people."""
+"""Describes the health of members and of the quorum for people."""
 
 from __future__ import annotations
 
 from typing import Any
 
-# What a node cannot do without a quorum, by the words of the published schema.
+# The abilities that a node loses without a quorum, by their names in the published schema.
 POWERS = {"decide": "decide proposals, or let members join or leave"}
 
 
@@ -15,7 +15,8 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
     words = str(health["state"])
     if health["since_ms"] is not None:
         words += f" for {duration_text(max(0.0, now_ms - health['since_ms']) / 1000)}"
-    if health["accused_by"] and health["state"] != "active":  # who answers us has somebody's word against it, no more
+    # for a member that answers us, an accusation is only a claim
+    if health["accused_by"] and health["state"] != "active":
         words += f", by {', '.join(health['accused_by'])}"
     return words
 

@@ -1,4 +1,4 @@
-"""Commands about the node: `run` is it, `status` and `peers` show it."""
+"""Commands about the node: `run` starts it, `status` and `peers` show it."""
 
 from __future__ import annotations
 
@@ -157,9 +157,8 @@ def _report_cells(row: dict[str, Any]) -> list[object]:
 
 
 def _details(status: Result) -> dict[str, object]:
-    """The rows of --verbose."""
     quorum = status["quorum"]
-    term = f" in term {status['term']}" if status["term"] else ""  # who was never queen has none
+    term = f" in term {status['term']}" if status["term"] else ""  # a node that was never queen has none
     return {
         "role": f"{status['role']}{term}",
         "peer id": status["peer_id"],
@@ -175,7 +174,7 @@ def _details(status: Result) -> dict[str, object]:
 
 
 def _government(status: Result) -> str | None:
-    """Who decides; and how the queens are doing, where they do."""
+    """Describe who governs, and the state of consensus if the queens do."""
     consensus = status.get("consensus")
     if consensus is None:
         return None

@@ -1,14 +1,12 @@
-"""What `zenmesh run` says about itself: who it is, where it listens, whom it found, how far a first sync has come.
+"""The start screen of `zenmesh run`: the node's name, addresses and peers, and the progress of its first sync.
 
-The screen is a client of the node's own control socket, like any other: a thread asks for the status and tells what
-is new in it. So the node knows nothing of screens, and no screen can hold it up.
+The screen is a client of the node's own control socket, like any other: a thread asks for the status and prints the
+changes. So the node knows nothing of screens, and no screen can hold it up.
 
-| where | what is shown |
-|---|---|
-| a terminal | the story, above a progress bar while the node starts, for life; of the log only warnings |
-| anything else | the story as plain lines until the node is OPERATIONAL; the log tells the rest |
-| `--log-format` given | nothing: the log is what was asked for |
-| `--json` | one object once the node listens |
+| where | what is shown | |---|---| | a terminal | the story, above a progress bar while the node starts, for life; of
+the log only warnings | | anything else | the story as plain lines until the node is OPERATIONAL; the log tells the
+rest | | `--log-format` given | nothing: the log is what was asked for | | `--json` | one object once the node listens
+|
 """
 
 from __future__ import annotations
@@ -43,16 +41,16 @@ class View(Protocol):
 
     @abstractmethod
     def tell(self, status: Result) -> float | None:
-        """Show what is new; the seconds until it wants the next status, None for never."""
+        """Show the changes. Return the seconds until the next status is wanted, or None for never."""
 
     @abstractmethod
     def close(self) -> None:
-        """Give the terminal back."""
+        """Restore the terminal."""
 
 
 @dataclass(slots=True)
 class Story:
-    """What is new from one status to the next, as lines. Everything is said once."""
+    """Turns the changes from one status to the next into lines. Each is reported once."""
 
     _who: bool = False
     _addresses: list[str] = field(default_factory=list)
@@ -124,7 +122,7 @@ def refusal(status: Result) -> str | None:
 
 
 def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_ready: bool) -> Result:
-    """Tell the story of another process's node until it has tried its relays, and return its last status.
+    """Print the start-up of another process's node until it has tried its relays, and return its last status.
 
     With `until_ready`, also wait until it is ready or its join is refused. The wait has a limit.
     """
@@ -141,7 +139,7 @@ def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_rea
 
 
 def progress_percent(status: Result) -> int:
-    """How far the first sync has come; 0 while nobody knows."""
+    """Return the progress of the first sync in per cent; 0 while it is unknown."""
     sync = status["sync"]
     return min(100, 100 * sync["received"] // sync["expected"]) if sync["expected"] else 0
 
@@ -162,7 +160,7 @@ class Lines:
 
 
 class Live:
-    """The same on a terminal, with a spinner and a progress bar while the node starts; it goes on for life."""
+    """The view for a terminal, with a spinner and a progress bar during the start. It runs as long as the node."""
 
     def __init__(self, console: Console) -> None:
         from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn
@@ -191,7 +189,7 @@ class Live:
 
 
 class OneObject:
-    """For programs: where the node is to be reached, once it listens."""
+    """The view for programs: one object with the node's addresses, once it listens."""
 
     def __init__(self, home: Home) -> None:
         self._home = home
@@ -219,7 +217,7 @@ class StartScreen:
 
     @classmethod
     def fitting(cls, home: Home, *, as_json: bool, log_format: LogFormat | None) -> StartScreen:
-        """The screen for what was asked for and where the output goes."""
+        """Return the screen that fits the options and the output stream."""
         if as_json:
             return cls(home, OneObject(home))
         if log_format is not None:
@@ -246,4 +244,4 @@ class StartScreen:
             except ZenmeshError:
                 continue  # not up yet, or going down
             except OSError:
-                return  # whoever read this has left
+                return  # the reader has closed the pipe

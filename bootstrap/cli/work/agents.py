@@ -1,4 +1,4 @@
-"""Commands about agents: who has which, and how to hold some for longer work."""
+"""Commands about agents: list them, and hold some for longer work."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`memory …`: what swarms tell each other, as JSON under keys.
+"""`memory …`: the data that swarms share, as JSON under keys.
 
 A swarm writes its own namespace and reads everyone's; with `--shared` all of them write the same value. Sets and
 counts are always shared. What `get` prints is JSON either way; `--json` only changes how failures are told.
@@ -153,7 +153,7 @@ def _either(shared: bool, swarm: str | None) -> None:
 
 
 def _element(text: str) -> object:
-    """JSON where it is JSON, else the text itself. Raises UsageError for what looks like an option."""
+    """Parse `text` as JSON if possible, else return it. Raises UsageError if it looks like an option."""
     try:
         return parsed(text)
     except UsageError:
@@ -165,7 +165,7 @@ def _element(text: str) -> object:
 
 
 def _by_name(rows: dict[str, Any]) -> dict[str, Any]:
-    """Swarms in the order that people look for them; the node has them by their ids."""
+    """Sort swarms by name; the node sorts them by id."""
     return dict(sorted(rows.items()))
 
 

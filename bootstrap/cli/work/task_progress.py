@@ -1,4 +1,4 @@
-"""What a `task` command shows on standard error while it works: a bar on a terminal, and the agent's events."""
+"""The progress of a `task` command on standard error: a bar on a terminal, and the agent's events."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ PAGE = 50  # tasks of a list on a terminal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Delivery:
-    """What to do with a task once it has ended. It is checked before the work, not after hours of it."""
+    """The actions to take once a task has ended. They are checked before the work, not after hours of it."""
 
     out: Path | None
     apply: bool
@@ -297,7 +297,7 @@ def _exact_input(text: str | None, file: str | None, opened: ExitStack) -> bytes
 
 
 def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -> int:
-    """Wait for the task, hand over what came of it, and return the exit code."""
+    """Wait for the task, print its outcome, and return the exit code."""
     short = task.id[:8]
     try:
         last_words = follow(task, delivery.quiet or delivery.as_json, SILENT_S, delivery.attached)

@@ -63,7 +63,7 @@ def _row(who: str, row: Result) -> list[str | None]:
 
 
 def _used(row: Result, cost: Result) -> str | None:
-    """The quota of which most is used."""
+    """Return the quota with the largest used share."""
     quotas = [
         (row["input_tokens"] + row["output_tokens"], row["tokens_per_day"], "{:,}".format),
         (cost.get("usd") or 0, row.get("usd_per_day"), usd_text),
