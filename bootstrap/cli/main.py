@@ -193,7 +193,7 @@ def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
 
 
 def _no_command() -> None:
-    """What stands before the name of a command has nothing to do."""
+    """Do nothing: there are no options before the command's name."""
 
 
 def _asked(given: Sequence[str]) -> str | None:

@@ -63,9 +63,7 @@ class Grants:
 
     def add(self, name: str, scope: Scope, life: timedelta, out: Path) -> Grant:
         """Grant access, and write the client's key, its certificate and the authority's into the new file `out`.
-
-        Raises:
-            UsageError: the name is invalid or taken, or `out` exists.
+        Raises UsageError if the name is invalid or taken, or `out` exists.
         """
         file, authority = self._file(name), self.authority()
         client = issue_client(authority, name, life)

@@ -31,10 +31,7 @@ async def serve(
     link_used: Callable[[str], None],
 ) -> None:
     """Serve until SIGINT or SIGTERM. `started` gets the login link and the API's URL, `link_used` each next link.
-
-    Raises:
-        UsageError: `listen` or a name is malformed.
-        ConfigError, Busy: the address cannot be bound.
+    Raises UsageError for a malformed `listen` or name, and ConfigError or Busy if the address cannot be bound.
     """
     host, port = _parse_listen(listen)
     names = [_parse_host("--name", name) for name in names]

@@ -52,7 +52,7 @@ Report = Callable[[msgspec.Struct], None]
 
 
 class Notifier:
-    """Lets tasks wait for conditions on plain attributes. Whoever changes such an attribute calls `notify`."""
+    """Lets tasks wait for conditions on plain attributes. Code that changes such an attribute must call `notify`."""
 
     def __init__(self) -> None:
         self._waiting = trio.lowlevel.ParkingLot()
@@ -74,7 +74,7 @@ class Notifier:
 
 
 class Host:
-    """What all agents of a node use. `report` tells the node; it never waits."""
+    """The resources that all agents of a node share. `report` tells the node; it never waits."""
 
     def __init__(self, directory: Path, chunks: ChunkStore, report: Report, call_server: CallServer | None) -> None:
         self.directory = directory
@@ -114,7 +114,7 @@ class Host:
 
 
 class PoolContext:
-    """What the agents of one pool have in common."""
+    """The resources that the agents of one pool share."""
 
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox) -> None:
         self.host = host

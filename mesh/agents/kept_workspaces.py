@@ -1,4 +1,4 @@
-"""What stays at a lender between the turns of a conversation, and the results of set-ups. All of it is a cache.
+"""A cache of the workspaces of conversations between their turns, and of the results of set-ups.
 
     OWNER/NAME/task/   the files of the repository that git ignores
     OWNER/NAME/home/   what was installed into the agent's home

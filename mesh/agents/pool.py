@@ -4,7 +4,7 @@
     loop = NodeLoop(…, workers=agents.workers)
     nursery.start_soon(agents.run)
 
-Nothing here decides anything: who works on what is the node's business.
+The node assigns the work; this module only carries out its orders.
 
 `change` replaces the pools while the node runs. An agent whose settings changed is retired: it finishes its run with
 the old ones, and starts again with the new.

@@ -119,7 +119,7 @@ class Setup:
         return obstacle(*self.pool.command)
 
     def view(self, space: Workspace) -> View:
-        """Where the agent sees the directories of `space`."""
+        """Return the paths at which the agent sees the directories of `space`."""
         if self._has_fixed_paths:  # unless programs live there, as those of a user named "agent" do
             taken = [fixed for fixed in _FIXED if any(is_below(Path(path), [fixed]) for path in self._readable)]
             return View(*(Path(f"/zenmesh{fixed}" if fixed in taken else fixed) for fixed in _FIXED))

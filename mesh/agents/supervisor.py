@@ -430,7 +430,7 @@ def _drain(wake: int) -> None:
 
 
 def _wait(handles: list[int], timeout_s: float | None = None) -> list[int]:
-    """Those of `handles` that can be read; none after the timeout."""
+    """Return the readable ones of `handles`; none after the timeout."""
     waiting = select.poll()
     for handle in handles:
         waiting.register(handle, select.POLLIN)

@@ -77,10 +77,8 @@ _FIELDS: Mapping[type[Operation], tuple[_Field, ...]] = {kind: _fields_of(kind) 
 
 
 def parse(name: str, body: bytes) -> Operation:
-    """The operation `name` with the fields in `body` (empty counts as `{}`).
-
-    Raises:
-        BadRequest: no such operation, not a JSON object, or a field that is unknown, missing or out of range.
+    """Parse the operation `name` with the fields in `body` (empty counts as `{}`). Raises BadRequest for an unknown
+    operation, a body that is no JSON object, or a field that is unknown, missing or out of range.
     """
     kind = OPERATIONS.get(name)
     if kind is None:

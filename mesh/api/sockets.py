@@ -26,11 +26,8 @@ _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
 
 
 def listen(path: Path) -> socket.socket:
-    """A non-blocking listener at `path`, mode 0600; a socket that a dead process left there is replaced.
-
-    Raises:
-        ConfigError: something else stands there.
-        Busy: another process answers.
+    """Return a non-blocking listener at `path`, mode 0600. It replaces the socket of a dead process. Raises
+    ConfigError if another kind of file is there, and Busy if another process answers.
     """
     _clear(path)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

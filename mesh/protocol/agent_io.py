@@ -37,7 +37,7 @@ Rounds = Annotated[int, Meta(ge=0, le=MAX_CHECK_ROUNDS)]
 
 
 class Mode(StrEnum):
-    """How an agent takes its tasks."""
+    """The way in which an agent takes its tasks."""
 
     ONCE = "once"  # a plain program, started for each task
     LINES = "lines"  # a process that stays, and speaks JSON lines
@@ -45,7 +45,7 @@ class Mode(StrEnum):
 
 
 class Engine(StrEnum):
-    """Where the agents of a pool run."""
+    """The place where the agents of a pool run."""
 
     LOCAL = "local"  # on the node's machine
     RAY = "ray"  # on the workers of a Ray cluster
@@ -191,7 +191,7 @@ class Earlier(msgspec.Struct, frozen=True, array_like=True):
 
 
 class After(msgspec.Struct, frozen=True, array_like=True):
-    """All that a task gets of its earlier tasks."""
+    """The input that a task gets from its earlier tasks."""
 
     earlier: Annotated[tuple[Earlier, ...], msgspec.Meta(max_length=MAX_AFTER)] = ()
     changes: _Root | None = None  # their merged results, as changes of the task's own files
@@ -221,7 +221,7 @@ MAX_TESTS = 20  # that a change names
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """All that an agent has changed in the lender's project, since its conversation began."""
+    """An agent's changes to the lender's project since its conversation began."""
 
     files: int  # how many differ from the base
     diff: str = ""  # its beginning
@@ -389,7 +389,7 @@ class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
-    """How far the machine's local time is ahead of UTC. Sent first after `ReportAgents`, and when it changes."""
+    """The UTC offset of the machine's local time. Sent first after `ReportAgents`, and when it changes."""
 
     utc_offset_s: int
 

@@ -1,4 +1,4 @@
-"""How a call from a running task passes through the control API (`mesh.protocol.work.borrower.calls`)."""
+"""Passes a running task's call through the control API (`mesh.protocol.work.borrower.calls`)."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ GRACE_S = 60.0  # a request that waits for a decision may take so much longer th
 
 
 class FailureKind(IntEnum):
-    """Why an operation failed; the value is the CLI's exit code."""
+    """The cause of a failed operation; the value is the CLI's exit code."""
 
     FAILED = 1
     USAGE = 2
@@ -61,7 +61,7 @@ class ServiceOperation:
     __slots__ = ()
 
     def patience_s(self) -> float:
-        """How much longer than others this operation may take."""
+        """Return the extra time that this operation may take."""
         return 0.0
 
 

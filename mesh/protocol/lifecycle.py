@@ -45,7 +45,7 @@ class Surroundings(NamedTuple):
 
     @property
     def missing(self) -> int:
-        """How many more links it takes to reach more than half of the voters, this one included."""
+        """Return the number of further links needed to reach more than half of the voters, this one included."""
         return max(0, (self.members if self.voters is None else self.voters) // 2 - self.linked)
 
 

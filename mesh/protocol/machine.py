@@ -22,14 +22,12 @@ class Machine(Protocol):
         ...
 
     def next_deadline(self) -> Instant | None:
-        """When `tick` next has something to do; None when only an event can change anything."""
+        """Return when `tick` next has work; None if only an event can change anything."""
         ...
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
-        """True iff a gossip message is authentic and may be relayed.
-
-        Raises:
-            RemoteError: it is forged. The interpreter hands it back as an offence of the forwarder.
+        """Return True if a gossip message is authentic and may be relayed. Raises RemoteError if it is forged, which
+        the interpreter reports as an offence of the forwarder.
         """
         ...
 

@@ -29,7 +29,7 @@ MAX_CHUNKS = 8  # chunks that one node may request from another before it receiv
 
 
 class HeldRow(Struct, frozen=True, array_like=True):
-    """How far the sender holds one owner log: [swarm, term, seq, head hash]."""
+    """The sender's position in one owner log: [swarm, term, seq, head hash]."""
 
     swarm: Bytes16
     term: Natural

@@ -1,4 +1,4 @@
-"""What a lender's node asks of its runtime for reviews: to tell the owner, and to make a branch."""
+"""A lender's orders to its runtime for reviews: notify the owner, and make a branch."""
 
 from __future__ import annotations
 

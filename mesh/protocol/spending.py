@@ -61,7 +61,7 @@ NO_USAGE = Usage()
 
 
 class Limits(Struct, frozen=True, array_like=True):
-    """How much may be spent. None means no limit."""
+    """The limits on spending. None means no limit."""
 
     tokens: int | None = None
     micro_usd: int | None = None

@@ -98,7 +98,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cost:
-    """What all attempts have spent so far. `usd` is an estimate, or None if no price is known."""
+    """The spending of all attempts so far. `usd` is an estimate, or None if no price is known."""
 
     input_tokens: Count
     output_tokens: Count

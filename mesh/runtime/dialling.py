@@ -104,10 +104,8 @@ async def first(places: Sequence[str], dial: Callable[[str], Awaitable[object]])
 
 
 async def resolved(address: str, hosts: Hosts) -> list[str]:
-    """Resolve the host name in `address`, if any. The result alternates between IPv6 and IPv4.
-
-    Raises:
-        OSError: the name does not resolve, or this machine has no link on which it could be reached.
+    """Resolve the host name in `address`, if any. The result alternates between IPv6 and IPv4. Raises OSError if the
+    name does not resolve, or this machine has no link that could reach it.
     """
     parts = address.split("/")
     places = [address]
@@ -136,11 +134,7 @@ async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
 
 
 def on_links(places: Iterable[str]) -> list[str]:
-    """Return `places`, with each link-local IPv6 address repeated for every link.
-
-    Raises:
-        OSError: there is no such link, and nothing else.
-    """
+    """Return `places`, with each link-local IPv6 address repeated for every link. Raises OSError if none is left."""
     places = list(places)
     if not any(place.startswith(_LINK_LOCAL) for place in places):
         return places

@@ -65,10 +65,7 @@ async def open_host(
     listen: tuple[str, ...], seed: bytes, max_links: int, offences: Counter[str], announce: tuple[str, ...] = ()
 ) -> AsyncIterator[Host]:
     """Listen and gossip until the block ends. Identify reports `announce`, if set, instead of the listen addresses.
-
-    Raises:
-        ConfigError: an address cannot be listened on.
-        Busy: it cannot now.
+    Raises ConfigError if it cannot listen on an address, or Busy if that is temporary.
     """
     tcp = MeshTCP(max_links, offences)
     host = make_host(listen, seed, max_links, offences, tcp, announce)

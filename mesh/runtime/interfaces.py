@@ -1,4 +1,4 @@
-"""Which addresses this machine has, and where others can reach them.
+"""Lists this machine's addresses, and chooses those to announce.
 
 The kernel is asked anew each time (`getifaddrs`, under a millisecond), so that polling shows a laptop change
 networks. An address is of one of three scopes: loopback (this machine only), link-local (one cable or Wi-Fi; in IPv6
@@ -24,7 +24,7 @@ _DOCUMENTATION = ("192.0.2.1", "2001:db8::1")  # reserved addresses that no host
 
 
 class Scope(StrEnum):
-    """How far an address reaches."""
+    """The reach of an address."""
 
     LOOPBACK = "loopback"
     LINK_LOCAL = "link-local"

@@ -236,7 +236,6 @@ class NodeLoop:
         return deadline if machine is self.machine else self._deadline()
 
     def _deadline(self) -> Instant | None:
-        """When the machine is to be woken."""
         deadline = self.machine.next_deadline()
         return None if deadline is None else max(deadline, self._judges_from)
 

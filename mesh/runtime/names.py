@@ -45,11 +45,8 @@ class Hosts:
         self._searches: dict[tuple[str, int], _Search] = {}
 
     async def addresses(self, host: str, family: int) -> list[str]:
-        """The addresses of `host`, in the order that the system gives them.
-
-        Raises:
-            OSError: there are none, or nobody says so in time.
-            UnicodeError: this can be no name.
+        """Return the addresses of `host`, in the system's order. Raises OSError if there are none or the lookup times
+        out, and UnicodeError for an invalid name.
         """
         search = self._search(host, family)
         with trio.move_on_after(SEARCH_S):
@@ -92,10 +89,8 @@ class Unresolved(Exception):
 
 
 async def resolve_dnsaddr(host: str) -> list[str]:
-    """The multiaddrs that stand behind `/dnsaddr/host`.
-
-    Raises:
-        Unresolved: no such name, no answer, or nothing usable in it.
+    """Return the multiaddrs of `/dnsaddr/host`. Raises Unresolved for no such name, no answer, or no usable
+    record.
     """
     return await trio.to_thread.run_sync(_query, host, abandon_on_cancel=True)  # type: ignore[call-arg]  # mypy loses it behind *args
 

@@ -111,11 +111,8 @@ class _Link:
 
 @contextlib.asynccontextmanager
 async def open_network(config: NetworkConfig, node_seed: bytes, validate: Validate) -> AsyncIterator[Libp2pNetwork]:
-    """A running network. `validate(publisher's forwarder, topic, message)` decides what gossip is relayed.
-
-    Raises:
-        ConfigError: an address cannot be listened on.
-        Busy: it cannot now.
+    """Run a network. `validate(forwarder, topic, message)` decides what gossip is relayed. Raises ConfigError if it
+    cannot listen on an address, or Busy if that is temporary.
     """
     stats: Counter[str] = Counter()
     async with open_host(config.listen, node_seed, config.max_links, stats, config.announce) as host:
@@ -480,7 +477,7 @@ class Libp2pNetwork:
         self._update_addresses()
 
     def listening(self) -> list[str]:
-        """Where it listens, with the real ports."""
+        """Return the listen addresses, with the real ports."""
         return self._listening()
 
     def _update_addresses(self) -> None:

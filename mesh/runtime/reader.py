@@ -140,10 +140,8 @@ class Reader:
         return taken
 
     async def _keep_pace(self, message: bytes, bucket: Bucket) -> None:
-        """Wait until the rate limit allows this message.
-
-        Raises:
-            EOFError: the stranger is gone meanwhile. A small frame holds seconds of messages.
+        """Wait until the rate limit allows this message. Raises EOFError if the stranger has gone meanwhile, since a
+        small frame can hold seconds of messages.
         """
         cost, now = 1 + len(message) // MESSAGE_UNIT, trio.current_time()
         if not self._trusted():

@@ -37,7 +37,7 @@ class Change:
 
 
 class Patch(Edits):
-    """All that a conversation changed and its sender did not have, as far as rule 2 admits it.
+    """The changes of a conversation that its sender did not have, as far as rule 2 admits them.
 
     `left_out` has the other edits, and `report` hears of them.
     """

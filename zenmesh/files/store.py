@@ -1,4 +1,4 @@
-"""Reads manifests and contents from a chunk store. Whoever wrote them is not trusted."""
+"""Reads manifests and contents from a chunk store. Their author is not trusted."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Contents:
 
     @property
     def loads(self) -> int:
-        """How often a chunk was read from the store."""
+        """Return how often a chunk was read from the store."""
         return self._get.cache_info().misses
 
     def of(self, entry: Entry) -> Iterator[bytes]:

@@ -169,7 +169,7 @@ def _show(result: Result) -> None:
 
 
 def _cores(status: Mapping[str, Any]) -> float:
-    """How many cores a node has kept busy since it started."""
+    """Return the average number of cores that a node has used since its start."""
     return round(float(status["cpu_s"]) / max(1, int(status["uptime_s"])), 3)
 
 

@@ -53,11 +53,8 @@ class Asked:
 
 
 def await_decision(asked: Asked) -> dict[str, Any]:
-    """The decision, with its proof.
-
-    Raises:
-        NoQuorum: the deadline has passed, and nobody could close it.
-        NotRunning: the node has gone; the proposal goes on without it.
+    """Return the decision with its proof. Raises NoQuorum if nobody could close it by the deadline, and NotRunning if
+    the node has gone; the proposal goes on without it.
     """
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)

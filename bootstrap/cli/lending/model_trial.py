@@ -61,7 +61,7 @@ class Tried:
 
     @property
     def cost(self) -> str:
-        """What the trial cost, in words."""
+        """Describe the cost of the trial."""
         used = self.usage
         if not used.total:
             return "nothing"

@@ -116,7 +116,7 @@ def relay_failures(status: Result) -> list[str]:
 
 
 def refusal(status: Result) -> str | None:
-    """Why the federation has refused this node's join; None if it has not."""
+    """Return the reason why the federation refused this node's join, or None."""
     join = status["pending_join"]
     return str(join["reason"]) if join and join["state"] == "rejected" else None
 

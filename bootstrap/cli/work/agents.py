@@ -101,7 +101,7 @@ def _show_agents(result: Result) -> None:
 
 
 def _choices(pool: Result) -> list[str | None]:
-    """What a task may choose of a coding agent, and what that cannot do."""
+    """Describe the choices that a coding agent offers, and the abilities that it lacks."""
     lacks = [text for ability, text in _ABILITIES.items() if ability not in pool["abilities"]]
     models, efforts = (
         (" ".join(pool[f"{what}s"]) or "any") if what in pool["abilities"] else None for what in ("model", "effort")

@@ -79,7 +79,7 @@ class EventView:
         return [*rows, *(((f"  {line}", "dim italic"),) for line in self._activity)]
 
     def status(self) -> list[str]:
-        """What the lender waits for, and what the task has spent."""
+        """Describe the lender's current wait and the task's spending."""
         waits = [f"waiting for {_AWAITED[what]}" for what in self._waits][-1:]
         return [*waits, *self._cost]
 

@@ -33,7 +33,7 @@ class Account:
         self.notify()
 
     def committed(self, asker: Budget) -> Usage:
-        """What is spent and reserved, without the largest reservation of each other run."""
+        """Return the spent and reserved amounts, without the largest reservation of each other run."""
         total = self.spent
         for budget, reserved in self.reserved.items():
             total += sum(reserved, NO_USAGE) - (NO_USAGE if budget is asker else _largest(reserved))

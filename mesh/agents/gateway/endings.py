@@ -57,7 +57,7 @@ class Ending:
 
     @property
     def flaw(self) -> str:
-        """Why an agent cannot end its turn with this answer. Empty if it can."""
+        """Say why an agent cannot end its turn with this answer. Empty if it can."""
         reason = self.reason.lower()
         if reason in _CUT:
             return "the model's answer reached its length limit"

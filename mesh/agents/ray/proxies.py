@@ -31,7 +31,7 @@ class GatewayProxy(Gateway):
         self._open: dict[str, tuple[trio.CancelScope, Callable[[UpstreamError], object]]] = {}
 
     async def serve(self) -> None:
-        """There is no process to keep."""
+        """Do nothing: the gateway process runs at the node."""
 
     async def open(
         self, run: str, directory: Path, *, on_trouble: Callable[[UpstreamError], object], **_: object

@@ -1,1 +1,1 @@
-"""How members find and greet each other."""
+"""Discovery of members, and the handshake between them."""

@@ -170,7 +170,9 @@ class Announcing(Service):
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, beat)
 
     def _repeat_period(self) -> int:
-        """When to say the same again. In a large federation all members together repeat once per `announce`."""
+        """Return the period of unchanged heartbeats. In a large federation all members together send one per
+        `announce`.
+        """
         return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
     def _told(self, body: Heartbeat, now: Instant) -> bool:
@@ -275,9 +277,7 @@ class Announcing(Service):
 
     def _by_queen(self, envelope: cose.Envelope, swarm: bytes, term: int) -> bool:
         """Return True if a member's current queen signed it; False if our chain cannot tell, or has a newer term.
-
-        Raises:
-            BadSignature: signed by somebody else.
+        Raises BadSignature if another key signed it.
         """
         member = self._context.chain.member(SwarmId(swarm))
         if member is None or member.term != term:

@@ -82,10 +82,8 @@ class StateSync:
         return peer in self._ahead or any(record.state is not None for record in message.blocks)
 
     def take(self, peer: PeerId, message: ChainBlocks, out: Outbox) -> tuple[bool, bool]:
-        """Apply the records of `peer`. Return (our chain grew, there is more to ask for).
-
-        Raises:
-            RemoteError: a record is invalid; the earlier records of `peer` are dropped.
+        """Apply the records of `peer`. Return whether our chain grew, and whether there is more to ask for. An
+        invalid record raises RemoteError, and drops the earlier records of `peer`.
         """
         ours = self._context.chain
         ahead = self._ahead.get(peer)

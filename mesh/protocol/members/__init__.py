@@ -1,1 +1,1 @@
-"""How a swarm joins, begins a new term, and leaves."""
+"""Membership of a swarm: joining, new terms, and leaving."""

@@ -57,7 +57,7 @@ class Target:
 
     @property
     def addresses(self) -> list[str]:
-        """Where it may be reached, best first."""
+        """Return its addresses, best first."""
         return self.places.addresses
 
     @property

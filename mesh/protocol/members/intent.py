@@ -29,11 +29,7 @@ class JoinIntent:
 
 
 def parse_intent(operation: Join) -> JoinIntent:
-    """Parse a `Join` command.
-
-    Raises:
-        UsageError: it names no way in, or the ticket or the address cannot be read.
-    """
+    """Parse a `Join` command. Raises UsageError if it names nothing to join, or an invalid ticket or address."""
     if not (operation.ticket or operation.peer or operation.lan):
         raise UsageError("name a way in: a ticket, --peer MULTIADDR, or --lan")
     if operation.peer and not (all(operation.peer.rpartition(P2P)) and _ADDRESS.fullmatch(operation.peer)):

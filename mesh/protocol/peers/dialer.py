@@ -52,7 +52,7 @@ class Contact:
 
     @property
     def addresses(self) -> list[str]:
-        """Where it may be reached, best first."""
+        """Return its addresses, best first."""
         return self.places.addresses
 
 
@@ -242,7 +242,7 @@ class Dialer:
         self._set_timer()
 
     def next_deadline(self) -> Instant | None:
-        """When the next attempt is due."""
+        """Return when the next attempt is due."""
         soonest = self._next_dial()
         if soonest is None:
             return self._next_save if self._dirty else None
@@ -252,7 +252,6 @@ class Dialer:
         self._wake(self.next_deadline())
 
     def _next_dial(self) -> Instant | None:
-        """When the first of the idle ones is to be dialled."""
         if self._soonest is None and self._idle:
             self._soonest = min(contact.next_dial for contact in self._idle.values())
         return self._soonest

@@ -213,11 +213,11 @@ class Links:
 
     @property
     def established(self) -> int:
-        """How many links are members' on which both sides said HELLO."""
+        """Count the members' links on which both sides said HELLO."""
         return len(self._established)
 
     def others(self, me: SwarmId) -> int:
-        """How many other swarms' queens are linked; a swarm's backups are no members of their own."""
+        """Count the linked queens of other swarms. Backups do not count."""
         return len(self._queens) - (me in self._queens)
 
     def stands(self, peer: PeerId) -> bool:
@@ -377,7 +377,7 @@ class Links:
         self.timeout = min(max(probe, _ROUND_TRIPS * usual, self.timeout * 7 // 8), _LONGEST_TIMEOUT * probe)
 
     def next_deadline(self) -> Instant | None:
-        """When the next ping or the end of a stranger's patience is due."""
+        """Return when the next ping or a stranger's timeout is due."""
         ping = self._next_ping()
         if not self._waiting:
             return ping

@@ -18,7 +18,7 @@ _BITS = 64
 
 
 def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig) -> list[SwarmId]:
-    """Those of `others` that `me` keeps links with, in their order."""
+    """Return the neighbours of `me` among `others`, in their order."""
     if len(others) <= config.full_mesh:
         return list(others)
     limit = (config.neighbours << _BITS) // len(others)

@@ -26,7 +26,7 @@ class RateLimit:
         self._at = now
 
     def wait(self, now: Instant) -> int:
-        """How long until the peer may have more, in microseconds."""
+        """Return the microseconds until the peer may have more."""
         over = self._left(now) - self.burst
         return 0 if over <= 0 else over * SECOND // self.rate + 1
 

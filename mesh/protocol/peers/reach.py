@@ -40,7 +40,7 @@ _NOTES = {
 
 
 def reach_of(address: str) -> Reach:
-    """How far a multiaddr of a host reaches, if no firewall is in the way."""
+    """Return the reach of a host's multiaddr, if no firewall is in the way."""
     family, host = [*address.split("/"), "", ""][1:3]
     try:
         ip = ip_address(host)
@@ -59,7 +59,7 @@ def reach_of(address: str) -> Reach:
 
 
 def widest(addresses: Iterable[str], relays: Iterable[str] = ()) -> Reach:
-    """How far the best of `addresses` reaches. A relay helps only as far as its own address reaches."""
+    """Return the widest reach of `addresses`. A relay helps only as far as its own address reaches."""
     through = [Reach.RELAY if reach is Reach.PUBLIC else reach for reach in map(reach_of, relays)]
     return max([*map(reach_of, addresses), *through], key=list(Reach).index, default=Reach.MACHINE)
 

@@ -24,7 +24,7 @@ class RelaysConfigured(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RelayState(msgspec.Struct, frozen=True):
-    """How the last attempt at one address ended. Before the first one, `error` is empty."""
+    """The outcome of the last attempt at one address. Before the first one, `error` is empty."""
 
     relay: RelayAddress
     connected: bool = False

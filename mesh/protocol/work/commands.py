@@ -38,7 +38,7 @@ Cursor = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 
 class TaskState(StrEnum):
-    """Where a task is in its life."""
+    """The states of a task."""
 
     QUEUED = "QUEUED"
     RUNNING = "RUNNING"

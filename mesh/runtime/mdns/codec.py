@@ -185,11 +185,7 @@ def _cut(text: str) -> bytes:
 
 
 def parse(data: bytes, own: str | None = None) -> Packet:
-    """Read a packet from the wire; `own` is the label by which we may be asked after.
-
-    Raises:
-        DecodeError: it is not DNS, or over a stated bound.
-    """
+    """Parse a packet; `own` is our label. Raises DecodeError if it is not DNS, or over a stated bound."""
     if len(data) > MAX_PACKET:
         raise DecodeError(f"an mDNS packet of {len(data)} bytes", Offence.OVERSIZE)
     if len(data) < _HEADER.size:

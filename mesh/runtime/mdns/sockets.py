@@ -52,7 +52,7 @@ class Link:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Datagram:
-    """A received packet: who sent it, and how it came here."""
+    """A received packet, with its sender and the way it arrived."""
 
     data: bytes
     address: str

@@ -31,7 +31,7 @@ WORN = 0.8  # the fraction of its TTL after which an entry is queried again, RFC
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """Where a packet came from: the sender's IP address, our interface, whether it is a machine of ours."""
+    """The origin of a packet: the sender's IP address, our interface, and whether the sender is this machine."""
 
     address: str
     index: int

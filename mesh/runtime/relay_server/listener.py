@@ -44,7 +44,7 @@ class RelayListener(MeshTCP):
 
     @property
     def waiting(self) -> int:
-        """How many connections have not shown the token yet."""
+        """Count the connections that have not shown the token yet."""
         return len(self._waiting)
 
     def admit(self, remote: tuple[str, int]) -> None:

@@ -64,12 +64,7 @@ class RelayConfig:
 
 @contextlib.asynccontextmanager
 async def open_relay(config: RelayConfig, seed: bytes) -> AsyncIterator[RelayServer]:
-    """A running relay.
-
-    Raises:
-        ConfigError: an address cannot be listened on.
-        Busy: it cannot now.
-    """
+    """Run a relay. Raises ConfigError if it cannot listen on an address, or Busy if that is temporary."""
     stats = Counter(dict.fromkeys(COUNTERS, 0))
     connections = 2 * config.max_nodes + MAX_WAITING  # a node's new connection may overlap with its old one
     listener = RelayListener(connections, stats)

@@ -1,4 +1,4 @@
-"""What lenders offer this node, how well they have worked lately, and which of them may get a task.
+"""Tracks the offers and the recent failures of lenders, and chooses the lender for a task.
 
 A lender that fails three tasks in a row is passed over while another lender finishes its tasks. After a pause it gets
 tasks again, and each further failure doubles the pause. Where tasks fail everywhere, nobody is passed over.
@@ -52,7 +52,7 @@ class Requirements(NamedTuple):
 
 @dataclass(slots=True)
 class _Record:
-    """How the last tasks of one pool ended."""
+    """The recent outcomes of one pool's tasks."""
 
     failures: int = 0
     pause: int = FIRST_PAUSE

@@ -1,4 +1,4 @@
-"""Requests for leases: whom this node asks, and which answers it awaits.
+"""Sends requests for leases, and awaits their answers.
 
 This node's own agents are lent to it by the same messages as all others (`mesh.protocol.core.direct`), and go first.
 Else two lenders that have a free agent are drawn, and the better of them is asked; one that is silent for 50 ms is

@@ -1,4 +1,4 @@
-"""Where tasks and their once-only effects are kept: in memory and the journal first, in the archive after their end.
+"""Stores tasks and their once-only effects: in memory and the journal first, in the archive after their end.
 
     TASK record ──it ends──► WriteArchive ──ArchiveWritten──► ARCHIVED record, and out of memory
 

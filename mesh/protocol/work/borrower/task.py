@@ -233,7 +233,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def choices(self) -> Choices | None:
-        """What it asks of its coding agent, if anything."""
+        """Return its choices for its coding agent, if any."""
         chosen = self.model, self.effort, self.plan, self.attachments
         return Choices(*chosen) if any(chosen) else None
 

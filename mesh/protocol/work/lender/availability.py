@@ -19,7 +19,7 @@ _WEEKDAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")  # 1970 began on a
 
 
 class Pause(NamedTuple):
-    """Why a borrower gets no agent of a pool, and until when."""
+    """The reason why a borrower gets no agent of a pool, and the end of that pause."""
 
     reason: str
     until_ms: int
@@ -64,7 +64,7 @@ class Availability:
         return parse_schedule(pool.available).is_open(self._context.wall_ms(now) // 1000 + self._utc_offset_s)
 
     def changes_ms(self, pool: Pool, now: Instant) -> int | None:
-        """When the pool next opens or closes."""
+        """Return when the pool next opens or closes."""
         if not pool.available:
             return None
         wall_s = self._context.wall_ms(now) // 1000

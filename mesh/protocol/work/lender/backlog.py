@@ -36,7 +36,7 @@ class Backlogs:
         return name in self._lease_of
 
     def room_after(self, run: Run, now: Instant) -> int:
-        """How many tasks may wait on the lease of a run that has just ended."""
+        """Return how many tasks may wait on the lease of a run that has just ended."""
         quick = WORK_AHEAD // max(1, now - run.admitted)
         return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.loans))
 

@@ -93,7 +93,7 @@ class Entitlement:
         return ""
 
     def room(self, peer: PeerId) -> int:
-        """How many more agents `peer` may have."""
+        """Return how many more agents `peer` may have."""
         if peer == self._context.me.peer:
             return len(self._roster.agents)
         swarm = self._context.swarm_of(peer)

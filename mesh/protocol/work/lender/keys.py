@@ -39,7 +39,7 @@ class OwnedKeys(Struct, frozen=True, array_like=True):
 
 
 class Keys(Service):
-    """Which swarm owns which key."""
+    """Tracks the swarm that owns each key."""
 
     name = "keys"
 

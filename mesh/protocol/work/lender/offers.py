@@ -109,7 +109,6 @@ class OwnOffers:
         return [peer for peer, types in self._waiting.items() if type_ in types]
 
     def _behind(self, peer: PeerId, type_: str) -> int:
-        """How many ranks are ahead of this borrower."""
         ranks = {
             one: (self._entitlement.priority(one), self._waiting[one][type_] + self._passed_over[one, type_])
             for one in self._waiters(type_)

@@ -183,7 +183,7 @@ class Runs(Service):
         return name in self._roster.runs or name in self._roster.stopping or self._backlogs.has(name)
 
     def unfetched(self) -> int:
-        """How many results wait for their borrowers."""
+        """Count the results that wait for their borrowers."""
         return len(self._results)
 
     def has_result(self, peer: PeerId, run: str) -> bool:

@@ -155,5 +155,5 @@ class Steering:
 
 
 def _patience(run: Run) -> int:
-    """How much longer the agent of this lease may wait for answers."""
+    """Return how much longer the agent of this lease may wait for answers."""
     return MAX_WAITING_S * SECOND - run.loan.waited

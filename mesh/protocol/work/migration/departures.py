@@ -135,7 +135,7 @@ class Departures:
         )
 
     def _of_conversation(self, move: bytes, one: Conversation, now: Instant) -> MoveRequest:
-        """It has no lease and no task, so the id of the move stands for both."""
+        """Describe a conversation. It has no lease and no task, so the id of the move stands for both."""
         left_s = max(1, min(CONVERSATION_S, (one.ends_ms - self._context.wall_ms(now)) // 1000))
         order = TaskOrder(move, one.run, move.hex(), move.hex(), b"", left_s)
         return MoveRequest(

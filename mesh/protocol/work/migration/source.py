@@ -89,7 +89,7 @@ class Step(StrEnum):
 
 
 class MoveState(StrEnum):
-    """How a move ended, if it did. UNCERTAIN: the agent was handed over, and the other node is silent."""
+    """The overall state of a move. UNCERTAIN: the agent was handed over, and the other node is silent."""
 
     MOVING = "MOVING"
     DONE = "DONE"
