@@ -1,7 +1,7 @@
 """What the README and the guides tell people to type works: every command is run as written, in real processes.
 
 A document is followed from its first command to its last in a directory of its own, and, if it starts nodes, on a LAN
-of its own. Blocks that are not run are listed as skipped, each with its reason.
+of its own. A block that is not run has a comment with the reason.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typer.main import get_command
 
 from bootstrap.cli.main import build
 from bootstrap.live_chaos.netns import Lan
-from tests.support.documents import Block, Command, Document, documents
+from tests.support.documents import Command, Document, documents
 from tests.support.typist import Typist
 
 FOLLOWED = [
@@ -27,12 +27,6 @@ FOLLOWED = [
     )
     for document in documents()
     if document.commands()
-]
-SKIPPED = [
-    pytest.param(block, id=f"{document.name}:{block.line}")
-    for document in documents()
-    for block in document.blocks()
-    if block.reason is not None
 ]
 
 
@@ -53,15 +47,10 @@ def follow(typist: Typist, commands: list[Command]) -> None:
             typist.follow(command)
 
 
-@pytest.mark.parametrize("block", SKIPPED)
-def test_a_block_that_is_not_run(block: Block) -> None:
-    assert list(block.commands()), "a comment for nothing"
-    pytest.skip(f"shown, not run: {block.reason}")
-
-
 @pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
 def test_every_block_is_run_or_says_why_not(document: Document) -> None:
     assert [block.line for block in document.blocks() if not block.has_decision] == []
+    assert [block.line for block in document.blocks() if block.reason and not list(block.commands())] == []
     assert document.strays() == []
 
 
@@ -69,14 +58,9 @@ def test_the_documents_have_commands() -> None:
     assert {"README.md", "docs/operating/recovery.md"} <= {parameter.id for parameter in FOLLOWED}
 
 
-# Commands in sentences, tables and blocks that are not run exist all the same.
-
-MENTIONS = sorted({(document.name, text) for document in documents() for text in document.mentions()})
-
-
-@pytest.mark.parametrize(("document", "text"), MENTIONS)
-def test_a_command_that_is_mentioned_exists(document: str, text: str) -> None:
-    assert spoken(text.split()[1:]), f"{document} speaks of `{text}`"
+@pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
+def test_the_commands_that_are_only_mentioned_exist(document: Document) -> None:
+    assert [text for text in document.mentions() if not spoken(text.split()[1:])] == []
 
 
 @cache

@@ -1,4 +1,4 @@
-"""Every link of the manual has a target, and so has every path of a page that the code names."""
+"""Links, and the pages, modules and tests that the manual or the code names, all exist."""
 
 from __future__ import annotations
 
@@ -63,3 +63,18 @@ def test_the_index_lists_every_page() -> None:
     index = ROOT / "docs/README.md"
     listed = {target for page in (index, ROOT / "docs/protocol/README.md") for target, _ in links(page)}
     assert set(MANUAL) - listed - {index} == set()
+
+
+def test_every_module_that_the_internals_name_exists() -> None:
+    pages = [ROOT / "CONTRIBUTING.md", *(ROOT / "docs/internals").glob("*.md")]
+    pattern = rf"(?<![\w/])(?:{'|'.join(FOLDERS)}|tests)/[\w/]*(?:\.(?:py|txt))?"
+    named = {path for page in pages for path in re.findall(pattern, page.read_text())}
+    assert named
+    assert [path for path in named if not (ROOT / path).exists()] == []
+
+
+def test_every_test_that_the_internals_name_exists() -> None:
+    named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs/internals/security-tests.md").read_text()))
+    tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
+    assert named
+    assert named - set(re.findall(r"def (test_\w+)", tests)) == set()

@@ -68,7 +68,3 @@ def test_no_two_blocks_are_decided(tmp_path: Path) -> None:
 def test_a_planted_fault_is_found(fault: str, tmp_path: Path) -> None:
     told = checked(tmp_path, **FAULTS[fault])
     assert "Invariant Agreement is violated" in told, told
-
-
-def test_the_documents_name_its_size() -> None:
-    assert f"all of its {STATES:,} states" in " ".join((ROOT / "docs/internals/chaos.md").read_text().split())

@@ -21,9 +21,3 @@ FULL: Explored = {
     (1, Grain.EXCHANGE, False): [(103_823, 14_008), (103_823, 12_292), (103_823, 12_228), (103_823, 12_131)],
     (2, Grain.VIEW, False): [(2_209, 1_323), (2_209, 1_224), (2_209, 1_265), (2_209, 1_262)],
 }
-
-
-def total() -> tuple[int, int]:
-    """Schedules and states in all."""
-    found = [numbers for explored in (SAMPLE, FULL) for each in explored.values() for numbers in each]
-    return sum(schedules for schedules, _ in found), sum(states for _, states in found)

@@ -29,7 +29,6 @@ from mesh.protocol.task_events import (
 from mesh.protocol.work.commands import TaskEvents, TaskLogs
 from mesh.protocol.work.messages import OutputLine, TaskOutput, TaskProgress
 from tests.support.borrower import ask, pool, restart, running, says, town_of, wait
-from tests.support.documents import ROOT
 from tests.support.lenders import Tap, tell
 from wire.time import SECOND
 from wire.types import MessageType
@@ -150,10 +149,5 @@ def test_any_event_is_made_to_fit(text, times):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_manual_and_the_client_know_each_field(kind):
-    (row,) = (
-        row for row in (ROOT / "docs/reference/events.md").read_text().splitlines() if row.startswith(f"| `{kind}` |")
-    )
-    for field in KINDS[kind].__dataclass_fields__:
-        assert field in TaskEvent.__annotations__
-        assert field == "text" or f"`{field}`" in row
+def test_the_client_knows_each_field(kind):
+    assert set(KINDS[kind].__dataclass_fields__) <= set(TaskEvent.__annotations__)

@@ -1,0 +1,50 @@
+"""The programs and files that the manual shows work, and its list of pool fields is complete."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from bootstrap.home.config import POOL_FIELDS, check_config
+from chaos.runner import run
+from chaos.scenario import load
+from mesh.protocol.agent_io import Mode, Pool
+from tests.support.agents import working
+from tests.support.documents import documents
+
+
+def example(page: str, language: str) -> str:
+    """The first block of this language on a page."""
+    (document,) = (one for one in documents() if one.name == f"docs/{page}.md")
+    return next(block.text for block in document.blocks() if block.language == language)
+
+
+@pytest.mark.parametrize("page", ["guides/agents", "reference/json-lines"])
+async def test_an_example_agent_counts_words(tmp_path: Path, page: str) -> None:
+    pool = Pool(type="count", command=(sys.executable, "-S", "-c", example(page, "python")), mode=Mode.LINES)
+    async with working(tmp_path, pool) as desk:
+        assert await desk.result("count-1", "four words\nto count") == 4
+
+
+@pytest.mark.parametrize(
+    "page", ["start/teammates", "guides/agents", "guides/tasks", "guides/hive", "operating/ray", "operating/voting"]
+)
+def test_an_example_configuration_is_valid(page: str) -> None:
+    check_config({"swarm": "alice", "project": "shop"} | tomllib.loads(example(page, "toml")))  # or it raises
+
+
+def test_the_example_scenario_holds() -> None:
+    assert run(load(example("internals/scenarios", "json").encode())).violation is None
+
+
+def test_every_field_of_a_pool_is_listed_with_its_default() -> None:
+    head, *lines = example("reference/pools", "text").splitlines()
+    second, third = (match.start() for match in re.finditer(r"(?<=  )\w", head))
+    assert {line[:second].strip(): line[second:third].strip() for line in lines if line[0] != " "} == {
+        name: "" if field.default is None else json.dumps(field.default) for name, field in POOL_FIELDS.items()
+    }

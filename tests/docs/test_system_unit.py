@@ -1,0 +1,43 @@
+"""`examples/zenmesh.service` is a valid unit, in which a node and its sandboxes can run."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from mesh.protocol.commands import FailureKind
+from tests.support.documents import ROOT
+
+SERVICE = ROOT / "examples" / "zenmesh.service"
+
+
+@pytest.mark.systemd
+def test_systemd_takes_the_service(tmp_path: Path) -> None:
+    unit = tmp_path / "zenmesh.service"
+    unit.write_text(SERVICE.read_text().replace("/usr/local/bin/zenmesh", sys.executable))
+    systemd = shutil.which("systemd-analyze")
+    assert systemd
+    checked = subprocess.run([systemd, "verify", str(unit)], capture_output=True, text=True)
+    assert (checked.returncode, checked.stderr) == (0, "")
+
+
+def test_the_service_waits_for_readiness_and_comes_back() -> None:
+    settings = dict(re.findall(r"^(\w+)=(.*)$", SERVICE.read_text(), re.MULTILINE))
+    assert settings["Type"] == "notify"
+    assert settings["Restart"] == "on-failure"
+    assert settings["RestartPreventExitStatus"] == str(int(FailureKind.USAGE))
+    assert settings["ExecStart"].endswith("zenmesh run --log-format json")
+
+
+def test_the_service_lets_agents_live_in_their_sandbox() -> None:
+    """Each of these keeps bubblewrap from starting, or ends the node with an agent."""
+    settings = dict(re.findall(r"^(\w+)=(.*)$", SERVICE.read_text(), re.MULTILINE))
+    assert settings.keys().isdisjoint({"RestrictNamespaces", "ProtectKernelTunables", "ProtectKernelLogs"})
+    assert settings.keys().isdisjoint({"ProtectHostname", "RestrictSUIDSGID"})
+    assert "@mount" in settings["SystemCallFilter"]
+    assert (settings["KillMode"], settings["OOMPolicy"]) == ("mixed", "continue")
