@@ -69,7 +69,6 @@ def _no_free_moment() -> Iterator[None]:
 
 
 def _hang(homes: list[Home]) -> int:
-    """Stop one node after another, and return the number of stops."""
     draws, end, stops = Random(SEED), time.monotonic() + LENGTH_S, 0
     while time.monotonic() < end:
         home = draws.choice(homes)

@@ -143,7 +143,7 @@ def _few_differences() -> Figure:
 
 
 def _exchange(one: Replica, other: Replica) -> int:
-    """Sync two replicas without a network; the bytes that passed."""
+    """Sync two replicas without a network, and return the bytes exchanged."""
     sessions = [
         SyncSession(replica, Staging(), epoch=0, height=0, nonce=nonce)
         for nonce, replica in enumerate((one, other), start=1)

@@ -65,7 +65,6 @@ def run(duration_s: float = DURATION_S) -> Iterator[Figure]:
 
 
 def _form(federation: Federation) -> list[Home]:
-    """A borrower and two lenders."""
     worker = {"type": "worker", "mode": "lines", "command": [sys.executable, "-c", AGENT, "0.01", str(MOVED_BYTES)]}
     homes = federation.form("alpha", "beta", "gamma", agents=dict.fromkeys(("beta", "gamma"), worker))
     for lender in homes[1:]:

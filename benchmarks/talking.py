@@ -69,8 +69,6 @@ class _Turn:
 
 
 class _Editor:
-    """One session with an agent's process."""
-
     def __init__(self, agent: subprocess.Popen[str], repo: Path) -> None:
         self._agent = agent
         self._call("initialize", protocolVersion=1)

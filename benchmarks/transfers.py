@@ -162,7 +162,7 @@ async def _appended(place: Path) -> Figure:
 
 
 async def _cut(place: Path) -> Figure:
-    """The link breaks in the middle."""
+    """Break the link in the middle of a transfer."""
     directory = place / "incompressible"
     with _far(directory) as (far, address, _, root):
         async with transfer_node(directory / "near cut", NEAR) as node, trio.open_nursery() as nursery:
@@ -184,7 +184,7 @@ async def _break_in_the_middle(node: TransferNode, peer: PeerId, address: str) -
 
 
 async def _large(place: Path) -> Figure:
-    """Ten times as much takes no more memory."""
+    """Check that ten times the data takes no more memory."""
     directory = place / "large"
     (directory / "tree").mkdir(parents=True)
     random_file(directory / "tree" / "data", LARGE)

@@ -29,7 +29,7 @@ SHARES = (0.5, 0.99)
 
 
 def _cores() -> tuple[set[int], set[int]]:
-    """(the attacker's core, everyone else's)."""
+    """Return the attacker's core, and all other cores."""
     *honest, hostile = sorted(os.sched_getaffinity(0))
     return {hostile}, set(honest or [hostile])
 

@@ -45,8 +45,6 @@ for number in range(int(sys.argv[1])):
 
 @dataclass(slots=True)
 class _Project:
-    """A repository, and the last task on it."""
-
     node: zenmesh.Client
     top: Path
     ignored: int

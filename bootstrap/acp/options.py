@@ -112,7 +112,6 @@ class Options:
         return [value for offer in self._matching() for value in getattr(offer, field)]
 
     def _values(self) -> dict[str, dict[str, tuple[str, str]]]:
-        """The title and the description of each value of each option."""
         lenders = {self._lender(): (self._lender().replace("@", " of ") if self.type else "Choose a lender", "")}
         for offer in self.offers:
             if self.fixed_type in (None, type_ := offer.type):

@@ -145,7 +145,6 @@ class Session:
                     await self._follow(turn)
 
     async def _run(self, command: str, argument: str) -> Task | None:
-        """Run a slash command. Return the turn to follow, if any."""
         if command == "follow":
             for turn in await in_thread(self._conversation.turns):
                 if turn["id"] not in self._turns.shown:

@@ -418,7 +418,6 @@ _END = object()
 
 
 def _ending() -> list[signal.Signals]:
-    """Return the signals that stop a node gracefully."""
     ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, *([] if ignored else [signal.SIGHUP])]
 

@@ -116,7 +116,6 @@ class Bridge:
     def _federation(
         self, agents: Agents, proposals: Sequence[OpenProposal], requests: Mapping[str, str]
     ) -> Iterator[tuple[Place, object]]:
-        """Yield what the hive can read about the federation."""
         for key, answer in self._requests.answers(requests).items():
             # Two namespaces, because ruflo's MCP server caches the first value that it finds under a key.
             yield (FEDERATION + ("pending" if answer["state"] in PENDING else "results"), key), answer

@@ -63,7 +63,6 @@ def _mark(value: str) -> str:
 
 
 def _changes(entries: Sequence[Entry], wanted: Values, taken: Collection[Entry]) -> tuple[set[int], Values]:
-    """Return the rows to delete and the values to add."""
     stale, new = set(), dict(wanted)
     for entry in entries:
         outdated = entry.ours and wanted.get(entry.place) != entry.value

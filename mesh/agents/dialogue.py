@@ -115,7 +115,6 @@ def _broken_answer(line: bytes) -> str:
 
 
 def _text(value: object) -> str:
-    """Any member of a message as text."""
     try:
         return str(value)
     except (RecursionError, ValueError):  # nested too deep, or a number with thousands of digits
@@ -145,7 +144,6 @@ class Dialogue:
 
     @property
     def _run(self) -> Run | None:
-        """The run that it works on."""
         return self._given if self._given is not None and self._given.outcome is None else None
 
     @property

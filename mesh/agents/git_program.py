@@ -300,7 +300,6 @@ def _parse_commit(text: str) -> Record:
 
 
 def _contents(ids: list[str]) -> Iterator[bytes]:
-    """Yield the contents of these objects, one at a time."""
     with subprocess.Popen(["git", "cat-file", "--batch"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -76,7 +76,6 @@ class GitSteps:
             self._note([sentence])
 
     async def _run(self, step: str, limit_s: float) -> str:
-        """Return why the step failed, or an empty text."""
         output = bytearray()
 
         def keep(part: bytes) -> None:

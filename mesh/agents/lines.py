@@ -326,7 +326,6 @@ class LinesAgent:
         self.context.report(RunCopied(run=run.order.run, error=error, final=True))
 
     async def _drain(self, dialogue: Dialogue) -> None:
-        """Ask the process to end, and see to it that it does."""
         if dialogue.ended is not None:
             return
         dialogue.drain(MOVE_DRAIN_S)

@@ -61,7 +61,6 @@ class OnceAgent:
                 await in_thread(context.workspace.reset)
 
     async def _work(self, run: Run) -> None:
-        """Run the program, and set the outcome."""
         context, order = self.context, run.order
         try:
             process = await context.start(

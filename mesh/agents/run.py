@@ -311,7 +311,6 @@ class Run:
     # results
 
     async def _with_files(self, ended: RunEnded, *, in_place: bool = False) -> RunEnded:
-        """Pack the agent's work, and keep its workspace."""
         order, space, store = self.order, self._context.workspace, self._context.host.chunks
         left_out: list[str] = []
         packed = False

@@ -149,7 +149,6 @@ def _open() -> list[str]:
 
 
 def _closed() -> list[str]:
-    """Return the options that start from an empty file system."""
     words = ["--unshare-all", "--new-session", "--cap-drop", "ALL", "--proc", "/proc", "--dev", "/dev"]
     if os.access("/proc/sys/kernel/core_pattern", os.W_OK):  # root needs no capability to change kernel settings
         words += ["--ro-bind", "/proc/sys", "/proc/sys"]
@@ -176,7 +175,6 @@ def find_sandbox(*hidden: Path) -> Sandbox:
 
 
 def _probe(sandbox: Sandbox, *, closed: bool) -> str:
-    """Run a command in the sandbox, and return what went wrong."""
     pool = Pool(type="probe", command=("true",), closed=closed, memory_mib=1)
     command = [*sandbox.around(pool, (), Path("/")), *pool.command]
     try:

@@ -182,7 +182,6 @@ def _start(order: dict[str, object]) -> tuple[int, str]:
 
 
 def _become(order: dict[str, object]) -> None:
-    """Turn this process into the agent."""
     os.setsid()
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and that would be inherited
         signal.signal(number, signal.SIG_DFL)
@@ -314,7 +313,6 @@ def _reap() -> tuple[dict[int, int], bool]:
 
 
 def _descendants(process: int) -> list[int]:
-    """All processes below `process`."""
     found: list[int] = []
     ahead = [process]
     while ahead:

@@ -51,7 +51,6 @@ def render(metrics: Metrics) -> str:
 
 
 def _process() -> Iterator[tuple[str, str, str, Number]]:
-    """Return the standard process metrics of Prometheus."""
     yield "process_resident_memory_bytes", "gauge", "Resident memory size in bytes.", process.resident_bytes()
     yield "process_cpu_seconds_total", "counter", "User and system CPU time in seconds.", process.cpu_seconds()
     yield "process_open_fds", "gauge", "Number of open file descriptors.", process.open_files()

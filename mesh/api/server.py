@@ -193,7 +193,6 @@ class _ControlSocket:
         self._file = self._path.lstat()
 
     def _is_there(self) -> bool:
-        """Return True if the path still leads to this socket."""
         try:
             return os.path.samestat(self._path.lstat(), self._file)
         except OSError:
@@ -275,13 +274,11 @@ def refusal(status: int, message: str) -> Answer:
 
 
 def _full() -> Answer:
-    """Return the answer for a connection over the limit."""
     failure = Failure(kind=FailureKind.BUSY, message="too many connections", retry_after_s=1.0)
     return replace(_encoded(*routes.answer(failure)), unread=True)
 
 
 def _not_by(method: str, what: str, methods: Sequence[str]) -> Answer:
-    """Return the answer for a method that is not allowed."""
     given = " with a JSON object" if "POST" in methods else ""
     return replace(
         refusal(405, f"{what} is asked for by {' or '.join(methods)}{given}, not {method}"), allow=", ".join(methods)

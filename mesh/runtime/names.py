@@ -28,8 +28,6 @@ _PREFIX = b"dnsaddr="
 
 @dataclass(slots=True)
 class _Search:
-    """One lookup of a host name."""
-
     over: trio.Event = field(default_factory=trio.Event)
     since: float = field(default_factory=trio.current_time)
     found: list[str] | Exception = field(default_factory=list)

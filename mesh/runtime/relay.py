@@ -122,7 +122,6 @@ class Relay:
             await reset(stream)
 
     async def _take(self, carrier: PeerId, stream: Any) -> None:
-        """Accept a pipe that ends at this node."""
         if not self._carries(carrier):
             await say(stream, "only members carry")
             return
@@ -135,7 +134,6 @@ class Relay:
             await self._host.get_network().upgrade_inbound_raw_conn(raw, address)
 
     async def _carry(self, asker: PeerId, target: PeerId, stream: Any) -> None:
-        """Forward bytes between two peers until the pipe ends."""
         refusal = self._pipes.open(asker, target)
         if refusal:
             self._stats["pipes_refused"] += 1
@@ -154,7 +152,6 @@ class Relay:
             self._pipes.close(asker, target)
 
     async def _pass(self, one: Any, other: Any, budgets: Sequence[Tokens] = ()) -> None:
-        """Copy bytes both ways until one side ends."""
         try:
             async with trio.open_nursery() as flows:
                 flows.start_soon(self._flow, one, other, budgets, flows.cancel_scope)

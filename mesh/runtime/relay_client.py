@@ -43,8 +43,6 @@ class _Refusal(Exception):
 
 @dataclass(slots=True)
 class _Relay:
-    """One relay, and the state of each of its addresses."""
-
     states: dict[RelayAddress, RelayState] = field(default_factory=dict)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     news: trio.Event = field(default_factory=trio.Event)  # set when the relay's or this machine's addresses change

@@ -88,8 +88,6 @@ def _hollow_class(owner: str, name: str) -> _HollowClass:
 
 
 class _HollowModule(ModuleType):
-    """A module (and package) in which every name is a hollow class."""
-
     def __getattr__(self, name: str) -> _HollowClass:
         hollow = _hollow_class(self.__name__, name)
         setattr(self, name, hollow)

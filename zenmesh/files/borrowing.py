@@ -97,8 +97,6 @@ def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
 
 
 class _Repository:
-    """Chooses the files that git does not ignore."""
-
     def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
         known = survey.known
         for path, why in known.foreign.items():
@@ -129,8 +127,6 @@ class _Repository:
 
 
 class _WholeDirectory:
-    """Chooses all that is not excluded."""
-
     def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
         self._excluded = rules.exclusion()
         self._held = set(rules.refused(list(map(os.fsencode, rules.held))))

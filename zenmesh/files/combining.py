@@ -235,7 +235,6 @@ class _History:
         return dict.fromkeys([*(commit.id for commit in reversed(commits)), BASE])
 
     def _at(self, tip: str) -> Overlay:
-        """Return the files of a commit."""
         writes: Writes = {}
         while tip != BASE:
             writes = self._changes[tip] | writes

@@ -197,7 +197,6 @@ class _Everything:
 
 
 def _committed_between(place: Path, old: str, new: str) -> Container[bytes]:
-    """Return the paths that differ between two of her commits."""
     if old == new:
         return ()
     if not old or not new or not git.commit_of(place, old):

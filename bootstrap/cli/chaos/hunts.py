@@ -92,7 +92,6 @@ def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs:
 
 
 def _failure(plan: Plan, verdict: Verdict, out: Path) -> dict[str, Any]:
-    """Save the failing scenario, and print the next steps."""
     from msgspec.structs import replace
 
     assert verdict.violation is not None, "it failed"

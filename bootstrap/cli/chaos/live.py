@@ -181,7 +181,6 @@ def _latencies(result: Result, share: str) -> str:
 
 
 def _spread(times: list[int]) -> dict[str, int] | None:
-    """Format the median and the 99th percentile."""
     if not times:
         return None
     ordered = sorted(times)

@@ -175,7 +175,6 @@ def _show_run(result: Result) -> None:
 
 
 def _compared(result: Result) -> str | None:
-    """Compare a replay with the run that wrote the file."""
     recorded = result.get("recorded_digest")
     if recorded is None:
         return None

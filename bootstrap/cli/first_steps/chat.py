@@ -120,7 +120,6 @@ def _directory(repo: str | None, *, needed: bool) -> Path:
 
 
 def _with_piped(text: str) -> str:
-    """Append the input from a pipe or a file to the prompt."""
     mode = os.fstat(sys.stdin.fileno()).st_mode
     if text == "-" or not (text or sys.stdin.isatty()):
         return sys.stdin.buffer.read().decode(errors="replace").rstrip()

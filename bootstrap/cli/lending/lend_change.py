@@ -152,7 +152,6 @@ def _check_models(pool: Pool, names: Iterable[str]) -> None:
 
 
 def _trial(home: Home, config: Config, pool: Pool) -> str:
-    """Try the model, and say what that cost."""
     if not pool.model_api:
         raise UsageError(f"--try: agents of type {pool.type} have no model")
     tried = try_model(home, config, pool.type)

@@ -63,7 +63,6 @@ def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 def _change(
     home: str | None, root_file: Path | None, as_json: bool, change: Callable[[Result, str], list[Backup]]
 ) -> None:
-    """Submit a new certificate with other backups."""
     row = reissue(home, root_file, change)
     result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": row["backups"]}
     hand_over(result, as_json, _show)

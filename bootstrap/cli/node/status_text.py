@@ -147,7 +147,6 @@ def _question(task: Result) -> str:
 
 
 def _limits(status: Result) -> Iterator[str]:
-    """Say what the node cannot do now."""
     quorum, consensus = status["quorum"], status.get("consensus")
     if status["lifecycle"] != "OPERATIONAL":
         yield status["lifecycle_reason"]

@@ -110,7 +110,6 @@ def _choices(pool: Result) -> list[str | None]:
 
 
 def _reach(offer: Result) -> tuple[str, str | None]:
-    """The hosts and the tools of an offer."""
     hosts = offer.get("hosts")
     shown = "unknown" if hosts is None else "all" if hosts == ["*"] else " ".join(hosts) or "none"
     return shown, " ".join(offer.get("tools", ())) or None

@@ -165,7 +165,6 @@ def _element(text: str) -> object:
 
 
 def _by_name(rows: dict[str, Any]) -> dict[str, Any]:
-    """Sort swarms by name; the node sorts them by id."""
     return dict(sorted(rows.items()))
 
 

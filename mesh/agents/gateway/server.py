@@ -46,8 +46,6 @@ KEEP_ALIVE_S = 60.0  # longer than most tool calls, to save a TLS handshake afte
 
 
 class _Run:
-    """One run, and what it has used."""
-
     def __init__(self, order: Open, account: Account) -> None:
         self.order = order
         self.scope = trio.CancelScope()

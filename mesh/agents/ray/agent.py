@@ -174,7 +174,6 @@ class RayAgent:
         return escaped(f"{self._placed.host}: {reason}" if self._placed else reason)
 
     async def _after_actor(self) -> None:
-        """Answer all that the worker has left open."""
         context = self.context
         if self._failure:
             LOGGER.warning("agent %s: %s", context.name, self._failure)
@@ -260,7 +259,6 @@ class RayAgent:
         return await self.run.serve(request)
 
     async def _pass_reports(self, reports: trio.MemoryReceiveChannel[msgspec.Struct]) -> None:
-        """Pass the worker's reports to the node, in order."""
         async for report in reports:
             match report:
                 case AgentReady() if self.run or self.context.retired:

@@ -165,8 +165,6 @@ def _take_contents(path: Path) -> bytes:
 
 
 def _pool_here(order: StartAgent, directory: Path) -> Pool:
-    """The pool with the paths of this machine."""
-
     def moved(word: str) -> str:
         return f"{directory}{word.removeprefix(order.directory)}" if word.startswith(f"{order.directory}/") else word
 

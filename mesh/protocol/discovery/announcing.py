@@ -321,7 +321,6 @@ class Announcing(Service):
 
 
 def _age(body: Heartbeat) -> tuple[int, ...]:
-    """Return the sort key that orders the heartbeats of one swarm."""
     return body.term, body.incarnation, body.hlc, body.seq, body.height
 
 

@@ -84,7 +84,6 @@ class Admission(Service):
     # tickets
 
     def _invite(self, command: Invite, now: Instant, out: Outbox) -> Outcome:
-        """A ticket that admits one swarm."""
         if reason := self._signing.read_only_reason(now):
             return not_now("no ticket was made", reason)
         context = self._context

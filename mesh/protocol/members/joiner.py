@@ -196,7 +196,6 @@ class Joiner:
             out.add(Instruct(order=UseRelays(relays=used)))
 
     def _ways(self) -> tuple[str, ...]:
-        """The addresses through the relays that are connected."""
         return tuple(through(state.relay.peer) for state in self._relays if state.connected)
 
     def _relays_changed(self, states: tuple[RelayState, ...], out: Outbox) -> None:

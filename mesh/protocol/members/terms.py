@@ -107,7 +107,6 @@ class Terms(Service):
             self._wait(request_id, certificate, now)
 
     def _refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
-        """Say why `transaction` cannot be ordered now."""
         if reason := self._signing.read_only_reason(now):
             return not_now(what, reason)
         try:
@@ -209,7 +208,6 @@ class Terms(Service):
         )
 
     def _left(self, out: Outbox) -> None:
-        """Answer the pending `leave` requests."""
         me = self._context.me
         result = {"swarm": me.name, "swarm_id": me.swarm.hex(), "state": MemberState.LEFT.name}
         shown = {"height": self._context.chain.height, "others_know": self._others_know()}

@@ -275,7 +275,6 @@ class Dialer:
         return tuple(through(one) for one in turns)
 
     def _contact(self, peer: PeerId) -> Contact:
-        """Return the contact of `peer`, and create it if necessary."""
         contact = self._book.get(peer)
         if contact is None:
             if len(self._book) >= self._config.max_book:
@@ -316,7 +315,6 @@ class Dialer:
         return cbor.encode({peer: contact.places.sure() for peer, contact in self._book.items() if contact.addresses})
 
     def _forget_one(self) -> None:
-        """Evict the first contact that is not wanted."""
         victim = next((peer for peer in self._book if peer not in self._wanted), next(iter(self._book)))
         del self._book[victim]
         self._sort(victim)

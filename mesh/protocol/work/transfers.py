@@ -59,8 +59,6 @@ SWEEP = seconds(15 * 60)  # between two times that unused chunks are dropped
 
 @dataclass(slots=True)
 class _Fetch:
-    """A directory on its way here."""
-
     root: bytes
     sources: list[PeerId]  # the peers that offered it; the first is asked
     done: list[Arrived]
@@ -106,8 +104,6 @@ class _Source:
 
 @dataclass(slots=True)
 class _Client:
-    """A peer that is served."""
-
     offered: dict[bytes, int] = field(default_factory=dict)  # how often each root was offered
     served: dict[bytes, int] = field(default_factory=dict)  # bytes of each
     queue: deque[tuple[bytes, bytes]] = field(default_factory=deque)  # (root, name)
@@ -315,7 +311,7 @@ class Transfers(Service):
         self._context.timers.set((self.name, fetch.root), now + CHECK, lambda then, out: self._look(fetch, then, out))
 
     def _look(self, fetch: _Fetch, now: Instant, out: Outbox) -> None:
-        """Ask again, or somebody else, or give up."""
+        """Check a transfer: ask again, try another source, or give up."""
         busy = fetch.listing or fetch.storing > 0
         if not busy and now >= fetch.progress + PATIENCE:
             self._finish(fetch, self._why_not(fetch), now, out)
@@ -391,7 +387,6 @@ class Transfers(Service):
         self._context.timers.set((self.name,), now + SWEEP, self._sweep)
 
     def _sweep(self, now: Instant, out: Outbox) -> None:
-        """Drop what nobody keeps, offers or fetches."""
         needed = {root for roots in self._kept.values() for root in roots} | set(self._fetches)
         needed |= {root for client in self._clients.values() for root in client.offered}
         with suppress(StoreError):

@@ -94,7 +94,6 @@ async def _write_in_parts(self: Any, data: bytes) -> None:
 
 
 async def _write_part(self: Any, data: bytes, start: int) -> int:
-    """Write at most one frame, and return its size."""
     part = data[start : start + min(self.send_window, self.conn._zenmesh_data)]
     self.send_window -= len(part)
     await self.conn._write_frame(struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_DATA, 0, self.stream_id, len(part)) + part)

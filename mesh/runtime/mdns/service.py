@@ -188,7 +188,6 @@ class Mdns:
                 self._found(event)
 
     def _speak(self, now: float) -> None:
-        """Queue all that is due."""
         if self._announce_at and now >= self._announce_at[0]:
             self._announce_at.pop(0)
             for link in self._links:
@@ -257,7 +256,6 @@ class Mdns:
                 self._take(datagram, trio.current_time())
 
     def _take(self, datagram: Datagram, now: float) -> None:
-        """Handle one packet, which may be invalid."""
         self.stats.received += 1
         if not self._limiter.allow(datagram.address, now):
             self.stats.limited += 1

@@ -150,7 +150,6 @@ class PeerTable:
         self._speakers[address] = now + MAX_LIFE_S
 
     def _make_room(self, address: str) -> None:
-        """Make room for one more entry of this owner."""
         own = [instance for instance, entry in self._entries.items() if entry.owner == address]
         if len(own) >= MAX_ENTRIES_PER_SOURCE:
             del self._entries[own[0]]

@@ -309,7 +309,6 @@ class Borrowing(Service):
         self._context.timers.set(("renew", loan.lease.id), at, lambda then, out: self._renew(loan, then, out))
 
     def _renew(self, loan: BorrowedLease, now: Instant, out: Outbox, only: str = "") -> None:
-        """Renew the lease, and ask about each of its runs."""
         if loan.lease.id not in self._leases:
             return
         if not self.just_woke(now) and now - loan.renewed >= LEASE_LOST:

@@ -52,8 +52,6 @@ class Requirements(NamedTuple):
 
 @dataclass(slots=True)
 class _Record:
-    """The recent outcomes of one pool's tasks."""
-
     failures: int = 0
     pause: int = FIRST_PAUSE
     suspect: bool = False

@@ -194,7 +194,6 @@ class TaskOperations(Service):
         self._store.remove(named or (search,), done, now, out)
 
     def _removable(self, beginning: str) -> str:
-        """The full id of an ended task."""
         try:
             task = self._answers.find(beginning)
         except CorruptLog:

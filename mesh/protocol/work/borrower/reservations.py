@@ -32,7 +32,7 @@ from wire.time import Instant
 
 @dataclass(slots=True)
 class _Order:
-    """`zenmesh request`, until it is answered."""
+    """A pending `zenmesh request` command."""
 
     request_id: int
     operation: RequestAgents

@@ -324,7 +324,6 @@ class TaskStore(Service):
         self._states[task.state] += 1
 
     def _note(self, task: Task, now: Instant) -> None:
-        """Update the counts, and queue an ended task for the archive."""
         size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log)
         size += sum(len(line.text) for line in task.lines) + (task.given.size if task.given else 0)
         if self._uncount(task.id):

@@ -178,7 +178,6 @@ class Submission(Service):
     # parsing the request
 
     def _draft(self, options: TaskOptions, parent: Task | None, now: Instant) -> Task:
-        """Build the fields that all tasks of the request share."""
         wall_ms = self._context.wall_ms(now)
         held = None if options.lease is None else self._tasks.borrowing.find_held(options.lease)
         members = map(self._context.chain.member_by_name, _names(options))

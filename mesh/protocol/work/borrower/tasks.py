@@ -195,8 +195,6 @@ class Tasks(Service):
         self.changed(task, now, out)
 
     def _enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
-        """Let a QUEUED task wait for an agent, after `delay`."""
-
         def again(then: Instant, out: Outbox) -> None:
             self._enqueue(task, then, picky=delay > 0)
             if (group := self.queue.group_of(task)) is not None and (why := self._why_elsewhere(group)):
@@ -422,7 +420,6 @@ class Tasks(Service):
         task.state, task.not_before_ms = TASKS.step(task.id, task.state, state, out, **fields), 0
 
     def _run(self, task: Task, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Start a new attempt."""
         context = self._context
         swarm, wall_ms = context.name_of_peer(loan.lender), context.wall_ms(now)
         self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=loan.lease.agent, attempt=task.attempt + 1)

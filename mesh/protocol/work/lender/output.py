@@ -31,8 +31,6 @@ AGAIN = seconds(10)
 
 @dataclass(slots=True, eq=False)
 class _Stream:
-    """The lines of one run that are not acknowledged."""
-
     borrower: PeerId
     run: str
     id: int

@@ -26,8 +26,6 @@ from wire.time import SECOND, Instant
 
 @dataclass(slots=True, eq=False)
 class _Dialogue:
-    """The remarks that the borrower has sent to one run."""
-
     run: Run
     remarks: dict[str, Remark]
     told: int  # the number delivered to the agent

@@ -50,8 +50,6 @@ class Drained(Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class _Attempts:
-    """The moves tried for one run or conversation."""
-
     move: Move | None = None
     obstacle: str = ""
     due: Instant = 0

@@ -297,7 +297,6 @@ class Moves(Service):
             move.state = then
 
     def _work_or_abort(self, move: Move, now: Instant, out: Outbox) -> Work | None:
-        """Return what moves. If that has ended meanwhile, end the move."""
         if move.work is not None and self._departures.is_current(move.work):
             return move.work
         self._abort(move, CONTINUED if move.conversation else OVER, now, out)

@@ -267,7 +267,6 @@ class Arrivals(Service):
                 self._forget(arrival, "its source began another move", now, out)
 
     def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
-        """Say why this move cannot begin, regardless of free agents."""
         lease, borrower = request.lease.id, PeerId(request.borrower)
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
         if leaving or lease in self._roster.arriving or lease in self._roster.loans:
@@ -354,7 +353,6 @@ class Arrivals(Service):
     def _fetch(
         self, arrival: Arrival, copy: MoveCopy, roots: list[bytes], error: str, now: Instant, out: Outbox
     ) -> None:
-        """Fetch one directory after the other, then answer."""
         if arrival.stage is not Stage.RESERVED or arrival.root != copy.root:
             return
         if (state := arrival.request.state) is not None:
@@ -507,7 +505,6 @@ class Arrivals(Service):
         self._context.timers.set(("arrival", arrival.request.move), now + LEASE_TTL + OWNER_GRACE, give_up)
 
     def _has_left(self, arrival: Arrival) -> bool:
-        """Return True if this node handed the agent on after it came."""
         came = 0 if arrival.staged is None else arrival.staged.epoch
         return any(0 < came < handoff.epoch for handoff in self._moves.handoffs(arrival.request))
 

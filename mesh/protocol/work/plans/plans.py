@@ -198,7 +198,6 @@ class Plans(Service):
                 self._save(self._plans[task.in_plan], now, out)
 
     def _note_end(self, step: Step, task: Task) -> None:
-        """Note how the step's task has ended, if it has."""
         if step.task == task.id:
             *before, last = self._store.with_next_turns(task)
             step.task = last.id
