@@ -14,7 +14,7 @@ from benchmarks.federations import cpu_seconds
 from benchmarks.report import Figure, milliseconds
 from bootstrap.home.home import Home as HomeFiles
 from bootstrap.home.keyfiles import queen, read_key
-from bootstrap.identity.identity import Member, load_standing
+from bootstrap.identity.identity import Member, load_membership
 from consensus import checkpoint
 from consensus.blocks import BallotTx, GovernTx, ProposalTx, block_hash, encode_tx, sign_core
 from consensus.chain import Chain
@@ -81,7 +81,7 @@ def _decide(home: Home, target: str) -> None:
 def _live(directory: Path, decisions: int) -> None:
     """Give a home this many decisions, half about priorities and half about agents."""
     home = HomeFiles.open(directory)
-    member = load_standing(home, clock.wall_ms)
+    member = load_membership(home, clock.wall_ms)
     assert isinstance(member, Member)
     me, key = member.identity, read_key(home.keys, queen(1))
     chain = Chain.from_genesis(member.genesis.raw)

@@ -44,7 +44,7 @@ from consensus.governance.proposals import (
     seal_ballot,
     seal_proposal,
 )
-from consensus.governance.standing import MAX_OPEN_OF_ONE
+from consensus.governance.state import MAX_OPEN_OF_ONE
 from mesh.protocol.messages import Hello, Ping
 from wire import cbor, cose
 from wire.frame import code_of, pack_message, unpack_message

@@ -6,7 +6,7 @@ After the block with GOVERN, the queens of the epoch's active members certify bl
 A ticket names one block of the inviter's chain, the anchor. A swarm that joined by ticket refuses a chain with
 another block at that height, and does not trust a chain until it reaches the anchor.
 
-A node that is far behind can skip blocks by state sync, which the code calls a *leap*. It knows the validators of its
+A node that is far behind can skip blocks by state sync (a *leap* in the protocol). It knows the validators of its
 epoch, and each block names the hash of the state before it. So with a snapshot of that state it can jump to any block
 of the epoch. The last block of an epoch, appended as usual, defines the next validators. No epoch can be skipped.
 
@@ -39,14 +39,14 @@ from consensus.blocks import (
     encode_tx,
     sign_core,
 )
-from consensus.checkpoint import Saved
+from consensus.checkpoint import SavedCheckpoint
 from consensus.clock import ChainClock
 from consensus.genesis import Genesis, parse_genesis
 from consensus.growth import Growth
 from consensus.history import Checkpoint, CheckpointIndex, History, Record, bounded, hash_of
 from consensus.reader import HistoricalState, Reader
 from consensus.replays import Replays
-from consensus.state import Context, State, Step, Surplus
+from consensus.state import Context, State, Step, TooManyVoterChanges
 from consensus.tickets import Anchor
 from consensus.transactions import PROMOTE_HEIGHTS
 from wire import cbor, keys
@@ -118,10 +118,10 @@ class Chain(Reader):
 
     # on disk
 
-    def saved(self, height: int) -> Saved:
+    def saved(self, height: int) -> SavedCheckpoint:
         """Return the checkpoint at `height` for the disk, with the indexes derived from earlier blocks."""
         state, position = self.checkpoints.checkpoint(height)
-        return Saved(
+        return SavedCheckpoint(
             position=position,
             epoch=state.epoch,
             state=self.checkpoints.whole_snapshot(height),
@@ -131,7 +131,7 @@ class Chain(Reader):
             time_ms=self.time_ms,
         )
 
-    def resume(self, saved: Saved, records: Sequence[Record]) -> int:
+    def resume(self, saved: SavedCheckpoint, records: Sequence[Record]) -> int:
         """Move an empty chain to the checkpoint `saved`. Return how many of `records` lead up to it.
 
         This node verified and stored `records` itself. The block after the checkpoint certifies its state.
@@ -145,7 +145,7 @@ class Chain(Reader):
         block = cbor.decode_as(following.block, Block, MAX_BLOCK)
         history = History.of(records[: saved.position])
         if following.state is not None:  # the target of a state sync has no preceding block
-            history.leap(block.height)
+            history.skip_to(block.height)
         head = history.at(history.height)
         last = None if head is None else cbor.decode_as(head.block, Block, MAX_BLOCK)
         state, whole = snapshot.decode(saved.state, self.genesis, saved.epoch, snapshot.OWN)
@@ -226,9 +226,9 @@ class Chain(Reader):
         """Return the records that rebuild this chain from its genesis, in order."""
         return self._history.records()
 
-    def way_to(self, height: int) -> list[Record]:
+    def proof_of(self, height: int) -> list[Record]:
         """Return the records that prove the block at `height` (at least `first`) to a node that has the genesis."""
-        return self.checkpoints.way(self._history, height)
+        return self.checkpoints.proof(self._history, height)
 
     def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[Record]:
         """Return the records that bring a chain at `height` to the last checkpoint that is not above `pass_not`.
@@ -255,7 +255,7 @@ class Chain(Reader):
         if state is None:
             self._grow(block, Record(raw, certificate), landed=False)
         else:
-            self._leap(block, Record(raw, certificate, state))
+            self._sync_state(block, Record(raw, certificate, state))
         return True
 
     def _grow(self, block: Block, record: Record, *, landed: bool) -> None:
@@ -272,14 +272,14 @@ class Chain(Reader):
         self._last, self.state, self.head_hash = block, state, digest
         self._judged.clear()
 
-    def _leap(self, block: Block, record: Record) -> None:
+    def _sync_state(self, block: Block, record: Record) -> None:
         """State sync: adopt the snapshot before `block` and append it. This epoch's validators must certify it."""
-        assert record.state is not None, "a leap needs somewhere to land"
+        assert record.state is not None, "state sync needs a snapshot"
         if block.epoch != self.epoch:
-            raise ProtocolViolation("a leap into another epoch, whose voters are not known", Offence.CHAIN)
+            raise ProtocolViolation("a snapshot of another epoch, whose voters are not known", Offence.CHAIN)
         self._check_certificate(self, block, block_hash(record.block), record.certificate)
         if self._anchor is not None and self.height < self._anchor.height < block.height - 1:
-            raise ProtocolViolation("a leap over the block that our ticket names", Offence.CHAIN)
+            raise ProtocolViolation("a snapshot that skips the block that our ticket names", Offence.CHAIN)
         self._check_anchor(block.height - 1, block.parent_hash)
         state, whole = snapshot.decode(record.state, self.genesis, self.epoch)
         if state.hash != block.prev_state_hash:
@@ -288,7 +288,7 @@ class Chain(Reader):
         landed.state, landed.head_hash, landed._last = state, Digest(block.parent_hash), None
         landed._base, landed._remembers = landed.head_hash, whole
         landed.replays.note(self.standing, state.standing, block.time_ms)
-        landed._history.leap(block.height)
+        landed._history.skip_to(block.height)
         landed._grow(block, record, landed=whole)
         self.adopt(landed)
 
@@ -325,7 +325,7 @@ class Chain(Reader):
                 break
             try:
                 step.transact(tx)
-            except Surplus:
+            except TooManyVoterChanges:
                 continue
             except RemoteError as error:
                 refused.append((tx, error))

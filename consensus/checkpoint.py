@@ -8,31 +8,31 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from consensus.epoch_ends import EpochEnd
 from consensus.fields import Bytes16, Natural
-from consensus.turns import Turn
 from wire import cbor
 from wire.types import MIB
 
 _LARGEST = 1024 * MIB  # a generous limit, since this node wrote the file itself
 
 
-class Saved(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class SavedCheckpoint(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A state, the number of records that lead to it, and the indexes derived from those records."""
 
     position: Natural
     epoch: Natural
     state: bytes  # a whole snapshot
-    turns: tuple[Turn, ...]
+    turns: tuple[EpochEnd, ...]
     replays: tuple[tuple[Bytes16, Natural], ...]  # forgotten proposals, and their deadlines
     growth: tuple[tuple[Natural, Bytes16, Natural], ...]  # minute, member, bytes; up to the block of `time_ms`
     time_ms: Natural
 
 
-def encode(saved: Saved) -> bytes:
+def encode(saved: SavedCheckpoint) -> bytes:
     """Encode a checkpoint for its file."""
     return cbor.encode_struct(saved)
 
 
-def decode(raw: bytes) -> Saved:
+def decode(raw: bytes) -> SavedCheckpoint:
     """Decode a checkpoint file. Raises DecodeError."""
-    return cbor.decode_as(raw, Saved, _LARGEST)
+    return cbor.decode_as(raw, SavedCheckpoint, _LARGEST)

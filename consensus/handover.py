@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from consensus.blocks import GovernTx, SupportStatement, TakeoverTx
-from consensus.governance.standing import Standing
+from consensus.governance.state import GovernanceState
 from consensus.membership import Membership, MemberState
 from consensus.view import MAX_STATEMENT, View
 from wire import cbor, cose
@@ -28,13 +28,13 @@ from wire.types import ContentType
 GRACE_MS = 30 * 24 * 3600 * 1000  # no member's certificate expires sooner after the handover
 
 
-def govern(view: View, tx: GovernTx) -> tuple[Membership, Standing]:
+def govern(view: View, tx: GovernTx) -> tuple[Membership, GovernanceState]:
     """The creator hands over to the queens that are ready."""
     creator = view.genesis.creator
     return _handed_over(view, [creator, *(_supporter(view, statement) for statement in tx.supports)])
 
 
-def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, Standing]:
+def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, GovernanceState]:
     """Hand over without the lost creator, which becomes a learner like every member that is not ready.
 
     The block's certificate, not this function, proves that the root keys agreed.
@@ -45,7 +45,7 @@ def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, Standing]:
     return _handed_over(view, ready)
 
 
-def _handed_over(view: View, ready: Sequence[SwarmId]) -> tuple[Membership, Standing]:
+def _handed_over(view: View, ready: Sequence[SwarmId]) -> tuple[Membership, GovernanceState]:
     """Let the `ready` members govern. The others become learners until they prove that they are alive."""
     if view.standing.governed:
         raise Stale("the queens govern already")

@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from consensus import snapshot
 from consensus.blocks import MAX_BLOCK, Block, block_hash
+from consensus.epoch_ends import EpochEnd, EpochEnds
 from consensus.genesis import Genesis
 from consensus.state import State
-from consensus.turns import Turn, Turns
 from wire import cbor
 
 SPACING = 100  # heights from one checkpoint to the next
@@ -52,7 +52,7 @@ class History:
         history = cls()
         for record in records:
             if record.state is not None:
-                history.leap(cbor.decode_as(record.block, Block, MAX_BLOCK).height)
+                history.skip_to(cbor.decode_as(record.block, Block, MAX_BLOCK).height)
             history.append(record)
         return history
 
@@ -69,7 +69,7 @@ class History:
     def append(self, record: Record) -> None:
         self._blocks.append(record)
 
-    def leap(self, height: int) -> None:
+    def skip_to(self, height: int) -> None:
         """Start a new consecutive part at `height`, after a gap."""
         self._path += self._blocks
         self._blocks, self.first = [], height
@@ -113,7 +113,7 @@ class CheckpointIndex:
 
     def __init__(self, spacing: int = SPACING) -> None:
         self.spacing = spacing
-        self.turns = Turns()
+        self.turns = EpochEnds()
         self._checkpoints: dict[int, Checkpoint] = {}  # by the height of the state
         self._snapshots: dict[int, bytes] = {}  # cached whole snapshots of checkpoints
         self.saved: int | None = None  # the height of the checkpoint on disk
@@ -134,9 +134,9 @@ class CheckpointIndex:
         for older in self._settled(height)[:-_KEPT]:
             del self._checkpoints[older]
 
-    def resume(self, height: int, checkpoint: Checkpoint, turns: Iterable[Turn]) -> None:
+    def resume(self, height: int, checkpoint: Checkpoint, turns: Iterable[EpochEnd]) -> None:
         """Start from the checkpoint on disk and the epoch ends before it."""
-        self.turns, self._checkpoints, self.saved = Turns(turns), {height: checkpoint}, height
+        self.turns, self._checkpoints, self.saved = EpochEnds(turns), {height: checkpoint}, height
 
     def during(self, height: int, genesis: Genesis) -> State | None:
         """Return a state of the epoch that contains `height`; None for the current epoch."""
@@ -177,7 +177,7 @@ class CheckpointIndex:
         steps.append(landing._replace(state=self.whole_snapshot(end)))
         return steps if _all_fit(steps) else []
 
-    def way(self, history: History, height: int) -> list[Record]:
+    def proof(self, history: History, height: int) -> list[Record]:
         """Return the records that prove the held block at `height`.
 
         They lead from the genesis over the epoch ends and the nearest checkpoint. If this history has a gap or a

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from consensus.genesis import Genesis, Params
-from consensus.governance.standing import Standing
+from consensus.governance.state import GovernanceState
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.state import State
@@ -33,7 +33,7 @@ class Reader:
         return self.state.standing.params
 
     @property
-    def standing(self) -> Standing:
+    def standing(self) -> GovernanceState:
         """The governance state: decisions and open proposals."""
         return self.state.standing
 
@@ -73,7 +73,7 @@ class Reader:
         """Whether `peer` is the latest queen of a current or past member."""
         return any(member.peer == peer for member in self.state.membership.everyone.values())
 
-    def standing_of(self, swarm: SwarmId) -> MemberState | None:
+    def member_state(self, swarm: SwarmId) -> MemberState | None:
         """Return the state of a current or past member."""
         member = self.state.membership.everyone.get(swarm)
         return None if member is None else member.state

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from consensus.blocks import ProposalTx, decode_tx
 from consensus.governance.proposals import ProposalId, peek_proposal
-from consensus.governance.standing import Standing
+from consensus.governance.state import GovernanceState
 
 MOST = 1 << 16
 
@@ -33,7 +33,7 @@ class Replays:
         """Return an independent copy."""
         return Replays(dict(self._until_ms))
 
-    def note(self, before: Standing, after: Standing, time_ms: int) -> None:
+    def note(self, before: GovernanceState, after: GovernanceState, time_ms: int) -> None:
         """Record the outcomes that a block at `time_ms` evicted between `before` and `after`."""
         if before.forgotten == after.forgotten:
             return

@@ -7,8 +7,8 @@
 A snapshot is not trusted. The reader computes the hash of the decoded state. Every field that affects blocks is in
 that hash or follows from it. Three points need care:
 
-- Outcomes form a hash chain, newest last (`Standing.history`). A *whole* snapshot holds the last 1024 and the digest
-  before them. It is complete if it has 1024 outcomes, or if none came before them.
+- Outcomes form a hash chain, newest last (`GovernanceState.history`). A *whole* snapshot holds the last 1024 and the
+  digest before them. It is complete if it has 1024 outcomes, or if none came before them.
 - A *light* snapshot has only the digest and no outcomes. It is enough to find the next epoch's validators, but a node
   cannot run on it.
 - The encoding is canonical: open proposals are sorted by (height, id), and the rest by key. So each state has one
@@ -29,16 +29,16 @@ from consensus.certificates import Backup
 from consensus.fields import Bytes16, Bytes32, Natural, PeerText
 from consensus.genesis import Genesis, Params
 from consensus.governance.proposals import Choice, Proposal, peek_proposal
-from consensus.governance.standing import (
+from consensus.governance.state import (
     MAX_DIRECTIVES,
     MAX_OPEN,
     MAX_OUTCOMES,
     MAX_PRIORITIES,
     Directive,
+    GovernanceState,
     OpenProposal,
     Outcome,
     Policy,
-    Standing,
     directive_table,
     open_table,
     priority_table,
@@ -217,8 +217,8 @@ def _state(snapshot: ChainSnapshot, genesis: Genesis, epoch: int) -> State:
     )
     membership = membership.peaked()
     if not snapshot.governed:
-        return State(membership, Standing(params=genesis.params, protocol_version=genesis.version), epoch)
-    standing = Standing(
+        return State(membership, GovernanceState(params=genesis.params, protocol_version=genesis.version), epoch)
+    standing = GovernanceState(
         params=snapshot.params,
         governed=True,
         protocol_version=snapshot.protocol_version,

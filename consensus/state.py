@@ -21,7 +21,7 @@ from consensus import transactions
 from consensus.blocks import Block, decode_tx
 from consensus.genesis import Genesis
 from consensus.governance.actions import ACTIONS, ActionContext, goes_on, left_out, read_details
-from consensus.governance.standing import OpenProposal, Outcome, Standing
+from consensus.governance.state import GovernanceState, OpenProposal, Outcome
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.membership import VOTING, Membership, MemberState
 from consensus.validators import ValidatorSet
@@ -38,14 +38,14 @@ class State:
     """The state after a block."""
 
     membership: Membership
-    standing: Standing
+    standing: GovernanceState
     epoch: int = 0
 
     @classmethod
     def founded(cls, genesis: Genesis) -> State:
         """Return the state at height 0, in which the creator is the only member and governs."""
         membership = Membership(setting=genesis.params.quorum_setting)
-        standing = Standing(params=genesis.params, protocol_version=genesis.version)
+        standing = GovernanceState(params=genesis.params, protocol_version=genesis.version)
         for cert in genesis.members:
             weight = 1 if standing.bounds_invitations else None
             membership = membership.join(cert, MemberState.ACTIVE, None, None, weight)
@@ -107,7 +107,7 @@ class Context:
         return self.genesis.federation_id
 
 
-class Surplus(ProtocolViolation):
+class TooManyVoterChanges(ProtocolViolation):
     """A transaction would change too many voters for this block. A later block can include it."""
 
 
@@ -197,7 +197,7 @@ class Step:
 
     def _limit(self, membership: Membership) -> None:
         if not self._within(membership):
-            raise Surplus("a block that changes too many voters at once", Offence.CHAIN)
+            raise TooManyVoterChanges("a block that changes too many voters at once", Offence.CHAIN)
 
     def _left(self, membership: Membership) -> None:
         """Check that the remaining voters form a quorum. Otherwise nothing could be decided again, not even a fix."""

@@ -29,13 +29,13 @@ from consensus.certificates import MemberCert, parse_member_cert
 from consensus.genesis import Genesis
 from consensus.governance.actions import check_rules, read_details
 from consensus.governance.proposals import open_ballot, open_proposal
-from consensus.governance.standing import (
+from consensus.governance.state import (
     MAX_OPEN,
     MAX_OPEN_OF_ONE,
     RESTORED_ALONE,
     RESTORED_MEMBERS,
+    GovernanceState,
     OpenProposal,
-    Standing,
 )
 from consensus.membership import Member, Membership, MemberState
 from consensus.validators import Validator, ValidatorSet
@@ -53,7 +53,7 @@ class NeedsVote(ProtocolViolation):
     """The transaction is not enough by itself, but the members can approve it by vote."""
 
 
-def apply(view: View, tx: TxBody) -> tuple[Membership, Standing]:
+def apply(view: View, tx: TxBody) -> tuple[Membership, GovernanceState]:
     """Return the membership and governance state after `tx`. Raises RemoteError, with a message for the user."""
     match tx:
         case JoinTx():
@@ -178,7 +178,7 @@ def _promote(view: View, tx: PromoteTx) -> Membership:
     return view.membership.promote(SwarmId(tx.swarm))
 
 
-def against_vote(genesis: Genesis, membership: Membership, standing: Standing, member: Member) -> str:
+def against_vote(genesis: Genesis, membership: Membership, standing: GovernanceState, member: Member) -> str:
     """Return the reason why a member needs `set_weight` to get a vote; empty if it does not."""
     creator = genesis.creator
     if member.certified_weight or member.inviter is None:
@@ -196,7 +196,7 @@ def _bump(view: View, tx: TermBumpTx) -> Membership:
     return view.membership.bump(cert, (statement.close_seq, statement.close_hash))
 
 
-def _restore(view: View, tx: RestoreTx) -> tuple[Membership, Standing]:
+def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
     """Start a term that a single key ordered. Raise the rules version, so that nodes without this rule stop here."""
     standing = view.governed()
     restorer(view.voters, tx, view.federation, view.verify)
@@ -259,7 +259,7 @@ def _leave(view: View, tx: LeaveTx) -> Membership:
     return view.membership.leave(member.swarm)
 
 
-def _propose(view: View, tx: ProposalTx) -> Standing:
+def _propose(view: View, tx: ProposalTx) -> GovernanceState:
     standing = view.governed()
     proposal, signer = open_proposal(tx.proposal, view.federation, view.verify)
     body = proposal.body
@@ -277,7 +277,7 @@ def _propose(view: View, tx: ProposalTx) -> Standing:
     return standing.proposed(OpenProposal(proposal=proposal, height=view.height + 1))
 
 
-def _vote(view: View, tx: BallotTx) -> Standing:
+def _vote(view: View, tx: BallotTx) -> GovernanceState:
     standing = view.governed()
     ballot, signer = open_ballot(tx.ballot, view.federation, view.verify)
     swarm = SwarmId(ballot.voter)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from consensus.certificates import MAX_CERT
 from consensus.genesis import Genesis
-from consensus.governance.standing import Standing
+from consensus.governance.state import GovernanceState
 from consensus.membership import Membership
 from consensus.validators import ValidatorSet
 from wire import keys
@@ -23,7 +23,7 @@ class View:
 
     genesis: Genesis
     membership: Membership
-    standing: Standing
+    standing: GovernanceState
     voters: ValidatorSet
     height: int
     time_ms: int
@@ -34,7 +34,7 @@ class View:
     def federation(self) -> bytes:
         return self.genesis.federation_id
 
-    def governed(self) -> Standing:
+    def governed(self) -> GovernanceState:
         """Return the governance state. Raises ProtocolViolation while the creator governs alone."""
         if not self.standing.governed:
             raise ProtocolViolation("the creator of this federation governs alone: there is nothing to vote on yet")

@@ -11,7 +11,7 @@ in whatever order the logs arrived:
 
 Writes are ordered by the batch's stamp, then by swarm. A writer picks a stamp above all that it sees at the key, so
 the last writer wins whatever its term or clock. A writer whose clock was ahead records a correction in its log
-(`crdt.mends`). Until then, its writes from the future of the local clock are ignored.
+(`crdt.clock_corrections`). Until then, its writes from the future of the local clock are ignored.
 
 An RM or DEL stays as a tombstone while other logs hold entries that it hides. Its `observed` names their dots.
 Removing a whole set is one PUT in `shared-set`, which records how far the remover saw each log. Unseen additions
@@ -29,8 +29,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from crdt.clock_corrections import CLOCK, ClockCorrections, made_at, read_corrections
 from crdt.counts import Count, added_of, taken_of, total_of
-from crdt.mends import CLOCK, Mends, made_at, read_mends
 from crdt.ops import ELEMENTS, MAX_OBSERVED, Author, Natural, Op, OpKind, decode_entry, decode_op, op_of, path_of
 from crdt.owner_log import OwnerLog
 from crdt.sorted_keys import SortedKeys
@@ -64,7 +64,7 @@ class Stamp(NamedTuple):
     place: int
 
 
-class Word(NamedTuple):
+class SlotEntry(NamedTuple):
     """One log's entry in one slot. `value` is None for a removal."""
 
     stamp: Stamp
@@ -72,7 +72,7 @@ class Word(NamedTuple):
 
 
 Slot = tuple[str, bytes | None]  # collection, and element
-Words = dict[Author, Word]
+Words = dict[Author, SlotEntry]
 
 
 class Shared:
@@ -82,7 +82,7 @@ class Shared:
         self._keys: dict[str, dict[Slot, Words]] = {}
         self._news: dict[str, dict[tuple[Slot, Author], bytes]] = {}  # entries that are not decoded yet
         self._authors: dict[Author, None] = {}  # the authors with entries in the index
-        self._mends: dict[Author, Mends] = {}
+        self._corrections: dict[Author, ClockCorrections] = {}
         self._redated: dict[Author, OwnerLog] = {}  # logs with a new clock correction, reindexed before the next read
         self._sorted = SortedKeys()  # of `_keys` and `_news`
         self._limits: Mapping[SwarmId, tuple[int, int]] = {}
@@ -107,7 +107,7 @@ class Shared:
 
     def relist(self, log: OwnerLog) -> None:
         """Reindex a log, for example after it was cut or replaced."""
-        self._mends.pop(log.author, None)
+        self._corrections.pop(log.author, None)
         self._redated.pop(log.author, None)
         if log.author in self._authors:
             del self._authors[log.author]
@@ -122,7 +122,7 @@ class Shared:
     def _note(self, author: Author, op: Op, entry: bytes | None) -> None:
         """Index `entry`, which is now at the path of `op`. None means that the path is empty."""
         if op.collection == CLOCK:
-            self._mends[author] = read_mends(op)
+            self._corrections[author] = read_corrections(op)
         if op.collection not in _COLLECTIONS:
             return
         slot = (op.collection, op.value if op.kind in ELEMENTS else None)
@@ -158,16 +158,16 @@ class Shared:
                 value = _meaning(entry.op, author)
             except DecodeError:
                 continue  # ignore a malformed entry: a member may write anything to its own log
-            stamp = Stamp(made_at(entry.hlc, self.mends(author)), author.swarm, *entry.dot)
-            self._keys.setdefault(key, {}).setdefault(slot, {})[author] = Word(stamp, value)
+            stamp = Stamp(made_at(entry.hlc, self.corrections(author)), author.swarm, *entry.dot)
+            self._keys.setdefault(key, {}).setdefault(slot, {})[author] = SlotEntry(stamp, value)
             self._sorted.set(key, True)
         return self._keys.get(key, {})
 
-    def mends(self, author: Author) -> Mends:
+    def corrections(self, author: Author) -> ClockCorrections:
         """Return the clock corrections of a log."""
         if author in self._redated:
             self.relist(self._redated[author])
-        return self._mends.get(author, ())
+        return self._corrections.get(author, ())
 
     # reading
 
@@ -210,7 +210,7 @@ class Shared:
             if collection == SETS and element is not None and _inside(words, clears, latest):
                 yield element
 
-    def _clears(self, key: str, latest: int) -> list[Word]:
+    def _clears(self, key: str, latest: int) -> list[SlotEntry]:
         """The removals of the whole set."""
         return [word for word in self._words(key, (SETS, None)).values() if word.stamp.hlc <= latest]
 
@@ -322,22 +322,22 @@ def _meaning(op: Op, author: Author) -> Any:
     return {(swarm, term): (seq, place) for swarm, term, seq, place in rows}
 
 
-def _newest(words: Words, latest: int) -> Word | None:
+def _newest(words: Words, latest: int) -> SlotEntry | None:
     return max((word for word in words.values() if word.stamp.hlc <= latest), key=_by_stamp, default=None)
 
 
-def _by_stamp(word: Word) -> Stamp:
+def _by_stamp(word: SlotEntry) -> Stamp:
     return word.stamp
 
 
-def _inside(words: Words, clears: Sequence[Word], latest: int) -> bool:
+def _inside(words: Words, clears: Sequence[SlotEntry], latest: int) -> bool:
     """Whether an element is in its set. An ADD that a removal of the whole set observed no longer counts."""
     standing = {a: w for a, w in words.items() if w.value is None or not _cleared(w.stamp, clears)}
     newest = _newest(standing, latest)
     return newest is not None and newest.value is not None
 
 
-def _cleared(stamp: Stamp, clears: Iterable[Word]) -> bool:
+def _cleared(stamp: Stamp, clears: Iterable[SlotEntry]) -> bool:
     """Whether a removal of the whole set observed this write. It cannot have observed a write with a later stamp."""
     return any(
         stamp < clear.stamp and (stamp.seq, stamp.place) <= clear.value.get((stamp.swarm, stamp.term), (0, 0))

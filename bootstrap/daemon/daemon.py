@@ -36,7 +36,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
 from bootstrap.home.stored import limits_of
-from bootstrap.identity.identity import Member, Outsider, intent_fields, load_member, load_standing, names_of
+from bootstrap.identity.identity import Member, Outsider, intent_fields, load_member, load_membership, names_of
 from bootstrap.run_options import RunOptions
 from mesh.api.metrics import Metrics
 from mesh.api.process import resident_bytes
@@ -258,14 +258,14 @@ class Daemon:
 
     def _birth(self) -> _Birth:
         now = clock.now()
-        standing = load_standing(self._home, clock.wall_ms)
-        if isinstance(standing, Member):
-            return self._member(standing)
-        return self._outsider(standing, now)
+        membership = load_membership(self._home, clock.wall_ms)
+        if isinstance(membership, Member):
+            return self._member(membership)
+        return self._outsider(membership, now)
 
-    def _outsider(self, standing: Outsider, now: int) -> _Birth:
+    def _outsider(self, membership: Outsider, now: int) -> _Birth:
         wall = WallReading(clock.wall_ms(), now)
-        joiner = Joiner(self._node_config(), standing.applicant, standing.intent, wall, now)
+        joiner = Joiner(self._node_config(), membership.applicant, membership.intent, wall, now)
         return _Birth(joiner, joiner.begin(now))
 
     def _member(self, member: Member) -> _Birth:

@@ -43,7 +43,7 @@ class Outsider:
     intent: JoinIntent | None
 
 
-def load_standing(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider:
+def load_membership(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider:
     """Who this home is.
 
     Raises:

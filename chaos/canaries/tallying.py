@@ -11,7 +11,7 @@ from chaos.rules import Rules
 from consensus.blocks import BallotTx, Block, decode_tx
 from consensus.chain import Chain
 from consensus.governance.proposals import peek_ballot
-from consensus.governance.standing import OpenProposal
+from consensus.governance.state import OpenProposal
 from consensus.governance.tally import Status, count, judge
 from consensus.state import State, Step
 from consensus.validators import ValidatorSet

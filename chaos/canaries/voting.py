@@ -13,7 +13,7 @@ from consensus.bft.normal_case import NormalCase
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.replica import Replica
 from consensus.bft.safety import SafetyRules
-from consensus.bft.viewchange import Change, Elections, Plan
+from consensus.bft.viewchange import Change, Plan, ViewChangeRules
 from consensus.bft.views import Views
 from consensus.blocks import Block, Core
 from consensus.chain import Chain
@@ -44,9 +44,9 @@ class Hasty(Rules):
             yield Commit(compact=None, records=late, rest=())
 
 
-def _careless(elections: Elections, changes: Iterable[Change]) -> Plan:
+def _careless(elections: ViewChangeRules, changes: Iterable[Change]) -> Plan:
     """Plan a view without its forced block."""
-    return replace(Elections.plan(elections, changes), forced=None)
+    return replace(ViewChangeRules.plan(elections, changes), forced=None)
 
 
 def _heedless(views: Views) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from chaos.checkers.statements import kept_in
-from consensus.bft.pacemaker import Pace
+from consensus.bft.pacemaker import TimeoutBounds
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from wire.types import MessageType
@@ -59,4 +59,4 @@ def _views(core: Sequence[Host], failed: int, unable: int) -> int:
         (host.process.node.services.find(ReplicaDriver).replica.patience for host in core if host.process), default=0
     )
     doublings = (min(failed + number, MOST_DOUBLINGS) for number in range(unable + _MORE))
-    return sum(min(Pace().cap, base << power) for power in doublings)
+    return sum(min(TimeoutBounds().cap, base << power) for power in doublings)

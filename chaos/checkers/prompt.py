@@ -13,7 +13,7 @@ from chaos.checkers.base import Checker
 from chaos.checkers.convergence import expected
 from chaos.checkers.patience import MOST_DOUBLINGS, Patience
 from consensus.bft.effects import NoteKind
-from consensus.bft.pacemaker import Pace
+from consensus.bft.pacemaker import TimeoutBounds
 from mesh.protocol.commands import Operation, Propose
 from mesh.protocol.effects import Effect, Persist, Trace
 from mesh.protocol.events import InEvent
@@ -78,7 +78,8 @@ class Prompt(Checker):
             return
         given, failed = int(str(fields["detail"]).split()[0]), self._patience.failed(process.host)
         most = min(
-            Pace().cap, process.node.services.find(ReplicaDriver).replica.patience << min(failed, MOST_DOUBLINGS)
+            TimeoutBounds().cap,
+            process.node.services.find(ReplicaDriver).replica.patience << min(failed, MOST_DOUBLINGS),
         )
         if given > most:
             yield f"it gives the next view {given / SECOND:.0f} s, though {failed} failed since the last decision"

@@ -16,7 +16,7 @@ from chaos.checkers.statements import promised
 from chaos.ledger import least
 from consensus.blocks import MAX_BLOCK, BallotTx, Block, ProposalTx, decode_tx
 from consensus.governance.proposals import Choice, ProposalBody, Subject, peek_ballot, peek_proposal
-from consensus.governance.standing import Outcome
+from consensus.governance.state import Outcome
 from consensus.governance.tally import Status, Tally
 from consensus.quorum import QuorumName
 from consensus.validators import ValidatorSet

@@ -19,7 +19,7 @@ _MOST_DOUBLINGS = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
+class TimeoutBounds:
     """The bounds of the view timeout, in microseconds."""
 
     floor: int = seconds(1)
@@ -30,7 +30,7 @@ class Pace:
 class Pacemaker:
     """The view timer of a replica."""
 
-    def __init__(self, pace: Pace) -> None:
+    def __init__(self, pace: TimeoutBounds) -> None:
         self._pace = pace
         self._rounds: deque[int] = deque(maxlen=_ROUNDS)
         self.failed = 0

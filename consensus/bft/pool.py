@@ -15,7 +15,7 @@ from consensus.blocks import BallotTx, ProposalTx, RestoreTx, TxBody, decode_tx
 from consensus.chain import Chain
 from consensus.governance.proposals import ProposalId, peek_ballot
 from consensus.growth import PROPOSED, added_by
-from consensus.state import Surplus
+from consensus.state import TooManyVoterChanges
 from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
@@ -32,7 +32,7 @@ class Waiting:
 
 
 @dataclass(frozen=True, slots=True)
-class Aside:
+class ParkedBallot:
     """A ballot and the missing proposal that it waits for."""
 
     proposal: ProposalId
@@ -50,7 +50,7 @@ class Pool:
         # chain growth that the pending transactions would cause, per member
         self._added: Counter[SwarmId] = Counter()
         self._waiting: dict[Digest, Waiting] = {}
-        self._aside: dict[Digest, Aside] = {}
+        self._aside: dict[Digest, ParkedBallot] = {}
         self._next = chain.next_step(0)
 
     def __len__(self) -> int:
@@ -78,7 +78,7 @@ class Pool:
             self.renew(wall_ms)
         awaited = self._judge(tx, body, wall_ms)
         if awaited is not None:
-            self._put_aside(digest, Aside(awaited, Waiting(tx, now)))
+            self._put_aside(digest, ParkedBallot(awaited, Waiting(tx, now)))
             return
         self._waiting[digest] = Waiting(tx, now)
         self._count(tx, body, 1)
@@ -91,7 +91,7 @@ class Pool:
         for waiting in list(self._waiting.values()):
             try:
                 self._next.transact(waiting.tx)
-            except Surplus:
+            except TooManyVoterChanges:
                 continue
             except RemoteError:
                 self.remove(waiting.tx)
@@ -122,7 +122,7 @@ class Pool:
         self._check_growth(tx, body, wall_ms)
         try:
             self._next.transact(tx)
-        except Surplus:
+        except TooManyVoterChanges:
             return None
         except Stale:
             proposal = peek_ballot(body.ballot).proposal if isinstance(body, BallotTx) else None
@@ -151,7 +151,7 @@ class Pool:
         standing = self._next.standing
         return proposal in standing.open or proposal in standing.outcomes
 
-    def _put_aside(self, digest: Digest, ballot: Aside) -> None:
+    def _put_aside(self, digest: Digest, ballot: ParkedBallot) -> None:
         if len(self._aside) >= MAX_ASIDE:
             del self._aside[next(iter(self._aside))]
         self._aside[digest] = ballot

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from consensus.bft.effects import Convict, Effect, Fetch, Note, NoteKind, Say, Serve, Store
 from consensus.bft.held import Held
 from consensus.bft.messages import CertificateNews, Phase
-from consensus.bft.pacemaker import Pace, Pacemaker
+from consensus.bft.pacemaker import Pacemaker, TimeoutBounds
 from consensus.bft.pool import Pool
 from consensus.bft.safety import SafetyRules, Signed
-from consensus.bft.viewchange import Beginning
+from consensus.bft.viewchange import ValidNewView
 from consensus.bft.votes import VoteBook
 from consensus.blocks import Core
 from consensus.chain import Chain
@@ -32,7 +32,7 @@ REPEATED_AT_ONCE = 256 * KIB  # each multiple of this size lengthens the retrans
 class ReplicaConfig:
     """Limits and durations. Durations are in microseconds unless the name says otherwise."""
 
-    pace: Pace = field(default_factory=Pace)
+    pace: TimeoutBounds = field(default_factory=TimeoutBounds)
     batch_delay: int = seconds(0.01)  # a leader waits at least this long for ballots
     batch_patience: int = seconds(0.25)  # it waits one round if that is longer, but at most this long
     repeat: int = seconds(0.5)  # the retransmission interval while nothing is decided
@@ -90,7 +90,7 @@ class ReplicaState:
         self.votes = VoteBook(self.validators)
         self.held = Held()
         self.round = Round()
-        self.opened: Beginning | None = None  # the NEW_VIEW that started the current view; None in view 0
+        self.opened: ValidNewView | None = None  # the NEW_VIEW that started the current view; None in view 0
         self.entered = True
 
     # position

@@ -53,7 +53,7 @@ class Plan:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Beginning:
+class ValidNewView:
     """The content of a valid NEW_VIEW."""
 
     view: int
@@ -63,7 +63,7 @@ class Beginning:
     block: bytes | None
 
 
-class Elections:
+class ViewChangeRules:
     """Validates the view changes of one validator set."""
 
     def __init__(self, validators: ValidatorSet, federation: bytes, verify: keys.Verify) -> None:
@@ -112,7 +112,7 @@ class Elections:
         """Decode the header of a NEW_VIEW unverified. Raises DecodeError."""
         return cbor.decode_as(cose.parse(message.header, MAX_HEADER).payload, NewViewHeader)
 
-    def open(self, message: NewView) -> Beginning:
+    def open(self, message: NewView) -> ValidNewView:
         """Verify a NEW_VIEW and return its content.
 
         Raises:
@@ -134,12 +134,12 @@ class Elections:
         if leader.key != key:
             raise ProtocolViolation("a new view by another than its leader")
         if plan.forced is None:
-            return Beginning(view=header.view, base=plan.base, leader=leader.swarm, forced=None, block=None)
+            return ValidNewView(view=header.view, base=plan.base, leader=leader.swarm, forced=None, block=None)
         if message.certificate is None or message.block is None:
             raise ProtocolViolation("a new view that does not show the block it is bound to")
         self._check_prepared(plan.forced.header, message.certificate, message.block)
         forced = Digest(plan.forced.header.prepared_hash)
-        return Beginning(view=header.view, base=plan.base, leader=leader.swarm, forced=forced, block=message.block)
+        return ValidNewView(view=header.view, base=plan.base, leader=leader.swarm, forced=forced, block=message.block)
 
     def _change_of(self, raw: bytes, epoch: int, view: int) -> Change:
         header, key = open_view_change(raw, self._federation, self._verify)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from consensus.bft.effects import NoteKind
 from consensus.bft.messages import NewView, ViewChange
 from consensus.bft.replica_state import ReplicaState
-from consensus.bft.viewchange import Beginning, Change, Elections, weakest
+from consensus.bft.viewchange import Change, ValidNewView, ViewChangeRules, weakest
 from wire import cbor
 from wire.errors import Offence, ProtocolViolation
 from wire.ids import SwarmId
@@ -31,7 +31,7 @@ class Views:
     def begin_epoch(self) -> None:
         """Start in view 0 with a new validator set."""
         state = self._state
-        self._elections = Elections(state.validators, state.federation, state.verify)
+        self._elections = ViewChangeRules(state.validators, state.federation, state.verify)
         self._changes: dict[SwarmId, Change] = {}
         self.opening: bytes | None = None  # the current view's NEW_VIEW, for replicas that missed it
         self._answered: dict[SwarmId, Instant] = {}  # the earliest time at which each peer gets it again
@@ -159,7 +159,7 @@ class Views:
             return
         self._enter(opened, body, now)
 
-    def _enter(self, opened: Beginning, body: bytes, now: Instant | None) -> None:
+    def _enter(self, opened: ValidNewView, body: bytes, now: Instant | None) -> None:
         """Enter a view and give it a full timeout."""
         state = self._state
         state.rules.entered(opened.view)

@@ -23,7 +23,7 @@ from consensus.certificates import parse_member_cert
 from consensus.fields import Natural
 from consensus.genesis import Params
 from consensus.governance.proposals import MAX_DETAILS, ProposalBody, Subject
-from consensus.governance.standing import BOUND_INVITATIONS, WRITE_POLICY, Directive, Policy, Standing
+from consensus.governance.state import BOUND_INVITATIONS, WRITE_POLICY, Directive, GovernanceState, Policy
 from consensus.invitations import brought_in
 from consensus.membership import VOTING, Member, Membership, MemberState
 from consensus.quorum import QuorumSetting
@@ -163,7 +163,7 @@ class ActionContext:
     """The inputs of an approved action: the current state, the proposal and the block's time."""
 
     membership: Membership
-    standing: Standing
+    standing: GovernanceState
     proposal: bytes
     time_ms: int
     federation: bytes
@@ -171,7 +171,7 @@ class ActionContext:
     verify: keys.Verify
 
 
-Changed = tuple[Membership, Standing]
+Changed = tuple[Membership, GovernanceState]
 
 
 @dataclass(frozen=True, slots=True)

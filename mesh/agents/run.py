@@ -38,7 +38,7 @@ from zenmesh import files
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # and at least this many times as long as the last one took
-MEND_IT = "Mend the cause, and do not weaken the check. Then answer the whole request again."
+FIX_THE_CAUSE = "Mend the cause, and do not weaken the check. Then answer the whole request again."
 
 
 class Run:
@@ -395,7 +395,7 @@ class Run:
             self._rounds += 1
             rounds = f"{self._rounds} of {commands.check_rounds}"
             self.note([f"the check failed, and goes back to the agent ({rounds}){_last(check)}"])
-            self.feedback = f"{failure('check', commands.check, check)}\n\n{MEND_IT}"
+            self.feedback = f"{failure('check', commands.check, check)}\n\n{FIX_THE_CAUSE}"
         else:
             why = f"its check `{commands.check}` failed with exit status {check.exit_status}"
             self.outcome = replace(ended, check=check, error=why)

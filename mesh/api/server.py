@@ -102,11 +102,11 @@ async def serve(
     local = _ControlSocket(place if callable(place) else lambda: place)
     try:
         async with trio.open_nursery() as nursery:
-            door = _Door(Api(control, limits, operations=True, chunks=chunks).answer, limits)
-            nursery.start_soon(local.accept, door, limits.look_s)
+            clients = _Listener(Api(control, limits, operations=True, chunks=chunks).answer, limits)
+            nursery.start_soon(local.accept, clients, limits.look_s)
             for listener in listeners:
                 scraped = replace(limits, connections=min(limits.connections, _SCRAPERS))
-                public = _Door(Api(control, limits, operations=False).answer, scraped, crowd=True)
+                public = _Listener(Api(control, limits, operations=False).answer, scraped, crowd=True)
                 nursery.start_soon(_accept, listener, public)
             task_status.started([_host_port(listener) for listener in listeners])
     finally:
@@ -132,7 +132,7 @@ async def serve_metrics(read: Callable[[], Metrics], address: str, task_status: 
     try:
         async with trio.open_nursery() as nursery:
             for listener in listeners:
-                nursery.start_soon(_accept, listener, _Door(answer, Limits(connections=_SCRAPERS), crowd=True))
+                nursery.start_soon(_accept, listener, _Listener(answer, Limits(connections=_SCRAPERS), crowd=True))
             task_status.started([_host_port(listener) for listener in listeners])
     finally:
         for listener in listeners:
@@ -150,7 +150,7 @@ async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes]
             return _not_by(method, path, ("POST",))
         return _encoded(*routes.answer(await call(path.removeprefix(routes.PREFIX), body)))
 
-    await _accept(listener, _Door(answer, Limits(connections=_TASK_CONNECTIONS)))
+    await _accept(listener, _Listener(answer, Limits(connections=_TASK_CONNECTIONS)))
 
 
 class _ControlSocket:
@@ -164,10 +164,10 @@ class _ControlSocket:
         self._opened: list[trio.SocketListener] = []
         self._open()
 
-    async def accept(self, door: _Door, look_s: float) -> None:
+    async def accept(self, listener: _Listener, look_s: float) -> None:
         """Admit clients for ever."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_accept, self._opened[-1], door)
+            nursery.start_soon(_accept, self._opened[-1], listener)
             while True:
                 await trio.sleep(look_s)
                 if self._is_there():
@@ -178,7 +178,7 @@ class _ControlSocket:
                     _LOGGER.debug("the control socket has gone and cannot be opened anew: %s", error)
                     continue
                 _LOGGER.warning("the control socket had been removed: it is at %s again", self._path)
-                nursery.start_soon(_accept, self._opened[-1], door)
+                nursery.start_soon(_accept, self._opened[-1], listener)
 
     def close(self) -> None:
         """Close the socket, and remove its file."""
@@ -297,14 +297,14 @@ def _encoded(status: int, body: dict[str, object]) -> Answer:
 
 
 @dataclass(slots=True, eq=False)
-class _Visit:
+class _Client:
     """One client. `idle_since` is None while it waits for us."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     idle_since: float | None = None
 
 
-class _Door:
+class _Listener:
     """Accepts a bounded number of clients, and serves each. With `crowd`, the longest idle client is evicted when the
     listener is full. On the control socket all clients are this user's, so the new client is refused instead.
     """
@@ -315,11 +315,11 @@ class _Door:
         self._answer = answer
         self._limits = limits
         self._crowd = crowd
-        self._inside: dict[_Visit, None] = {}
+        self._inside: dict[_Client, None] = {}
 
     async def admit(self, stream: trio.SocketStream) -> None:
         """Serve one client until either side closes. No client input can make this raise."""
-        visit = _Visit(idle_since=trio.current_time())
+        visit = _Client(idle_since=trio.current_time())
         self._inside[visit] = None
         try:
             with visit.scope:
@@ -333,7 +333,7 @@ class _Door:
         finally:
             self._inside.pop(visit, None)
 
-    def _make_room(self, newcomer: _Visit) -> bool:
+    def _make_room(self, newcomer: _Client) -> bool:
         """Close the connection that has been idle longest. Return False if there is none, or eviction is off."""
         idle = [(visit.idle_since, visit) for visit in self._inside if visit.idle_since is not None]
         oldest = min(idle, key=lambda row: row[0], default=(0.0, newcomer))[1]
@@ -348,7 +348,7 @@ class _Door:
             return True
         return sockets.peer_uid(stream.socket) in (os.geteuid(), 0)  # type: ignore[arg-type]
 
-    async def _converse(self, stream: trio.SocketStream, visit: _Visit) -> None:
+    async def _converse(self, stream: trio.SocketStream, visit: _Client) -> None:
         connection = h11.Connection(h11.SERVER, max_incomplete_event_size=self._limits.header_bytes)
         while True:
             visit.idle_since = trio.current_time()
@@ -363,7 +363,7 @@ class _Door:
             connection.start_next_cycle()
 
     async def _next_answer(
-        self, stream: trio.SocketStream, connection: h11.Connection, visit: _Visit
+        self, stream: trio.SocketStream, connection: h11.Connection, visit: _Client
     ) -> Answer | None:
         """Read one request and answer it; None when the client leaves or falls silent between requests."""
         request: h11.Request | None = None
@@ -435,7 +435,7 @@ class _Door:
                 pass
 
 
-async def _accept(listener: trio.SocketListener, door: _Door) -> None:
+async def _accept(listener: trio.SocketListener, clients: _Listener) -> None:
     """Admit clients for ever; a process short of descriptors waits instead of dying."""
     async with trio.open_nursery() as nursery:
         while True:
@@ -446,7 +446,7 @@ async def _accept(listener: trio.SocketListener, door: _Door) -> None:
                     raise
                 await trio.sleep(0.1)
                 continue
-            nursery.start_soon(door.admit, stream)
+            nursery.start_soon(clients.admit, stream)
 
 
 def _listening(sock: object) -> trio.socket.SocketType:

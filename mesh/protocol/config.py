@@ -11,7 +11,7 @@ from enum import StrEnum
 
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
-from consensus.governance.standing import RULES
+from consensus.governance.state import RULES
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.messages import Capabilities
 from wire.time import SECOND, seconds

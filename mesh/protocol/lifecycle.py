@@ -31,7 +31,7 @@ class Lifecycle(StrEnum):
     RECOVERING = "RECOVERING"
 
 
-class Surroundings(NamedTuple):
+class LifecycleInputs(NamedTuple):
     """The inputs of the lifecycle."""
 
     members: int  # of the federation, this one included
@@ -49,7 +49,7 @@ class Surroundings(NamedTuple):
         return max(0, (self.members if self.voters is None else self.voters) // 2 - self.linked)
 
 
-def lifecycle_of(seen: Surroundings) -> Lifecycle:
+def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
     """Return the lifecycle state for these inputs."""
     if seen.gone:
         return Lifecycle.INIT
@@ -64,7 +64,7 @@ def lifecycle_of(seen: Surroundings) -> Lifecycle:
     return Lifecycle.CONNECTING if seen.addresses_known else Lifecycle.DISCOVERING
 
 
-def lifecycle_reason(state: Lifecycle, seen: Surroundings) -> str:
+def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
     """A sentence for `status`."""
     others = max(seen.members - 1, 0)
     match state:

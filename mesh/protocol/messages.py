@@ -141,7 +141,7 @@ class ProbeReport(Struct, frozen=True, array_like=True):
     swarm: Bytes16
 
 
-class Leaps(IntEnum):
+class StateSyncMode(IntEnum):
     """Whether the asker accepts state sync: a snapshot in place of the blocks before it."""
 
     NONE = 0
@@ -153,7 +153,7 @@ class ChainRequest(Struct, frozen=True, array_like=True):
     """Requests the blocks from `from_height` on, or a state sync that does not skip past the block `pass_not`."""
 
     from_height: Natural
-    leaps: Leaps = Leaps.NONE
+    leaps: StateSyncMode = StateSyncMode.NONE
     pass_not: Natural | None = None
 
 

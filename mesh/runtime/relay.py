@@ -25,7 +25,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
-from mesh.protocol.peers.relaying import MAX_PIPES, Pipes, through
+from mesh.protocol.peers.relaying import MAX_PIPES, RelayedLinks, through
 from mesh.runtime.hardening.yamux import MAX_DATA
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
@@ -62,7 +62,7 @@ class Relay:
         self._carries = carriers or near
         self._nursery = nursery
         self._stats = stats
-        self._pipes = Pipes(near, max_pipes)
+        self._pipes = RelayedLinks(near, max_pipes)
         self._budgets = budgets or [Tokens(burst=CARRIED_BURST, rate=CARRIED_S)]
         host.set_stream_handler(RELAY, self._serve)
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from consensus.turns import Turns
+from consensus.epoch_ends import EpochEnds
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
 from tests.support import earlier, public_names
@@ -48,7 +48,7 @@ def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
 def test_every_old_attribute_can_be_read(tmp_path):
     node = town_of(1).node("alpha")
     chain = node.context.chain
-    objects = [node, node.context, chain, chain.checkpoints, Turns(), *node.services]
+    objects = [node, node.context, chain, chain.checkpoints, EpochEnds(), *node.services]
     sent = send_repository(repository(tmp_path, {"file": ""}), store := MemoryChunks(), pytest.fail)
     objects.append(Patch(sent, None, store, Report(pytest.fail)))
     by_class = {type(one).__name__: one for one in objects}

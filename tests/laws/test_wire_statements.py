@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from consensus.accusations import Accusation, open_accusation
 from consensus.bft import messages as bft
-from consensus.bft.viewchange import Elections
+from consensus.bft.viewchange import ViewChangeRules
 from consensus.blocks import (
     BallotTx,
     Certificate,
@@ -207,9 +207,9 @@ def read_vote(phase: bft.Phase) -> Callable[[bytes], object]:
     return read
 
 
-def elections() -> Elections:
+def elections() -> ViewChangeRules:
     """Among the creator alone, in epoch 0."""
-    return Elections(chain(0).validators(), FEDERATION, keys.verify)
+    return ViewChangeRules(chain(0).validators(), FEDERATION, keys.verify)
 
 
 CORE = Core(FEDERATION, 0, 0, 1, chain(1).head_hash)

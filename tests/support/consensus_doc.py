@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from consensus.genesis import Params
 from consensus.governance.actions import ACTIONS, ActionContext
-from consensus.governance.standing import Standing
+from consensus.governance.state import GovernanceState
 from consensus.membership import Member, Membership, MemberState, Term
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
@@ -30,7 +30,7 @@ def _decided(name: str) -> Callable[[Membership, SwarmId], Membership]:
     def effect(membership: Membership, swarm: SwarmId) -> Membership:
         scene = ActionContext(
             membership=membership,
-            standing=Standing(params=Params()),
+            standing=GovernanceState(params=Params()),
             proposal=bytes(16),
             time_ms=0,
             federation=bytes(32),

@@ -39,7 +39,7 @@ from consensus.governance.proposals import (
     seal_ballot,
     seal_proposal,
 )
-from consensus.governance.standing import Standing
+from consensus.governance.state import GovernanceState
 from mesh.protocol.effects import RecordKind, Send
 from tests.support.hand_made import Happening, Persists, Releases, Stage
 from wire.frame import pack_message
@@ -65,7 +65,7 @@ class Paper:
         self._stage = stage
         self.pages: list[tuple[bytes, bytes]] = list(CHAIN.all_blocks())
         self.governed = True
-        self.standing = Standing(params=Params(), governed=True)
+        self.standing = GovernanceState(params=Params(), governed=True)
         self.states: list[Any] = []
         self.first = 1
 

@@ -16,7 +16,7 @@ from chaos.scenario import Scenario
 from chaos.world import World
 from consensus.bft.messages import CONTENT, Phase, PrePrepare, ViewChange, Vote
 from consensus.bft.safety import SafetyRules, Signed
-from consensus.bft.viewchange import Elections
+from consensus.bft.viewchange import ViewChangeRules
 from consensus.blocks import BallotTx, Core, block_hash, encode_tx, sign_core
 from consensus.governance.proposals import BallotBody, Choice, seal_ballot
 from wire import cbor, cose, keys
@@ -79,8 +79,8 @@ class Council:
         self.liar.lies = {lie: rate}
         return [tuple(self.liar.told(message, Rng(number).split)) for number in range(times)]
 
-    def elections(self) -> Elections:
-        return Elections(self.voters, self.fed, keys.verify)
+    def elections(self) -> ViewChangeRules:
+        return ViewChangeRules(self.voters, self.fed, keys.verify)
 
     def vote(self, message: bytes) -> tuple[Core, bytes]:
         """(what is voted on, the vote as anyone can verify it)."""

@@ -50,7 +50,8 @@ def broken(name: str, before: Parameters | None) -> str | None:
         return None if member else "gone"
     value = getattr(import_module(module), first)
     if member:
-        if f"{value.__name__}.{member}" in import_module("zenmesh._renamed").ATTRIBUTES.get(value.__module__, ()):
+        old = import_module("zenmesh._renamed").ATTRIBUTES
+        if any(f"{cls.__name__}.{member}" in old.get(cls.__module__, ()) for cls in value.__mro__):
             return None  # only an object can show what it gives
         if not hasattr(value, member):
             return None if member in members(value) else "gone"

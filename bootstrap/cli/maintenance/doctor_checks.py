@@ -28,7 +28,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
 from bootstrap.home.ownership import out_of_reach
 from bootstrap.home.socket_path import find_socket
-from bootstrap.identity.identity import Outsider, load_standing
+from bootstrap.identity.identity import Outsider, load_membership
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.pool import RETIRED
 from mesh.agents.processes import obstacle
@@ -70,7 +70,7 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
-class _Patient:
+class _Subject:
     home: Home
     status: dict[str, Any] | None  # of the running node
     silence: str = ""  # the reason, if it runs but does not answer
@@ -84,20 +84,20 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
     except ConfigError as error:
         return [Check(name="home", state=State.FAILED, found=str(error))]
     try:
-        patient = _Patient(home, _status(home))
+        subject = _Subject(home, _status(home))
     except CallFailed as error:
-        patient = _Patient(home, None, str(error))
+        subject = _Subject(home, None, str(error))
     checks: dict[str, Check] = {}
     for examination in (*EXAMINATIONS, *([_models] if models else [])):
-        for check in _carefully(examination, patient):
+        for check in _carefully(examination, subject):
             checks.setdefault(check.found, check)  # a cause that spoils several checks is told once
     return list(checks.values())
 
 
-def _carefully(examination: Callable[[_Patient], Iterator[Check]], patient: _Patient) -> Iterator[Check]:
+def _carefully(examination: Callable[[_Subject], Iterator[Check]], subject: _Subject) -> Iterator[Check]:
     name = examination.__name__.removeprefix("_")
     try:
-        yield from examination(patient)
+        yield from examination(subject)
     except ZenmeshError as error:
         yield Check(name=name, state=State.FAILED, found=str(error))
     except OSError as error:
@@ -114,56 +114,56 @@ def _ask(home: Home, operation: str) -> dict[str, Any]:
     return Client(find_socket(home.path), timeout_s=5.0).call(operation)
 
 
-def _config(patient: _Patient) -> Iterator[Check]:
-    config = patient.home.config()
+def _config(subject: _Subject) -> Iterator[Check]:
+    config = subject.home.config()
     yield Check(name="config", state=State.OK, found=f"swarm {config.swarm}, profile {config.profile}")
     if config.hook.program:
         yield Check(name="hook", state=State.OK, found=f"{find_program(config)} is asked how to vote")
 
 
-def _keys(patient: _Patient) -> Iterator[Check]:
-    standing = load_standing(patient.home, lambda: 0)
-    if isinstance(standing, Outsider):
+def _keys(subject: _Subject) -> Iterator[Check]:
+    membership = load_membership(subject.home, lambda: 0)
+    if isinstance(membership, Outsider):
         yield Check(
             name="federation",
             state=State.WARNING,
             found="this home belongs to no federation yet",
             advice="it asks to join one: see `zenmesh status`. `zenmesh join TICKET` replaces its ticket"
-            if patient.home.pending_join()
+            if subject.home.pending_join()
             else "`zenmesh federation create --name NAME`, or `zenmesh join TICKET`",
         )
         return
-    identity = standing.identity
-    yield Check(name="keys", state=State.OK, found=f"term {identity.term}, federation {standing.genesis.name}")
-    if has_key(patient.home.keys, ROOT):
+    identity = membership.identity
+    yield Check(name="keys", state=State.OK, found=f"term {identity.term}, federation {membership.genesis.name}")
+    if has_key(subject.home.keys, ROOT):
         yield Check(
             name="root key",
             state=State.WARNING,
-            found=f"{patient.home.keys / ROOT.file} is still here",
+            found=f"{subject.home.keys / ROOT.file} is still here",
             advice="move it to a safe place offline: whoever has it owns the swarm, and running does not need it",
         )
 
 
-def _files(patient: _Patient) -> Iterator[Check]:
-    path = next(out_of_reach(patient.home.path), None)
+def _files(subject: _Subject) -> Iterator[Check]:
+    path = next(out_of_reach(subject.home.path), None)
     if path is not None:
         user = f"the user of this node (number {os.geteuid()})"
         yield Check(
             name="files",
             state=State.FAILED,
             found=f"{path} cannot be read and written by {user}",
-            advice=f"give the home to that user: sudo chown -R {os.geteuid()} {shlex.quote(str(patient.home.path))}",
+            advice=f"give the home to that user: sudo chown -R {os.geteuid()} {shlex.quote(str(subject.home.path))}",
         )
 
 
-def _disk(patient: _Patient) -> Iterator[Check]:
-    if os.statvfs(patient.home.path).f_flag & os.ST_RDONLY:
+def _disk(subject: _Subject) -> Iterator[Check]:
+    if os.statvfs(subject.home.path).f_flag & os.ST_RDONLY:
         advice = (
             "the system does that when a disk fails (see `dmesg`): `zenmesh home export` saves the home elsewhere"
         )
         yield Check(name="disk", state=State.FAILED, found="it can only be read", advice=advice)
         return
-    free = shutil.disk_usage(patient.home.path).free
+    free = shutil.disk_usage(subject.home.path).free
     enough = free >= FREE_BYTES
     yield Check(
         name="disk",
@@ -173,10 +173,10 @@ def _disk(patient: _Patient) -> Iterator[Check]:
     )
 
 
-def _node(patient: _Patient) -> Iterator[Check]:
-    status = patient.status
-    if patient.silence:
-        yield Check(name="node", state=State.FAILED, found=patient.silence)
+def _node(subject: _Subject) -> Iterator[Check]:
+    status = subject.status
+    if subject.silence:
+        yield Check(name="node", state=State.FAILED, found=subject.silence)
         return
     if status is None:
         yield Check(name="node", state=State.WARNING, found="it does not run", advice="start it with `zenmesh run`")
@@ -187,12 +187,12 @@ def _node(patient: _Patient) -> Iterator[Check]:
         yield Check(name="signing", state=State.WARNING, found=str(status["read_only"]))
 
 
-def _agents(patient: _Patient) -> Iterator[Check]:
-    config = patient.home.config()
+def _agents(subject: _Subject) -> Iterator[Check]:
+    config = subject.home.config()
     if not config.agents:
         return
-    sandbox = sandbox_of(patient.home, config)
-    pools = pools_of(patient.home, config, sandbox)
+    sandbox = sandbox_of(subject.home, config)
+    pools = pools_of(subject.home, config, sandbox)
     for pool in pools:
         missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
         missing = missing or (key_problem(pool) if pool.key_file else "")  # variables are the node's
@@ -200,8 +200,8 @@ def _agents(patient: _Patient) -> Iterator[Check]:
             advice = "mend that, or name another in config.toml"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
         else:
-            yield _pool(patient, pool)
-    running = (patient.status or {}).get("pools")  # under a service manager the node may have less than this shell
+            yield _pool(subject, pool)
+    running = (subject.status or {}).get("pools")  # under a service manager the node may have less than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
         if row["problem"]:
@@ -212,10 +212,10 @@ def _agents(patient: _Patient) -> Iterator[Check]:
             yield Check(name="sandbox", state=State.OK, found=found)
 
 
-def _pool(patient: _Patient, pool: Pool) -> Check:
+def _pool(subject: _Subject, pool: Pool) -> Check:
     """Only the running node knows whether the agents start, and whether a cluster answers and has room."""
     found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
-    rows = _ask(patient.home, "agents")["agents"] if patient.status else []
+    rows = _ask(subject.home, "agents")["agents"] if subject.status else []
     rows = [row for row in rows if row["type"] == pool.type]
     if on_ray and pool.count and not rows:
         found += f"; the Ray cluster at {pool.address} is not checked until the node runs this pool"
@@ -232,19 +232,19 @@ def _pool(patient: _Patient, pool: Pool) -> Check:
     )
 
 
-def _models(patient: _Patient) -> Iterator[Check]:
-    config = patient.home.config()
+def _models(subject: _Subject) -> Iterator[Check]:
+    config = subject.home.config()
     pools = [pool for pool in config.agents if pool.model_api]
     if not pools:
         yield Check(name="model", state=State.OK, found="no agent has one")
     for pool in pools:
-        tried = try_model(patient.home, config, pool.type)
+        tried = try_model(subject.home, config, pool.type)
         found = f"{pool.type}: {tried.problem or 'it answers'}. The trial cost {tried.cost}"
         yield Check(name="model", state=State.FAILED if tried.problem else State.OK, found=found, advice=tried.remedy)
 
 
-def _clock(patient: _Patient) -> Iterator[Check]:
-    peers = patient.status["peers"] if patient.status else []
+def _clock(subject: _Subject) -> Iterator[Check]:
+    peers = subject.status["peers"] if subject.status else []
     offsets = {peer["swarm"]: peer["clock_offset_ms"] for peer in peers if peer["clock_offset_ms"] is not None}
     if not offsets:
         yield Check(name="clock", state=State.WARNING, found="no linked peer to compare it with")
@@ -263,10 +263,10 @@ def _offset_text(offset_ms: int) -> str:
     return f"{offset_ms} ms" if offset_ms < 10_000 else str(timedelta(seconds=offset_ms // 1000))
 
 
-def _ports(patient: _Patient) -> Iterator[Check]:
-    if patient.status is not None:
-        addresses = ", ".join(patient.status["addresses"])
-        peers = patient.status["peers"]
+def _ports(subject: _Subject) -> Iterator[Check]:
+    if subject.status is not None:
+        addresses = ", ".join(subject.status["addresses"])
+        peers = subject.status["peers"]
         carried = {name for peer in peers if (name := peer["carried_by"]) and not name.startswith("relay ")}
         if not addresses:
             yield Check(name="ports", state=State.FAILED, found="listening at nowhere that others could dial")
@@ -279,9 +279,9 @@ def _ports(patient: _Patient) -> Iterator[Check]:
             )
         else:
             yield Check(name="ports", state=State.OK, found=f"listening at {addresses}")
-    if patient.status is not None or patient.silence:  # the running node holds the ports itself
+    if subject.status is not None or subject.silence:  # the running node holds the ports itself
         return
-    for address in patient.home.config().listen:
+    for address in subject.home.config().listen:
         _, family, host, _, port = address.split("/")[:5]
         kind = socket.AF_INET6 if family == "ip6" else socket.AF_INET
         try:
@@ -294,20 +294,20 @@ def _ports(patient: _Patient) -> Iterator[Check]:
             yield Check(name="ports", state=State.FAILED, found=f"{address}: {error.strerror}", advice=advice)
 
 
-def _reach(patient: _Patient) -> Iterator[Check]:
-    status = patient.status
+def _reach(subject: _Subject) -> Iterator[Check]:
+    status = subject.status
     if status is None or "relays" not in status:  # a node of an older version cannot ask
         return
     yield from (_check_of("relay", one) for one in relay_findings(status))
-    answers = Client(find_socket(patient.home.path), timeout_s=30.0).call("reach")["answers"]
+    answers = Client(find_socket(subject.home.path), timeout_s=30.0).call("reach")["answers"]
     yield _check_of("reach", reach_finding(status, answers))
 
 
-def _mdns(patient: _Patient) -> Iterator[Check]:
-    if not patient.home.config().mdns:
+def _mdns(subject: _Subject) -> Iterator[Check]:
+    if not subject.home.config().mdns:
         yield Check(name="mdns", state=State.OK, found="switched off in config.toml")
         return
-    problems = patient.status.get("mdns_problems", []) if patient.status else []
+    problems = subject.status.get("mdns_problems", []) if subject.status else []
     usable = [entry for entry in interface_addresses() if entry.scope is not Scope.LOOPBACK]
     if problems:
         yield Check(name="mdns", state=State.WARNING, found="; ".join(map(str, problems)))
@@ -318,19 +318,19 @@ def _mdns(patient: _Patient) -> Iterator[Check]:
         yield Check(name="mdns", state=State.OK, found=f"on {', '.join(sorted({e.interface for e in usable}))}")
 
 
-def _mapping(patient: _Patient) -> Iterator[Check]:
-    for warning in (patient.status or {}).get("warnings", ()):
+def _mapping(subject: _Subject) -> Iterator[Check]:
+    for warning in (subject.status or {}).get("warnings", ()):
         if warning.startswith(NOT_MAPPED):
             advice = "forward the port by hand and write the outside address into `announce`, or use a relay"
             yield Check(name="router", state=State.WARNING, found=warning, advice=advice)
 
 
-def _platform(patient: _Patient) -> Iterator[Check]:
-    return (_check_of("platform", one) for one in platform_findings(patient.home.path))
+def _platform(subject: _Subject) -> Iterator[Check]:
+    return (_check_of("platform", one) for one in platform_findings(subject.home.path))
 
 
-def _service(patient: _Patient) -> Iterator[Check]:
-    return (_check_of("service", one) for one in service_findings(patient.home.path, patient.home.config()))
+def _service(subject: _Subject) -> Iterator[Check]:
+    return (_check_of("service", one) for one in service_findings(subject.home.path, subject.home.config()))
 
 
 def _check_of(name: str, finding: Finding) -> Check:
@@ -338,7 +338,7 @@ def _check_of(name: str, finding: Finding) -> Check:
     return Check(name=name, state=state, found=finding.found, advice=finding.advice)
 
 
-EXAMINATIONS: tuple[Callable[[_Patient], Iterator[Check]], ...] = (
+EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _config,
     _keys,
     _files,

@@ -17,29 +17,29 @@ from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.meter import as_object
 from wire.text import clean
 
-MEND_S = 60  # a person has to mend a key or an account
+REPAIR_S = 60  # a person has to mend a key or an account
 LONGEST_WAIT_S = 3600
 MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"
 
 BAD_KEY = UpstreamError(
     reason="the model server refuses the lender's API key",
-    retry_after_s=MEND_S,
+    retry_after_s=REPAIR_S,
     remedy="save a valid API key for this server in the key file",
 )
 NO_CREDIT = UpstreamError(
     reason="the lender's account at the model vendor has no credit left",
-    retry_after_s=MEND_S,
+    retry_after_s=REPAIR_S,
     remedy="add credit, or raise the spending limit, at the vendor",
 )
 NO_HEADER = UpstreamError(
     reason="the model server wants a workspace, organization or project with the lender's key",
-    retry_after_s=MEND_S,
+    retry_after_s=REPAIR_S,
     remedy='name it with --model-header, such as --model-header "anthropic-workspace-id: ID"',
 )
 REFUSES_ALL = UpstreamError(
     reason="the lender's model server refuses every request",
-    retry_after_s=MEND_S,
+    retry_after_s=REPAIR_S,
     remedy="check --model, --model-api and --model-header",
 )
 UNREACHABLE = UpstreamError(

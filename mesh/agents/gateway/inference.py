@@ -17,8 +17,8 @@ from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.failures import (
     CUT,
-    MEND_S,
     REFUSES_ALL,
+    REPAIR_S,
     UNREACHABLE,
     error_in,
     failure_of,
@@ -110,7 +110,9 @@ class Inference:
             return None
         if self._budget.account.limits.need_a_price:
             remedy = "name it with `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT`"
-            return UpstreamError(reason=f"{unknown}, and has a quota in dollars", remedy=remedy, retry_after_s=MEND_S)
+            return UpstreamError(
+                reason=f"{unknown}, and has a quota in dollars", remedy=remedy, retry_after_s=REPAIR_S
+            )
         if self._budget.limit.need_a_price:
             return UpstreamError(reason=f"{unknown}, so --max-usd cannot hold; use --max-tokens", of_task=True)
         return None

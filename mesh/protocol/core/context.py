@@ -9,7 +9,7 @@ from functools import cached_property
 from consensus.certificates import Backup
 from consensus.chain import Chain
 from consensus.membership import MemberState
-from crdt.mends import made_at
+from crdt.clock_corrections import made_at
 from crdt.ops import Author
 from crdt.replica import Replica
 from mesh.protocol.config import NodeConfig
@@ -132,7 +132,7 @@ class Context:
         head = self.replica.head(author)
         if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # usual
             return 0
-        made = made_at(head.hlc, self.replica.shared.mends(author))
+        made = made_at(head.hlc, self.replica.shared.corrections(author))
         return max(0, hlc_wall_ms(made) - hlc_wall_ms(self.latest_stamp(now)))
 
     def clock_agrees(self) -> bool:
@@ -206,7 +206,7 @@ class Context:
 
     def has_left(self) -> bool:
         """The chain held here says that this swarm has left."""
-        return self.chain.standing_of(self.me.swarm) is MemberState.LEFT
+        return self.chain.member_state(self.me.swarm) is MemberState.LEFT
 
     def _follow(self) -> None:
         """Recompute the cached fields when the epoch changes. They are read after every event."""

@@ -24,7 +24,7 @@ from wire.ids import SwarmId
 from wire.time import Instant
 
 MUTE = "it does not vote now"
-MEND = "start their nodes or mend the network: see `zenmesh peers`"
+REMEDY = "start their nodes or mend the network: see `zenmesh peers`"
 LONE = (
     "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
     " --alone` with the root key"
@@ -71,7 +71,7 @@ class Reach:
     silent: tuple[str, ...]  # names of voters out of reach
     votes_away: tuple[str, ...] = ()  # members that count in the total but do not vote, with the reason
     apart: tuple[str, ...] = ()  # reachable members that reach no quorum, if the rest are too few
-    mend: str = MEND
+    mend: str = REMEDY
 
     @property
     def away(self) -> tuple[str, ...]:
@@ -119,7 +119,7 @@ def reach(context: Context, now: Instant) -> Reach:
             *(f"{context.name_of(swarm)} ({why})" for swarm, why in mute.items()),
             *(f"{m.name} ({m.state.name.lower()})" for m in counted),
         ),
-        mend=_mend(context),
+        mend=_remedy(context),
     )
 
 
@@ -183,11 +183,11 @@ def quorum_loss(context: Context, now: Instant) -> str:
     )
 
 
-def _mend(context: Context) -> str:
+def _remedy(context: Context) -> str:
     """Return how to regain a quorum."""
     if not context.chain.governed:
         return await_creator(context)
-    return LONE if context.chain.decides_alone(context.me.swarm) else MEND
+    return LONE if context.chain.decides_alone(context.me.swarm) else REMEDY
 
 
 def await_creator(context: Context) -> str:

@@ -11,7 +11,7 @@ from functools import partial
 
 from mesh.protocol.commands import FailureKind, Operation, not_now
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import MEND, answered_lately, in_reach
+from mesh.protocol.core.reachability import REMEDY, answered_lately, in_reach
 from mesh.protocol.core.service import OnCommand
 from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId
@@ -39,7 +39,7 @@ def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) 
             return
         silent = [swarm for swarm in presumed if swarm not in certain]
         if now >= asked + context.config.roll_call_patience:
-            why = f"no answer from {', '.join(map(context.name_of, silent))}; {MEND}"
+            why = f"no answer from {', '.join(map(context.name_of, silent))}; {REMEDY}"
             out.reply(request_id, not_now("nothing was changed", why, FailureKind.NO_QUORUM))
             return
         for link in context.links.members():

@@ -12,7 +12,7 @@ import json
 
 from consensus.governance.actions import SetProtocolVersion, read_details
 from consensus.governance.proposals import ProposalBody
-from consensus.governance.standing import BOUND_INVITATIONS, unknown_rules
+from consensus.governance.state import BOUND_INVITATIONS, unknown_rules
 from mesh.protocol.core.context import Context
 
 

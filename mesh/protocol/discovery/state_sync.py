@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 
 from consensus.blocks import MAX_BLOCK, Block
 from consensus.chain import Chain
-from consensus.governance.standing import unknown_rules
+from consensus.governance.state import unknown_rules
 from consensus.history import Record
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Halt, RecordKind
-from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
+from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire import cbor
@@ -54,9 +54,9 @@ class Ahead:
         return grew
 
 
-def asked(chain: Chain, leaps: Leaps, pass_not: int | None) -> ChainRequest:
+def asked(chain: Chain, leaps: StateSyncMode, pass_not: int | None) -> ChainRequest:
     """Build the request of a node that has `chain`."""
-    need = leaps if chain.whole or leaps is Leaps.NONE else Leaps.WANTED
+    need = leaps if chain.whole or leaps is StateSyncMode.NONE else StateSyncMode.WANTED
     anchor = None if pass_not is None or chain.height >= pass_not else pass_not
     return ChainRequest(from_height=chain.height + 1, leaps=need, pass_not=anchor)
 
@@ -75,7 +75,7 @@ class StateSync:
         """Build the next request for `peer`."""
         ahead = self._ahead.get(peer)
         chain = self._context.chain if ahead is None else ahead.chain
-        return asked(chain, Leaps.NONE if peer in self._refused else Leaps.FAR, chain.anchor_height)
+        return asked(chain, StateSyncMode.NONE if peer in self._refused else StateSyncMode.FAR, chain.anchor_height)
 
     def concerns(self, peer: PeerId, message: ChainBlocks) -> bool:
         """Return True if these blocks begin or continue a state sync."""
@@ -130,7 +130,7 @@ class StateSync:
         """Return the records that take the asker to one of our checkpoints; none if plain blocks do as well."""
         chain, stands = self._context.chain, request.from_height - 1
         far = chain.height - stands >= self._context.config.leap_from or request.from_height < chain.first
-        if request.leaps is Leaps.NONE or (request.leaps is Leaps.FAR and not far):
+        if request.leaps is StateSyncMode.NONE or (request.leaps is StateSyncMode.FAR and not far):
             return []
         return chain.course(stands, request.pass_not, CHAIN_BYTES)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from consensus.governance.actions import left_out
 from consensus.governance.proposals import Proposal, ProposalId
-from consensus.governance.standing import OpenProposal
-from consensus.governance.standing import Outcome as Decision
+from consensus.governance.state import OpenProposal
+from consensus.governance.state import Outcome as Decision
 from consensus.governance.tally import Status, count
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from consensus.chain import Chain
 from consensus.governance.proposals import Proposal, ProposalId
-from consensus.governance.standing import Outcome
+from consensus.governance.state import Outcome
 from consensus.governance.tally import Tally
 from consensus.history import Record
 from wire import cbor
@@ -31,7 +31,7 @@ def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None 
         "federation_name": chain.genesis.name,
         **proposal_facts(outcome.proposal),
         **outcome_facts(chain, outcome),
-        "proof": [_entry(record) for record in (chain.way_to(outcome.height) if proof is None else proof)],
+        "proof": [_entry(record) for record in (chain.proof_of(outcome.height) if proof is None else proof)],
     }
 
 

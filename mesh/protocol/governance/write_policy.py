@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from consensus.governance.actions import MAX_POSITIONS, Details, SetPolicy
-from consensus.governance.standing import WRITE_POLICY
+from consensus.governance.state import WRITE_POLICY
 from mesh.protocol.core.context import Context
 from wire.errors import UsageError
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from consensus import invitations
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
-from consensus.governance.standing import unknown_rules
+from consensus.governance.state import unknown_rules
 from consensus.tickets import Anchor, make_ticket
 from mesh.protocol.commands import (
     Admit,

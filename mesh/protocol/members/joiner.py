@@ -41,7 +41,7 @@ from mesh.protocol.events import (
 )
 from mesh.protocol.members.applicant import Applicant, Progress, Target, peers, status
 from mesh.protocol.members.intent import EXPIRED, P2P, JoinIntent, parse_intent
-from mesh.protocol.messages import ChainBlocks, Leaps
+from mesh.protocol.messages import ChainBlocks, StateSyncMode
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.addresses import KnownAddresses, Trust
 from mesh.protocol.peers.relay_address import RelayAddress, parse_relays
@@ -328,7 +328,7 @@ class Joiner:
         return Joined(genesis=genesis, certificate=certificate, anchor=anchor)
 
     def _ask_chain(self, peer: PeerId, chain: Chain, out: Outbox) -> None:
-        leaps = Leaps.NONE if self._targets[peer].plain else Leaps.FAR
+        leaps = StateSyncMode.NONE if self._targets[peer].plain else StateSyncMode.FAR
         out.send(peer, Channel.MESH, MessageType.CHAIN_REQUEST, asked(chain, leaps, chain.anchor_height))
 
     def _anchor(self) -> Anchor | None:

@@ -14,7 +14,7 @@ from consensus import checkpoint
 from consensus.bft import replica as consensus_replica
 from consensus.bft.safety import SafetyRules
 from consensus.chain import Chain
-from consensus.governance.standing import unknown_rules
+from consensus.governance.state import unknown_rules
 from consensus.history import Record
 from consensus.tickets import Anchor
 from crdt import batch

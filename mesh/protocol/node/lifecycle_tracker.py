@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
-from mesh.protocol.lifecycle import Lifecycle, Surroundings, lifecycle_of, lifecycle_reason
+from mesh.protocol.lifecycle import Lifecycle, LifecycleInputs, lifecycle_of, lifecycle_reason
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.signing import Signing
@@ -44,10 +44,10 @@ class LifecycleTracker(Service):
         """Why the node is in its present state."""
         return lifecycle_reason(self._context.lifecycle, self._surroundings())
 
-    def _surroundings(self) -> Surroundings:
+    def _surroundings(self) -> LifecycleInputs:
         """What the lifecycle depends on."""
         context = self._context
-        return Surroundings(
+        return LifecycleInputs(
             gone=self._signing.gone(),
             fenced=self._signing.replaced(),
             members=context.population(),

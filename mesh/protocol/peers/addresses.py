@@ -24,7 +24,7 @@ class Trust(IntEnum):
 
 
 @dataclass(slots=True)
-class _Place:
+class _Address:
     trust: Trust
     since: int  # larger is newer
     failed: bool = False
@@ -36,7 +36,7 @@ class KnownAddresses:
 
     most: int
     addresses: list[str] = field(default_factory=list)  # best first
-    _known: dict[str, _Place] = field(default_factory=dict)
+    _known: dict[str, _Address] = field(default_factory=dict)
     _count: int = 0
 
     def learn(self, addresses: Iterable[str], trust: Trust) -> bool:
@@ -45,7 +45,7 @@ class KnownAddresses:
         news = [address for address in named if address not in self._known]
         self._count += len(news)
         for number, address in enumerate(news):
-            self._known[address] = _Place(trust, self._count - number)
+            self._known[address] = _Address(trust, self._count - number)
         if news and trust is Trust.NAMED:  # renew the whole list: its author knows the best order
             for number, address in enumerate(named):
                 self._known[address].since = self._count - number
@@ -60,7 +60,7 @@ class KnownAddresses:
         """Record that `address` carries a link. Return True if another address was first before."""
         first = self.addresses[:1] == [address]
         self._count += 1
-        self._known[address] = _Place(Trust.PROVEN, self._count)
+        self._known[address] = _Address(Trust.PROVEN, self._count)
         self._sort()
         return not first
 
@@ -84,5 +84,5 @@ class KnownAddresses:
         self._known = {address: self._known[address] for address in self.addresses}
 
     @staticmethod
-    def _rank(place: _Place) -> tuple[bool, bool, Trust, int]:
+    def _rank(place: _Address) -> tuple[bool, bool, Trust, int]:
         return place.trust is Trust.HEARD, place.failed, place.trust, -place.since

@@ -37,7 +37,7 @@ def carrier_of(address: str) -> PeerId | None:
     return PeerId(address.removeprefix(_BEFORE).removesuffix(_BEHIND))
 
 
-class Pipes:
+class RelayedLinks:
     """The pipes that this node carries for others. `near` tells whether a peer is a member with a direct link."""
 
     def __init__(self, near: Callable[[PeerId], bool], most: int = MAX_PIPES) -> None:

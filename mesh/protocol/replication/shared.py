@@ -17,7 +17,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from consensus.governance.standing import WRITE_POLICY
+from consensus.governance.state import WRITE_POLICY
 from crdt.counts import id_of
 from crdt.ops import Op, OpKind, encode_op
 from crdt.shared import COUNTS, SETS, VALUES, Kind

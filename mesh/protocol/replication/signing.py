@@ -123,7 +123,7 @@ class Signing(Service):
 
     def gone(self) -> str:
         """Return why this swarm is no longer a member and what to do, or "" while it is one."""
-        gone = _GONE.get(self._context.chain.standing_of(self._context.me.swarm))
+        gone = _GONE.get(self._context.chain.member_state(self._context.me.swarm))
         return f"{gone.why}: {gone.then}" if gone is not None else ""
 
     def _backup_reason(self, now: Instant) -> str:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from consensus.quorum import reaches_weak_quorum
-from crdt.mends import mended, stamp_for
+from crdt.clock_corrections import correction_op, stamp_for
 from crdt.ops import Author, Op
 from mesh.protocol.commands import (
     Failure,
@@ -40,7 +40,7 @@ from wire.time import SECOND, HlcClock, Instant, hlc_of, seconds
 from wire.types import Channel, MessageType
 
 TIDY_PAUSE = seconds(10)  # once nothing is left to drop from a full log
-MEND_PAUSE = seconds(1)  # between two attempts at a clock correction
+CORRECTION_PAUSE = seconds(1)  # between two attempts at a clock correction
 
 Finish = Callable[[Op | None, int], Op]
 
@@ -71,7 +71,7 @@ class _Waiting:
     seq: int
 
 
-class _Turns:
+class _BatchInterval:
     """Computes the interval between batches. Each batch costs every member some milliseconds of CPU, so concurrent
     writers share the rate that a single writer may use.
     """
@@ -105,11 +105,11 @@ class Writer(Service):
         self._waiting: list[_Waiting] = []
         self._acks: dict[SwarmId, dict[Author, int]] = {}
         self._clock = HlcClock()
-        self._turns = _Turns(context)
+        self._turns = _BatchInterval(context)
         self._next_flush: Instant = 0
         self._next_gossip: Instant = 0
         self._next_tidy: Instant = 0
-        self._next_mend: Instant = 0
+        self._next_correction: Instant = 0
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.HELD: Inbound(Held, self.on_held)}
@@ -143,8 +143,8 @@ class Writer(Service):
 
     def flush(self, now: Instant, out: Outbox) -> None:
         """Write what is due: after a pause at once, under load once per interval or when a batch is full."""
-        if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_mend:
-            self._mend_clock(now, out)
+        if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_correction:
+            self._correct_clock(now, out)
         if not self._pending:
             return
         config = self._context.config
@@ -203,7 +203,7 @@ class Writer(Service):
         head = context.replica.head(author)
         moment = max(newest + 1, hlc_of(wall_ms))
         self._clock.observe(head.hlc if head else 0)
-        self._clock.observe(stamp_for(moment, context.replica.shared.mends(author)) - 1)
+        self._clock.observe(stamp_for(moment, context.replica.shared.corrections(author)) - 1)
         return self._clock.now(0)
 
     def _sign(self, ops: Sequence[Op], stamp: int, out: Outbox) -> tuple[bytes, int]:
@@ -216,16 +216,16 @@ class Writer(Service):
         out.trace(TraceKind.BATCH_WRITTEN, seq=head.seq, term=context.me.author.term, ops=len(ops))
         return batch, head.seq
 
-    def _mend_clock(self, now: Instant, out: Outbox) -> None:
+    def _correct_clock(self, now: Instant, out: Outbox) -> None:
         """Write a clock correction if this log's timestamps are ahead and the clock is right again.
         Otherwise other nodes would order shared values by the wrong timestamps, and ignore later writes.
         """
         context = self._context
-        self._next_mend = now + MEND_PAUSE
+        self._next_correction = now + CORRECTION_PAUSE
         head = context.replica.head(context.me.author)
         if head is None or not context.clock_agrees():
             return
-        op = mended(context.replica.shared.mends(context.me.author), head.hlc, context.wall_ms(now))
+        op = correction_op(context.replica.shared.corrections(context.me.author), head.hlc, context.wall_ms(now))
         with suppress(UsageError):  # the log is full: retried later
             batch, _ = self._sign([op], head.hlc + 1, out)
             self._disseminate(batch, now, out)

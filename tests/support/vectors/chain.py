@@ -25,7 +25,7 @@ from consensus.blocks import (
 )
 from consensus.certificates import CertBody, MemberCert, make_member_cert, parse_member_cert
 from consensus.chain import Chain
-from consensus.governance.standing import Policy
+from consensus.governance.state import Policy
 from consensus.state import State
 from tests.support.protocol_examples import (
     CREATED_MS,

@@ -19,7 +19,7 @@ from consensus.bft.messages import CertificateNews, Phase
 from consensus.blocks import Block, ProposalTx, decode_tx
 from consensus.genesis import Params
 from consensus.governance.proposals import Choice, open_proposal
-from consensus.governance.standing import OpenProposal, Outcome, Standing
+from consensus.governance.state import GovernanceState, OpenProposal, Outcome
 from consensus.governance.tally import Status, Tally
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Propose, Success
@@ -126,13 +126,15 @@ def outcome(status: Status, approve: int, reject: int = 0, height: int = HEIGHT)
     asked = open_proposal(_raw(ASKED), FEDERATION, keys.verify)[0]
     tally = Tally(approve=approve, reject=reject, abstain=0, total=4)
     closed = Outcome(proposal=asked, status=status, tally=tally, height=height, time_ms=NOW_MS)
-    return {"standing": Standing(params=Params(), governed=True, outcomes={ID: closed})}
+    return {"standing": GovernanceState(params=Params(), governed=True, outcomes={ID: closed})}
 
 
 def still_open() -> dict[str, object]:
     asked = open_proposal(_raw(ASKED), FEDERATION, keys.verify)[0]
     return {
-        "standing": Standing(params=Params(), governed=True, open={ID: OpenProposal(proposal=asked, height=HEIGHT)})
+        "standing": GovernanceState(
+            params=Params(), governed=True, open={ID: OpenProposal(proposal=asked, height=HEIGHT)}
+        )
     }
 
 

@@ -20,8 +20,8 @@ from consensus.governance.actions import ACTIONS, encode_details
 from consensus.governance.proposals import Choice, ProposalBody, open_ballot, seal_proposal
 from mesh.protocol.messages import HeldRow, Hello, Ping
 from mesh.protocol.outbox import pack
-from tests.support.leaps import caught_up
-from tests.support.leaps import told as story_told
+from tests.support.long_chains import caught_up
+from tests.support.long_chains import told as story_told
 from tests.support.perjury import Council, opened, packed
 from wire import cbor, keys
 from wire.errors import RemoteError

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.home.keyfiles import NODE, ROOT, read_key
-from bootstrap.identity.identity import Outsider, load_intent, load_standing
+from bootstrap.identity.identity import Outsider, load_intent, load_membership
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Join, Success
@@ -153,9 +153,9 @@ def test_joining_needs_the_root_key(beta: Machine, ticket: str, way: str) -> Non
 
 def test_once_the_certificate_is_made_the_root_key_may_lie_elsewhere(beta: Machine, ticket: str) -> None:
     beta.json("join", ticket)
-    before = load_standing(beta.home, lambda: WALL_START_MS)
+    before = load_membership(beta.home, lambda: WALL_START_MS)
     (beta.home.keys / ROOT.file).unlink()
-    after = load_standing(beta.home, lambda: WALL_START_MS)
+    after = load_membership(beta.home, lambda: WALL_START_MS)
     assert isinstance(before, Outsider)
     assert isinstance(after, Outsider)
     assert after.applicant.swarm == before.applicant.swarm
@@ -177,7 +177,7 @@ def test_without_root_key_and_certificate_nobody_knows_whose_home_it_is(
     if held is not None:
         beta.home.write_certificate(held)
     with pytest.raises(ConfigError, match=says):
-        load_standing(beta.home, lambda: WALL_START_MS)
+        load_membership(beta.home, lambda: WALL_START_MS)
 
 
 # handed to the node

@@ -13,7 +13,7 @@ from bootstrap.home.keyfiles import ROOT, queen, queen_terms, read_key, write_ke
 from bootstrap.home.stored import chain_on_disk
 from bootstrap.identity.certificates import certify
 from bootstrap.identity.founding import begin_new_term, found_federation
-from bootstrap.identity.identity import Member, load_standing
+from bootstrap.identity.identity import Member, load_membership
 from consensus.blocks import join_tx, term_bump_tx
 from consensus.certificates import parse_member_cert
 from consensus.chain import Chain
@@ -39,7 +39,7 @@ def alpha(tmp_path: Path) -> Machine:
 
 def order_term(home: Home) -> None:
     """What the node does at its start: the chain on disk gets the block that orders the prepared term."""
-    member = load_standing(home, lambda: NOW_MS)
+    member = load_membership(home, lambda: NOW_MS)
     assert isinstance(member, Member)
     me = member.identity
     chain = Chain(member.genesis)
@@ -56,7 +56,7 @@ def order_term(home: Home) -> None:
 
 def term_of(home: Home) -> int:
     """The term that the home speaks in."""
-    member = load_standing(home, lambda: NOW_MS)
+    member = load_membership(home, lambda: NOW_MS)
     assert isinstance(member, Member)
     return member.identity.term
 
@@ -158,7 +158,7 @@ def test_before_the_queens_govern_the_only_member_begins_its_term_alone_too(alph
     assert "knows no other member that votes" in said
     begun = alpha.json("recover", "--new-term", "--alone")
     assert (begun["term"], begun["waiting"], begun["ordered"]) == (2, True, True)
-    member = load_standing(alpha.home, lambda: NOW_MS)
+    member = load_membership(alpha.home, lambda: NOW_MS)
     assert isinstance(member, Member)
     chain = chain_on_disk(alpha.home, member.genesis)
     assert chain.queen_key(member.identity.swarm, 2) == member.identity.queen_key.public
@@ -166,7 +166,7 @@ def test_before_the_queens_govern_the_only_member_begins_its_term_alone_too(alph
 
 
 def test_who_knows_another_member_begins_no_term_alone(alpha: Machine, tmp_path: Path) -> None:
-    member = load_standing(alpha.home, lambda: NOW_MS)
+    member = load_membership(alpha.home, lambda: NOW_MS)
     assert isinstance(member, Member)
     beta = certify(machine(tmp_path, "beta").home, member.genesis.federation_id, NOW_MS)
     chain = Chain(member.genesis)
@@ -219,7 +219,7 @@ def test_the_root_key_of_another_swarm_is_refused(alpha: Machine, tmp_path: Path
 
 def test_the_certificate_is_for_this_federation(alpha: Machine) -> None:
     alpha.json("recover", "--new-term")
-    member = load_standing(alpha.home, lambda: NOW_MS)
+    member = load_membership(alpha.home, lambda: NOW_MS)
     assert isinstance(member, Member)
     certificate = parse_member_cert(alpha.home.certificate() or b"", member.genesis.federation_id)
     assert (certificate.term, certificate.name) == (2, "alpha")

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from consensus.governance.actions import ACTIONS, check_details, encode_details, read_directive
-from consensus.governance.standing import Directive
+from consensus.governance.state import Directive
 from tests.support.realm import swarm
 from wire.errors import UsageError
 

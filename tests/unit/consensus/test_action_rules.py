@@ -11,7 +11,7 @@ from consensus import snapshot
 from consensus.blocks import promote_tx
 from consensus.governance.actions import ACTIONS, ActionContext, check_details, encode_details, read_details
 from consensus.governance.proposals import Subject
-from consensus.governance.standing import Outcome, Policy
+from consensus.governance.state import Outcome, Policy
 from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumName, QuorumSetting

@@ -10,7 +10,7 @@ from consensus import chain
 from consensus.bft.messages import Phase
 from consensus.blocks import MAX_BLOCK, MAX_TX, Block, GovernTx, LeaveTx, QuarantineTx, encode_tx, support
 from consensus.governance.proposals import Choice
-from consensus.governance.standing import (
+from consensus.governance.state import (
     Outcome,
 )
 from consensus.governance.tally import Status

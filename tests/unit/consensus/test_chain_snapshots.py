@@ -8,8 +8,8 @@ import cbor2
 import pytest
 
 from consensus import history, snapshot
-from consensus.governance.standing import Policy
-from tests.support.leaps import Story, creators, told
+from consensus.governance.state import Policy
+from tests.support.long_chains import Story, creators, told
 from tests.support.realm import swarm
 from wire import cbor
 from wire.errors import RemoteError

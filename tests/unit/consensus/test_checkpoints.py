@@ -9,11 +9,11 @@ import pytest
 
 from consensus import checkpoint, snapshot
 from consensus.chain import Chain
-from consensus.checkpoint import Saved
+from consensus.checkpoint import SavedCheckpoint
+from consensus.epoch_ends import EpochEnds
 from consensus.growth import Growth
 from consensus.history import Record
-from consensus.turns import Turns
-from tests.support.leaps import Story, caught_up, creators, told
+from tests.support.long_chains import Story, caught_up, creators, told
 from tests.support.realm import swarm
 from wire.errors import RemoteError
 
@@ -25,7 +25,7 @@ def standing_at(height: int) -> Chain:
     return chain
 
 
-def saved_by(chain: Chain) -> Saved:
+def saved_by(chain: Chain) -> SavedCheckpoint:
     newest = chain.checkpoints.newest(chain.height)
     assert newest is not None
     return checkpoint.decode(checkpoint.encode(chain.saved(newest)))
@@ -69,7 +69,7 @@ def test_it_verifies_only_what_comes_behind() -> None:
     assert len(asked) <= len(chain.validators()), "one certificate"
 
 
-SPOILT: dict[str, Callable[[Saved, list[Record]], tuple[Saved, list[Record]]]] = {
+SPOILT: dict[str, Callable[[SavedCheckpoint, list[Record]], tuple[SavedCheckpoint, list[Record]]]] = {
     "another epoch": lambda s, r: (msgspec.structs.replace(s, epoch=s.epoch + 1), r),
     "another block": lambda s, r: (msgspec.structs.replace(s, position=s.position - 1), r),
     "no block before": lambda s, r: (msgspec.structs.replace(s, position=0), r),
@@ -102,7 +102,10 @@ def test_what_does_not_fit_leaves_the_chain_at_its_beginning(name: str) -> None:
 
 
 def test_the_ends_of_many_epochs_take_little_room_and_are_read_in_any_order() -> None:
-    turns, snapshots = Turns(), [b"%d" % number + b"".join(b"%d" % n for n in range(5000)) for number in range(150)]
+    turns, snapshots = (
+        EpochEnds(),
+        [b"%d" % number + b"".join(b"%d" % n for n in range(5000)) for number in range(150)],
+    )
     for number, raw in enumerate(snapshots):
         turns.note(10 * number + 10, number, number, raw)
     ends = turns.between(0, 10_000)

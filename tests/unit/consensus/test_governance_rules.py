@@ -20,7 +20,7 @@ from consensus.blocks import (
 )
 from consensus.genesis import Params
 from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Subject
-from consensus.governance.standing import MAX_OPEN_OF_ONE
+from consensus.governance.state import MAX_OPEN_OF_ONE
 from consensus.membership import MemberState
 from consensus.transactions import MAX_DEADLINE_MS
 from tests.support.council import ballot_tx, governed_realm, proposal_tx

@@ -8,7 +8,7 @@ import pytest
 
 from consensus import replays
 from consensus.bft.messages import Phase
-from consensus.governance import standing
+from consensus.governance import state
 from consensus.replays import Replays
 from tests.support.replica_harness import Chamber
 from wire.errors import Stale
@@ -20,7 +20,7 @@ PRE_PREPARE, PREPARE = MessageType.PRE_PREPARE, MessageType.PREPARE
 @pytest.fixture
 def chamber(monkeypatch: pytest.MonkeyPatch) -> Chamber:
     """Three proposals are decided, of which the state has forgotten the first."""
-    monkeypatch.setattr(standing, "MAX_OUTCOMES", 2)
+    monkeypatch.setattr(state, "MAX_OUTCOMES", 2)
     chamber = Chamber(at=1)
     for number in (1, 2, 3):
         chamber.grow(chamber.block(1, *chamber.ballots(number)))
@@ -84,7 +84,7 @@ def test_what_is_kept_is_bounded_by_deadlines_and_by_number(monkeypatch: pytest.
     assert len(known) <= 2 * 1024 + 1
 
 
-def replace_body(outcome: standing.Outcome, number: int, deadline_ms: int) -> standing.Outcome:
+def replace_body(outcome: state.Outcome, number: int, deadline_ms: int) -> state.Outcome:
     """The outcome of another proposal, with such a deadline."""
     fields = {name: getattr(outcome.proposal.body, name) for name in outcome.proposal.body.__struct_fields__}
     changed = {**fields, "proposal": number.to_bytes(16, "big"), "deadline_ms": deadline_ms}

@@ -7,12 +7,12 @@ import pytest
 from consensus import membership, quorum, state, transactions, validators
 from consensus.bft.held import MAX_BYTES, MAX_MESSAGES, Held
 from consensus.bft.messages import CONTENT, Phase, check_vote
-from consensus.bft.pacemaker import Pace, Pacemaker
+from consensus.bft.pacemaker import Pacemaker, TimeoutBounds
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.votes import VoteBook
 from consensus.blocks import Core, sign_core
 from consensus.evidence import convicted
-from consensus.governance import standing
+from consensus.governance.state import MAX_OPEN, MAX_OPEN_OF_ONE
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
 from tests.support.realm import queen, swarm
@@ -34,13 +34,13 @@ STATED = [
     pytest.param(quorum.SMALL_FEDERATION, 3, id="members among whom a majority decides"),
     pytest.param(membership.SUSPENDED_COUNTS, 4, id="members among whom a suspended one counts"),
     pytest.param(state.MOST_CHANGED, 6, id="a block changes such a part of the weight"),
-    pytest.param(standing.MAX_OPEN_OF_ONE, 16, id="open proposals of a swarm"),
-    pytest.param(standing.MAX_OPEN, 1024, id="open proposals"),
+    pytest.param(MAX_OPEN_OF_ONE, 16, id="open proposals of a swarm"),
+    pytest.param(MAX_OPEN, 1024, id="open proposals"),
     pytest.param(transactions.MAX_DEADLINE_MS, 7 * 86_400_000, id="seven days"),
     pytest.param(ReplicaConfig().clock_window_ms, 10_000, id="a new block's time is within 10 s"),
     pytest.param(ReplicaConfig().all_to_all, 6, id="up to so many, votes go to everyone"),
-    pytest.param(Pace().floor, seconds(1), id="a view has 1 s"),
-    pytest.param(Pace().cap, seconds(60), id="60 s at most"),
+    pytest.param(TimeoutBounds().floor, seconds(1), id="a view has 1 s"),
+    pytest.param(TimeoutBounds().cap, seconds(60), id="60 s at most"),
 ]
 
 
@@ -105,7 +105,7 @@ def test_a_sender_fills_so_many_bytes(sizes: list[int], kept: int) -> None:
 # how long
 
 
-PACE = Pace(floor=seconds(1), cap=seconds(60))
+PACE = TimeoutBounds(floor=seconds(1), cap=seconds(60))
 
 
 def test_a_deadline_runs_only_while_there_is_work() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from consensus.blocks import TermBumpTx, block_hash, decode_tx, make_certificate, restore_tx, sign_core, term_bump_tx
-from consensus.governance.standing import RESTORED_ALONE, RESTORED_MEMBERS
+from consensus.governance.state import RESTORED_ALONE, RESTORED_MEMBERS
 from consensus.membership import MemberState
 from tests.support.council import governed_realm
 from tests.support.realm import Realm, certificate, queen, root, swarm

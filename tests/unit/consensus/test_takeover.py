@@ -10,7 +10,7 @@ from consensus.chain import Chain, draft_takeover
 from consensus.membership import MemberState
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.takeover import is_signed, roots
-from tests.support.leaps import SPACING
+from tests.support.long_chains import SPACING
 from tests.support.realm import CREATOR, Realm, queen, root, swarm
 from tests.support.replica_harness import Chamber
 from tests.support.takeovers import OTHERS, certificate, of_before, signatures, supported, supports, unweighed

@@ -6,11 +6,11 @@ import re
 
 import pytest
 
-from mesh.protocol.lifecycle import Lifecycle, Surroundings, lifecycle_of, lifecycle_reason
+from mesh.protocol.lifecycle import Lifecycle, LifecycleInputs, lifecycle_of, lifecycle_reason
 
 
-def seen(members: int, linked: int, addresses: bool, in_step: bool, was: bool) -> Surroundings:
-    return Surroundings(
+def seen(members: int, linked: int, addresses: bool, in_step: bool, was: bool) -> LifecycleInputs:
+    return LifecycleInputs(
         members=members, linked=linked, addresses_known=addresses, in_step=in_step, was_operational=was
     )
 
@@ -31,7 +31,7 @@ def seen(members: int, linked: int, addresses: bool, in_step: bool, was: bool) -
         pytest.param(seen(3, 2, True, False, True), Lifecycle.RECOVERING, id="linked again, not in step yet"),
     ],
 )
-def test_the_table(surroundings: Surroundings, expected: Lifecycle) -> None:
+def test_the_table(surroundings: LifecycleInputs, expected: Lifecycle) -> None:
     assert lifecycle_of(surroundings) is expected
 
 
@@ -45,7 +45,7 @@ def test_the_table(surroundings: Surroundings, expected: Lifecycle) -> None:
         pytest.param(seen(1, 0, False, False, True), "catching up", id="alone, own log not confirmed"),
     ],
 )
-def test_who_recovers_says_what_it_waits_for(surroundings: Surroundings, says: str) -> None:
+def test_who_recovers_says_what_it_waits_for(surroundings: LifecycleInputs, says: str) -> None:
     assert lifecycle_of(surroundings) is Lifecycle.RECOVERING
     assert re.match(says, lifecycle_reason(Lifecycle.RECOVERING, surroundings))
 

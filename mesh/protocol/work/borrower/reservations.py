@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from consensus.governance.actions import AllocateAgents, read_directive
 from consensus.governance.proposals import ProposalId
-from consensus.governance.standing import directive_table
+from consensus.governance.state import directive_table
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service

@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from consensus.governance.actions import PreemptLease, read_directive
-from consensus.governance.standing import directive_table
+from consensus.governance.state import directive_table
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,

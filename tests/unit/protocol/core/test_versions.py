@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from consensus.governance import standing
+from consensus.governance import state
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from tests.support.governed import NAMES, decisions, proposals, refused, result, town_of
 from tests.support.small_swarms import Town
@@ -21,7 +21,7 @@ SAYS = "the federation's rules are of version 6, and this zenmesh knows versions
 def town(monkeypatch: pytest.MonkeyPatch) -> Town:
     """Four queens that approve of everything; the code knows the new rules, their configuration makes them older."""
     town = town_of(4)
-    monkeypatch.setattr(standing, "RULES", NEW)
+    monkeypatch.setattr(state, "RULES", NEW)
     return town
 
 

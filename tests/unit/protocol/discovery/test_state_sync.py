@@ -22,7 +22,7 @@ from mesh.protocol.events import DamageFound, MessageReceived
 from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.members.intent import JoinIntent
-from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
+from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
 from tests.support.governed import propose, refused, result, voting
 from tests.support.small_swarms import Town
 from wire import cbor
@@ -157,7 +157,7 @@ def test_a_lie_is_refused_counted_scored_and_the_node_goes_on() -> None:
     assert node.context.chain.height == before
     request = node.services.find(Handshake).state_sync.request(town["alpha"].peer)
     assert request == ChainRequest(from_height=before + 1), "it is asked for blocks alone from then on"
-    assert node.services.find(Handshake).state_sync.request(town["beta"].peer).leaps is Leaps.FAR
+    assert node.services.find(Handshake).state_sync.request(town["beta"].peer).leaps is StateSyncMode.FAR
 
 
 def past(town: Town, height: int) -> Chain:
@@ -176,7 +176,7 @@ def begun(town: Town) -> tuple[Chain, Chain]:
     height = 20
     light = encode(state_at(town, height - 1), whole=False)
     lie(town, Record(*whole.blocks(height, 0)[0], light))
-    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer).leaps is Leaps.WANTED
+    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer).leaps is StateSyncMode.WANTED
     return node.context.chain, whole
 
 
@@ -247,7 +247,7 @@ def test_who_was_suspended_before_the_leap_is_so_since_then() -> None:
     town = town_of(*ALL, "epsilon", config=replace(CONFIG, suspend_after=5 * SECOND))
     town.world.stop(town["gamma"])
     swarm = swarm_id_of(town.swarms["gamma"].root.public)
-    standing = town.node("alpha").context.chain.standing_of
+    standing = town.node("alpha").context.chain.member_state
     town.world.run_until(lambda: standing(swarm) is MemberState.SUSPENDED, 90 * SECOND)
     away(town, "delta")
     town.world.run_until(town.equal, 30 * SECOND)

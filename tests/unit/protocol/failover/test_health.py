@@ -11,7 +11,7 @@ from bootstrap.daemon.gauges import gauges_of
 from consensus.blocks import Core, QuarantineTx, encode_tx
 from consensus.membership import MemberState
 from mesh.protocol.commands import GetMembers, GetStatus
-from mesh.protocol.core.reachability import CARRY, MEND, Power, QuorumState, Reach
+from mesh.protocol.core.reachability import CARRY, REMEDY, Power, QuorumState, Reach
 from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -178,7 +178,7 @@ def test_what_a_node_may_do_follows_from_the_weight_in_reach(
         assert seen["remedy"] is None
     else:
         assert seen["reason"].endswith("waiting for " + ", ".join(n for n in _order(town) if n in names))
-        assert seen["remedy"] == MEND
+        assert seen["remedy"] == REMEDY
 
 
 def _order(town: Town) -> list[str]:

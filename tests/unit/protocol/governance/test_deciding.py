@@ -27,7 +27,7 @@ from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.effects import Send
 from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
-from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Leaps
+from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
 from mesh.protocol.outbox import Outbox, pack
 from tests.support.governed import (
     NAMES,
@@ -221,7 +221,7 @@ def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
         greeting.on_chain_blocks(link, news, town.world.now, out)
         assert out.grew is not missing
         asked = [effect.message for effect in out.effects if isinstance(effect, Send)]
-        request = pack(MessageType.CHAIN_REQUEST, ChainRequest(from_height=1, leaps=Leaps.FAR))
+        request = pack(MessageType.CHAIN_REQUEST, ChainRequest(from_height=1, leaps=StateSyncMode.FAR))
         assert asked == ([request] if missing else [])
         for known, proof in whole.all_blocks()[:-1]:
             context.chain.append(known, proof)

@@ -9,7 +9,7 @@ import pytest
 
 from consensus.certificates import make_member_cert
 from consensus.genesis import Params
-from consensus.governance.standing import MAX_OPEN_OF_ONE
+from consensus.governance.state import MAX_OPEN_OF_ONE
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Admit, GetStatus, Invite, MemoryPut, Propose, Vote
 from mesh.protocol.members.intent import JoinIntent

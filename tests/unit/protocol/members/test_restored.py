@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import pytest
 
-from consensus.governance.standing import RESTORED_MEMBERS
+from consensus.governance.state import RESTORED_MEMBERS
 from mesh.protocol.commands import GetStatus, Join, MemoryGet, MemoryPut
 from mesh.protocol.events import PeerFound
 from mesh.protocol.members.intent import parse_intent

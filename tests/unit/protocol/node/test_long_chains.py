@@ -10,7 +10,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
 from mesh.protocol.node.assembly import Recovered, load_chain
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
-from tests.support.leaps import told
+from tests.support.long_chains import told
 from wire import cbor, keys
 
 

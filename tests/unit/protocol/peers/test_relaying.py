@@ -6,7 +6,7 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
-from mesh.protocol.peers.relaying import MAX_PIPES, MOST_ASKED, PIPES_OF_ONE, Pipes, carrier_of, through
+from mesh.protocol.peers.relaying import MAX_PIPES, MOST_ASKED, PIPES_OF_ONE, RelayedLinks, carrier_of, through
 from wire.ids import PeerId
 from wire.rng import Rng
 
@@ -122,14 +122,14 @@ def test_a_carried_link_proves_no_address() -> None:
 
 
 def test_members_carry_for_members_that_are_linked_directly() -> None:
-    pipes = Pipes(lambda peer: peer in (A, B))
+    pipes = RelayedLinks(lambda peer: peer in (A, B))
     assert pipes.open(A, B) == ""
     for asker, target in ((A, STRANGER), (STRANGER, A), (A, A)):
         assert "members" in pipes.open(asker, target)
 
 
 def test_pipes_are_bounded_for_each_member_and_in_all() -> None:
-    pipes = Pipes(lambda peer: True)
+    pipes = RelayedLinks(lambda peer: True)
     for number in range(PIPES_OF_ONE):
         assert pipes.open(A, PeerId(f"{number}")) == ""
     assert pipes.open(A, B) == "it carries as much as it can"

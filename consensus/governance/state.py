@@ -117,7 +117,7 @@ def _directive_row(proposal: ProposalId, directive: Directive) -> object:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Standing:
+class GovernanceState:
     """The governance state: everything that the chain decides except the membership."""
 
     params: Params
@@ -184,15 +184,15 @@ class Standing:
 
     # changing
 
-    def proposed(self, entry: OpenProposal) -> Standing:
+    def proposed(self, entry: OpenProposal) -> GovernanceState:
         return replace(self, open=self.open.put(entry.proposal.id, entry))
 
-    def voted(self, proposal: ProposalId, voter: SwarmId, choice: Choice) -> Standing:
+    def voted(self, proposal: ProposalId, voter: SwarmId, choice: Choice) -> GovernanceState:
         entry = self.open[proposal]
         ballots = {**entry.ballots, voter: choice}
         return self.proposed(OpenProposal(proposal=entry.proposal, height=entry.height, ballots=ballots))
 
-    def closed(self, outcome: Outcome) -> Standing:
+    def closed(self, outcome: Outcome) -> GovernanceState:
         """Return the state with the proposal closed and its outcome recorded."""
         left = self.open.without(outcome.proposal.id) if outcome.proposal.id in self.open else self.open
         outcomes = {**self.outcomes, outcome.proposal.id: outcome}
@@ -202,19 +202,19 @@ class Standing:
         history = _after(self.history, outcome)
         return replace(self, open=left, outcomes=outcomes, history=history, forgotten=forgotten)
 
-    def parametrized(self, params: Params) -> Standing:
+    def parametrized(self, params: Params) -> GovernanceState:
         return replace(self, params=params)
 
-    def ruled(self, swarm: SwarmId | None, policy: Policy) -> Standing:
+    def ruled(self, swarm: SwarmId | None, policy: Policy) -> GovernanceState:
         return replace(self, policies={**self.policies, swarm: policy})
 
-    def prioritized(self, target: tuple[str, str], priority: str) -> Standing:
+    def prioritized(self, target: tuple[str, str], priority: str) -> GovernanceState:
         priorities = self.priorities
         if target not in priorities and len(priorities) >= MAX_PRIORITIES:
             priorities = priorities.without(priorities.least())
         return replace(self, priorities=priorities.put(target, priority))
 
-    def directed(self, proposal: ProposalId, directive: Directive) -> Standing:
+    def directed(self, proposal: ProposalId, directive: Directive) -> GovernanceState:
         directives = self.directives
         if len(directives) >= MAX_DIRECTIVES:
             oldest = next(iter(directives.values())).time_ms
@@ -222,10 +222,10 @@ class Standing:
             directives = directives.without(min(same))
         return replace(self, directives=directives.put(proposal, directive))
 
-    def upgraded(self, version: int) -> Standing:
+    def upgraded(self, version: int) -> GovernanceState:
         return replace(self, protocol_version=version)
 
-    def activated(self) -> Standing:
+    def activated(self) -> GovernanceState:
         return replace(self, governed=True)
 
 

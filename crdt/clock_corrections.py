@@ -1,7 +1,7 @@
 """Corrects the timestamps of a log whose clock was wrong.
 
 A log's stamps only grow. So after a fast clock is corrected, they stay ahead until the wall clock catches up. The
-author therefore records a clock correction, a *mend*. It holds the last stamp by the wrong clock (`end`), the time
+author therefore records a clock correction. It holds the last stamp by the wrong clock (`end`), the time
 that the log gave that stamp (`showed_ms`), and the correct time (`wall_ms`). From then on, stamps grow by one per
 millisecond until the wall clock catches up. Each correction applies on top of the earlier ones:
 
@@ -29,7 +29,7 @@ WALL = "wall"
 MOST = 8  # corrections kept per log
 
 
-class Mend(NamedTuple):
+class ClockCorrection(NamedTuple):
     """A clock correction: the author's clock was ahead up to the stamp `end`."""
 
     end: int
@@ -37,27 +37,29 @@ class Mend(NamedTuple):
     wall_ms: int
 
 
-Mends = tuple[Mend, ...]  # the oldest first
+ClockCorrections = tuple[ClockCorrection, ...]  # the oldest first
 
 
-def read_mends(op: Op) -> Mends:
+def read_corrections(op: Op) -> ClockCorrections:
     """Decode an author's clock corrections. A malformed op yields none."""
     if (op.key, op.kind) != (WALL, OpKind.PUT) or op.value is None:
         return ()
     try:
-        mends = tuple(Mend(*row) for row in shape(cbor.decode(op.value), list[tuple[Natural, Natural, Natural]]))
+        corrections = tuple(
+            ClockCorrection(*row) for row in shape(cbor.decode(op.value), list[tuple[Natural, Natural, Natural]])
+        )
     except DecodeError:
         return ()
-    return mends[-MOST:]
+    return corrections[-MOST:]
 
 
-def mended(mends: Mends, end: int, wall_ms: int) -> Op:
+def correction_op(mends: ClockCorrections, end: int, wall_ms: int) -> Op:
     """Return the op by which an author records a clock correction."""
-    rows = [*mends, Mend(end, hlc_wall_ms(made_at(end, mends)), wall_ms)]
+    rows = [*mends, ClockCorrection(end, hlc_wall_ms(made_at(end, mends)), wall_ms)]
     return Op(collection=CLOCK, key=WALL, kind=OpKind.PUT, value=cbor.encode(rows[-MOST:]), observed=())
 
 
-def made_at(stamp: int, mends: Mends) -> int:
+def made_at(stamp: int, mends: ClockCorrections) -> int:
     """Return `stamp` as a correct clock would have made it."""
     moment = stamp
     for end, showed_ms, wall_ms in mends:
@@ -69,7 +71,7 @@ def made_at(stamp: int, mends: Mends) -> int:
     return moment
 
 
-def stamp_for(moment: int, mends: Mends) -> int:
+def stamp_for(moment: int, mends: ClockCorrections) -> int:
     """Return the first stamp after the last correction whose corrected time is `moment` or later."""
     if not mends:
         return moment

@@ -14,7 +14,7 @@ from mesh.protocol.messages import BlockRecord
 from mesh.protocol.node.assembly import Recovered, load_chain
 from mesh.protocol.node.compaction import CHAIN_FILE
 from tests.laws.test_consensus_replicas import GUESTS, Realm, live
-from tests.support.leaps import Story, caught_up, told
+from tests.support.long_chains import Story, caught_up, told
 from tests.support.realm import CREATOR
 from wire import cbor
 from wire.errors import RemoteError
@@ -96,7 +96,7 @@ def test_a_snapshot_gives_its_state_back(height: int, whole: bool) -> None:
 @given(st.data())
 def test_a_changed_byte_of_a_snapshot_is_refused_and_changes_nothing(data: st.DataObject) -> None:
     story = told()
-    record = story.leap_to(25)
+    record = story.sync_to(25)
     assert record.state is not None
     changed = bytearray(record.state)
     at = data.draw(st.integers(0, len(changed) - 1))

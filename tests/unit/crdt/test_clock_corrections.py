@@ -4,7 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from crdt.mends import CLOCK, MOST, WALL, Mend, Mends, made_at, mended, read_mends, stamp_for
+from crdt.clock_corrections import (
+    CLOCK,
+    MOST,
+    WALL,
+    ClockCorrection,
+    ClockCorrections,
+    correction_op,
+    made_at,
+    read_corrections,
+    stamp_for,
+)
 from crdt.ops import Op, OpKind
 from crdt.shared import VALUES
 from tests.support.replicas import Scribe, deliver, replica_of
@@ -15,7 +25,7 @@ from wire.time import hlc_of
 NOW_MS = 1_800_000_000_000
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
-AN_HOUR_AHEAD = Mend(hlc_of(NOW_MS + HOUR_MS), NOW_MS + HOUR_MS, NOW_MS)
+AN_HOUR_AHEAD = ClockCorrection(hlc_of(NOW_MS + HOUR_MS), NOW_MS + HOUR_MS, NOW_MS)
 
 
 @pytest.mark.parametrize(
@@ -35,33 +45,35 @@ def test_each_stamp_has_its_moment(stamp: int, moment: int) -> None:
 
 @pytest.mark.parametrize("later_ms", [0, 1, 5_000, HOUR_MS - 1, HOUR_MS, HOUR_MS + 1, 2 * HOUR_MS])
 def test_a_stamp_is_the_first_of_its_moment(later_ms: int) -> None:
-    moment, mends = hlc_of(NOW_MS + later_ms, 3), (AN_HOUR_AHEAD,)
-    stamp = stamp_for(moment, mends)
+    moment, corrections = hlc_of(NOW_MS + later_ms, 3), (AN_HOUR_AHEAD,)
+    stamp = stamp_for(moment, corrections)
     assert stamp > AN_HOUR_AHEAD.end
-    assert made_at(stamp, mends) >= moment > made_at(stamp - 1, mends) or later_ms == 0
+    assert made_at(stamp, corrections) >= moment > made_at(stamp - 1, corrections) or later_ms == 0
 
 
 def test_a_clock_that_goes_wrong_again_is_mended_again() -> None:
     """By a year this time, before the first hour had passed: each write keeps its moment, and its place."""
     moments: list[int] = []
-    mends: Mends = ()
+    corrections: ClockCorrections = ()
     stamps: list[int] = []
     wall_ms = NOW_MS
     for ahead_ms in (0, HOUR_MS, 0, YEAR_MS, 0):
         if ahead_ms == 0 and stamps:
-            mends = read_mends(mended(mends, stamps[-1], wall_ms))
+            corrections = read_corrections(correction_op(corrections, stamps[-1], wall_ms))
         wall_ms += 1_000
-        stamps.append(max([*stamps[-1:], stamp_for(hlc_of(wall_ms + ahead_ms), mends) - 1]) + 1)
+        stamps.append(max([*stamps[-1:], stamp_for(hlc_of(wall_ms + ahead_ms), corrections) - 1]) + 1)
         moments.append(hlc_of(wall_ms))
     assert stamps == sorted(set(stamps))
-    assert [made_at(stamp, mends) for stamp in stamps] == moments
+    assert [made_at(stamp, corrections) for stamp in stamps] == moments
 
 
 def test_a_log_remembers_some_mends() -> None:
-    mends: Mends = ()
+    corrections: ClockCorrections = ()
     for number in range(MOST + 2):
-        mends = read_mends(mended(mends, hlc_of(NOW_MS + (number + 1) * YEAR_MS), NOW_MS + number))
-    assert [mend.wall_ms - NOW_MS for mend in mends] == list(range(2, MOST + 2))
+        corrections = read_corrections(
+            correction_op(corrections, hlc_of(NOW_MS + (number + 1) * YEAR_MS), NOW_MS + number)
+        )
+    assert [mend.wall_ms - NOW_MS for mend in corrections] == list(range(2, MOST + 2))
 
 
 @pytest.mark.parametrize(
@@ -76,7 +88,7 @@ def test_a_log_remembers_some_mends() -> None:
     ids=["another key", "a set", "removed", "junk", "too short"],
 )
 def test_what_makes_no_sense_mends_nothing(said: Op) -> None:
-    assert read_mends(said) == ()
+    assert read_corrections(said) == ()
 
 
 def test_the_last_writer_wins_though_its_clock_was_ahead_before() -> None:
@@ -93,10 +105,10 @@ def test_the_last_writer_wins_though_its_clock_was_ahead_before() -> None:
     reader = replica_of(ring)
     deliver(reader, [*bob.batches, *alice.batches])
     assert reader.shared.value("k", latest) == b"a second later", "what is ahead of our clock does not count"
-    deliver(reader, [bob.write(mended((), end, NOW_MS), hlc=end + 1)])
-    assert reader.shared.mends(bob.author) == (AN_HOUR_AHEAD,)
+    deliver(reader, [bob.write(correction_op((), end, NOW_MS), hlc=end + 1)])
+    assert reader.shared.corrections(bob.author) == (AN_HOUR_AHEAD,)
     assert reader.shared.value("k", latest) == b"a second later"
     deliver(reader, [bob.write(value(b"two seconds later"), hlc=end + 2_000)])
     assert reader.shared.value("k", latest) == b"two seconds later"
-    deliver(reader, [bob.write(mended((), end, NOW_MS), hlc=end + 2_001)])
+    deliver(reader, [bob.write(correction_op((), end, NOW_MS), hlc=end + 2_001)])
     assert reader.shared.value("k", latest) == b"two seconds later", "it says the same again"

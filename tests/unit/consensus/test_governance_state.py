@@ -9,12 +9,12 @@ import pytest
 from consensus.genesis import Params
 from consensus.governance import standing as bounds
 from consensus.governance.proposals import Choice, Proposal, ProposalBody, Subject
-from consensus.governance.standing import Directive, OpenProposal, Outcome, Policy, Standing
+from consensus.governance.state import Directive, GovernanceState, OpenProposal, Outcome, Policy
 from consensus.governance.tally import Status, Tally
 from tests.support.realm import swarm
 from wire.ids import sha256
 
-EMPTY = Standing(params=Params())
+EMPTY = GovernanceState(params=Params())
 
 
 def proposal(number: int, proposer: str = "alpha") -> Proposal:
@@ -32,11 +32,11 @@ def proposal(number: int, proposer: str = "alpha") -> Proposal:
     return Proposal(body, b"proposal %d" % number)
 
 
-def opened(number: int, proposer: str = "alpha", height: int = 7) -> Callable[[Standing], Standing]:
+def opened(number: int, proposer: str = "alpha", height: int = 7) -> Callable[[GovernanceState], GovernanceState]:
     return lambda s: s.proposed(OpenProposal(proposal=proposal(number, proposer), height=height))
 
 
-def closed(number: int = 1, **changes: object) -> Callable[[Standing], Standing]:
+def closed(number: int = 1, **changes: object) -> Callable[[GovernanceState], GovernanceState]:
     """A proposal is decided; `changes` replace what is known of the outcome."""
     says: dict[str, object] = {
         "proposal": proposal(number),
@@ -49,12 +49,12 @@ def closed(number: int = 1, **changes: object) -> Callable[[Standing], Standing]
     return lambda s: s.closed(Outcome(**{**says, **changes}))  # type: ignore[arg-type]
 
 
-def directed(number: int, details: bytes = b"x", time_ms: int = 9) -> Callable[[Standing], Standing]:
+def directed(number: int, details: bytes = b"x", time_ms: int = 9) -> Callable[[GovernanceState], GovernanceState]:
     directive = Directive(action="AllocateAgents", details=details, time_ms=time_ms)
     return lambda s: s.directed(proposal(number).id, directive)
 
 
-CHANGES: dict[str, Callable[[Standing], Standing]] = {
+CHANGES: dict[str, Callable[[GovernanceState], GovernanceState]] = {
     "nothing": lambda s: s,
     "governed": lambda s: s.activated(),
     "version": lambda s: s.upgraded(2),
@@ -139,8 +139,8 @@ def test_the_open_proposals_of_one_swarm_are_counted() -> None:
 )
 def test_of_too_many_the_oldest_goes(
     bound: str,
-    change: Callable[[int], Callable[[Standing], Standing]],
-    kept: Callable[[Standing], dict[object, object]],
+    change: Callable[[int], Callable[[GovernanceState], GovernanceState]],
+    kept: Callable[[GovernanceState], dict[object, object]],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bounds, bound, 3)

@@ -69,7 +69,7 @@ class Story:
         """The state hash at a recorded height."""
         return self.states[height].hash
 
-    def leap_to(self, height: int, *, whole: bool = True) -> Record:
+    def sync_to(self, height: int, *, whole: bool = True) -> Record:
         """A state sync to just before `height`."""
         ((block, certificate),) = self.chain.blocks(height, 0)
         return Record(block, certificate, encode(self.states[height - 1], whole=whole))

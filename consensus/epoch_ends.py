@@ -22,7 +22,7 @@ from consensus.fields import Natural
 _SPAN = 64
 
 
-class Turn(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class EpochEnd(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The end of an epoch. `position` is the index of its last block's record, counted from the genesis."""
 
     height: Natural
@@ -31,16 +31,16 @@ class Turn(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     packed: bytes
 
 
-class Turns:
+class EpochEnds:
     """An append-only list of epoch ends, in block order."""
 
-    def __init__(self, turns: Iterable[Turn] = ()) -> None:
+    def __init__(self, turns: Iterable[EpochEnd] = ()) -> None:
         self._turns = list(turns)
         self._read = -1, b""  # the index and content of the snapshot that was read last
 
-    def copy(self) -> Turns:
+    def copy(self) -> EpochEnds:
         """Return an independent copy."""
-        twin = Turns(self._turns)
+        twin = EpochEnds(self._turns)
         twin._read = self._read
         return twin
 
@@ -49,19 +49,19 @@ class Turns:
         place = len(self._turns)
         before = self._snapshot(place - 1) if place % _SPAN else b""
         packed = zstandard.ZstdCompressor(dict_data=_dictionary(before)).compress(snapshot)
-        self._turns.append(Turn(height, epoch, position, packed))
+        self._turns.append(EpochEnd(height, epoch, position, packed))
         self._read = place, snapshot
 
-    def between(self, after: int, until: int) -> list[Turn]:
+    def between(self, after: int, until: int) -> list[EpochEnd]:
         """Return the epoch ends above the height `after`, up to and including `until`."""
         return self._turns[self._place(after + 1) : self._place(until + 1)]
 
-    def next(self, height: int) -> Turn | None:
+    def next(self, height: int) -> EpochEnd | None:
         """Return the end of the epoch that contains `height`; None if it has not ended."""
         place = self._place(height)
         return self._turns[place] if place < len(self._turns) else None
 
-    def snapshot(self, turn: Turn) -> bytes:
+    def snapshot(self, turn: EpochEnd) -> bytes:
         """Return the snapshot of the state before the epoch's last block."""
         return self._snapshot(self._place(turn.height))
 

@@ -15,7 +15,7 @@ from consensus.chain import Chain
 from consensus.history import Record
 from consensus.membership import MemberState
 from consensus.tickets import Anchor
-from tests.support.leaps import SPACING, Story, caught_up, creators, told
+from tests.support.long_chains import SPACING, Story, caught_up, creators, told
 from tests.support.realm import queen, swarm
 from wire import cbor
 from wire.errors import Equivocation, ProtocolViolation, RemoteError, Stale
@@ -70,7 +70,7 @@ def test_what_it_has_leads_from_the_genesis_again() -> None:
     for record in newcomer.records():
         assert again.append(*record)
     assert (again.state, again.first, again.whole) == (newcomer.state, newcomer.first, True)
-    assert newcomer.way_to(newcomer.first) == newcomer.records()[: len(story.course())]
+    assert newcomer.proof_of(newcomer.first) == newcomer.records()[: len(story.course())]
 
 
 def test_a_chain_of_a_creator_leaps_as_well() -> None:
@@ -88,19 +88,19 @@ def test_a_block_is_proven_by_few(leaped: bool) -> None:
     story = told()
     chain = caught_up(story.fresh(), story) if leaped else story.chain
     for height in range(chain.first, chain.height + 1):
-        way = chain.way_to(height)
+        way = chain.proof_of(height)
         proven = story.fresh()
         for record in way:
             assert proven.append(*record)
         assert proven.height == height
         assert height not in story.states or proven.state_hash == story.hash(height)
-    assert len(chain.way_to(chain.height)) < 40
+    assert len(chain.proof_of(chain.height)) < 40
 
 
 def test_a_block_whose_way_is_too_large_is_proven_by_all_before_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "MAX_SNAPSHOT", 100)
     chain = told().chain
-    assert chain.way_to(80) == chain.records()[:80]
+    assert chain.proof_of(80) == chain.records()[:80]
 
 
 # refusals
@@ -142,7 +142,7 @@ HOSTILE: dict[str, tuple[Callable[[Story], Record], str]] = {
         lambda s: Record(pair(s, 16)[0], pair(s, 17)[1], snapshot.encode(s.states[15], whole=True)),
         "a certificate of another block",
     ),
-    "a later epoch": (lambda s: s.leap_to(40), "into another epoch"),
+    "a later epoch": (lambda s: s.sync_to(40), "into another epoch"),
 }
 
 
@@ -164,9 +164,9 @@ def fewer(rows: list[Any]) -> None:
 
 
 def history_after(outcome: Any) -> Digest:
-    from consensus.governance.standing import Standing
+    from consensus.governance.state import GovernanceState
 
-    return Standing(params=told().chain.params).closed(outcome).history
+    return GovernanceState(params=told().chain.params).closed(outcome).history
 
 
 def light(story: Story, height: int) -> bytes:
@@ -224,9 +224,9 @@ def test_no_leap_passes_over_the_anchor(at: int) -> None:
     chain = standing_at(story, 9, anchor)
     if 9 < at < 15:
         with pytest.raises(ProtocolViolation, match="over the block that our ticket names"):
-            chain.append(*story.leap_to(16))
+            chain.append(*story.sync_to(16))
     else:
-        assert chain.append(*story.leap_to(16))
+        assert chain.append(*story.sync_to(16))
         assert chain.anchored is (at <= 16)
 
 
@@ -235,7 +235,7 @@ def test_a_leap_to_another_anchor_is_refused(at: int) -> None:
     story = told()
     chain = standing_at(story, 9, Anchor(0, at, bytes(32)))
     with pytest.raises(ProtocolViolation, match="is not the one that our ticket names"):
-        chain.append(*story.leap_to(16))
+        chain.append(*story.sync_to(16))
 
 
 def story_hash(story: Story, height: int) -> bytes:
@@ -290,7 +290,7 @@ def test_a_course_comes_in_parts() -> None:
 def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name() -> None:
     story = told()
     chain = standing_at(story, 9)
-    chain.append(*story.leap_to(16))
+    chain.append(*story.sync_to(16))
     for height in range(17, 23):
         chain.append(*pair(story, height))
         assert not chain.whole
@@ -301,12 +301,12 @@ def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name() -> None:
 def test_without_its_outcomes_it_is_not_whole_until_another_leap_brings_them() -> None:
     story = told()
     chain = standing_at(story, 9)
-    chain.append(*story.leap_to(16, whole=False))
+    chain.append(*story.sync_to(16, whole=False))
     for height in range(17, 25):
         chain.append(*pair(story, height))
     assert not chain.whole
     assert chain.state.hash == story.hash(24), "and yet it knows what is voted on"
-    chain.append(*story.leap_to(25))
+    chain.append(*story.sync_to(25))
     for height in range(26, 33):
         chain.append(*pair(story, height))
     assert chain.whole
@@ -315,7 +315,7 @@ def test_without_its_outcomes_it_is_not_whole_until_another_leap_brings_them() -
 def test_a_block_that_it_passed_over_is_no_fork_and_no_news() -> None:
     story = told()
     chain = standing_at(story, 9)
-    chain.append(*story.leap_to(16))
+    chain.append(*story.sync_to(16))
     assert not chain.append(*pair(story, 12))
     assert not chain.append(*pair(story, 16))
 
@@ -323,7 +323,7 @@ def test_a_block_that_it_passed_over_is_no_fork_and_no_news() -> None:
 def test_a_fork_behind_the_leap_is_proven() -> None:
     story = told()
     chain = standing_at(story, 9)
-    chain.append(*story.leap_to(16))
+    chain.append(*story.sync_to(16))
     chain.append(*pair(story, 17))
     block = cbor.decode_as(pair(story, 17)[0], Block)
     other = cbor.encode_struct(
@@ -358,7 +358,7 @@ def test_a_promotion_by_a_block_before_the_leap_is_taken_from_a_quorum() -> None
 def test_the_time_goes_on_behind_a_leap() -> None:
     story = told()
     chain = standing_at(story, 9)
-    assert chain.append(*story.leap_to(16))
+    assert chain.append(*story.sync_to(16))
     assert chain.time_ms == cbor.decode_as(pair(story, 16)[0], Block).time_ms
 
 
