@@ -13,11 +13,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import zenmesh
-from mesh.api.client import Client
 from wire.errors import NotRunning, UsageError
 from wire.text import clean, dump_json, saved_text
 from zenmesh._target import is_home
-from zenmesh._transport import SocketTransport
+from zenmesh._transport import TIMEOUT_S, SocketTransport
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -69,11 +68,11 @@ def home_of(option: str | None) -> Home:
     return Home.open(Home.locate(option))
 
 
-def client_of(home: Home) -> Client:
-    """A client of the node of `home`. Raises NotRunning when none has ever listened."""
+def client_of(home: Home, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
+    """Return a client of a home that is already open."""
     from bootstrap.home.socket_path import find_socket
 
-    return Client(find_socket(home.path))
+    return zenmesh.Client(SocketTransport(lambda: find_socket(home.path), timeout_s))
 
 
 def client_to(option: str | None) -> zenmesh.Client:

@@ -24,7 +24,6 @@ import sys
 from dataclasses import dataclass
 
 from bootstrap.cli.asking import print_json
-from mesh.api.client import CallFailed
 from mesh.protocol.commands import FailureKind
 from wire.errors import (
     Busy,
@@ -69,8 +68,6 @@ class Complaint:
 def complaint_of(error: Exception) -> Complaint:
     """Return the report for `error`. An unexpected error is raised again if $ZENMESH_DEBUG is set."""
     match error:
-        case CallFailed(kind=kind, retry_after_s=retry_after_s):
-            return Complaint(kind=kind, message=str(error), retry_after_s=retry_after_s)
         case ConfigError(field=field, value=value, rule=rule) if field.startswith("/"):
             return Complaint(kind=FailureKind.USAGE, message=f"{field} is {value}: {rule}")
         case ZenmeshError():

@@ -16,8 +16,7 @@ from bootstrap.live_chaos.checks import Task
 from bootstrap.live_chaos.swarm import Swarm
 from bootstrap.live_chaos.worker import TYPE
 from bootstrap.live_chaos.writers import Pace
-from mesh.api.client import CallFailed
-from wire.errors import NotRunning
+from wire.errors import ZenmeshError
 
 NAP_S = (1.0, 5.0)  # how long a task takes its agent, at least and at most
 WAIT_S = 5  # the timeout of one `task/wait` call
@@ -81,6 +80,6 @@ class Submitter:
         while not self._over.is_set():
             try:
                 return self._swarm.call(operation, **fields)
-            except (NotRunning, CallFailed):
+            except ZenmeshError:
                 self._over.wait(AGAIN_S)
         return {}

@@ -19,8 +19,9 @@ from typing import Any
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
 from bootstrap.live_chaos.worker import DONE
-from mesh.api.client import CallFailed, Client
-from wire.errors import NotRunning, Unavailable
+from wire.errors import Unavailable, ZenmeshError
+from zenmesh import Client
+from zenmesh._transport import SocketTransport
 
 ZENMESH = (sys.executable, "-m", "bootstrap.cli")
 LIAR = (sys.executable, "-m", "bootstrap.live_chaos.liar")
@@ -90,12 +91,12 @@ class Swarm:
             self.process.send_signal(number)
 
     def call(self, operation: str, **fields: object) -> dict[str, Any]:
-        """Call an API operation and return the answer. Raises NotRunning or CallFailed."""
-        return Client(find_socket(Home(self.path).path), timeout_s=ANSWER_S).call(operation, fields)
+        """Call an API operation and return the answer. Raises ZenmeshError."""
+        return Client(SocketTransport(lambda: find_socket(Home(self.path).path), ANSWER_S)).call(operation, fields)
 
     def ask(self, operation: str, **fields: object) -> dict[str, Any]:
         """Call an API operation. Return {} if it fails."""
-        with contextlib.suppress(NotRunning, CallFailed):
+        with contextlib.suppress(ZenmeshError):
             return self.call(operation, **fields)
         return {}
 

@@ -12,8 +12,7 @@ import time
 
 from bootstrap.live_chaos.checks import Write
 from bootstrap.live_chaos.swarm import Swarm
-from mesh.api.client import CallFailed
-from wire.errors import NotRunning
+from wire.errors import ZenmeshError
 
 
 class Pace:
@@ -51,7 +50,7 @@ class Writer(threading.Thread):
             )
             try:
                 self._swarm.call("memory/put", key=write.key, value=write.value)
-            except (NotRunning, CallFailed):
+            except ZenmeshError:
                 continue
             with self._grown:
                 self.acknowledged.append(write)

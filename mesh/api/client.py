@@ -1,4 +1,4 @@
-"""Single calls to a control socket, with `CallFailed` for every refusal. A thin layer over the package `zenmesh`.
+"""The client of earlier releases, which raises `CallFailed` for every refusal. New code uses `zenmesh.Client`.
 
 Client(home / "control.sock").call("memory/put", {"key": "plan", "value": {"step": 1}})
 """

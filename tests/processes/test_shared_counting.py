@@ -12,9 +12,8 @@ import pytest
 from bootstrap.live_chaos.grounds import make_ground
 from bootstrap.live_chaos.stage import Stage
 from bootstrap.live_chaos.swarm import Swarm
-from mesh.api.client import CallFailed
 from tests.support.processes import patiently
-from wire.errors import NotRunning
+from wire.errors import ZenmeshError
 
 pytestmark = pytest.mark.processes
 
@@ -39,7 +38,7 @@ class Agent(threading.Thread):
         while not (sure and self._over.is_set()):
             try:
                 self._swarm.call("shared/increment", key="done", id=f"{self._name}-{self.counted}")
-            except (NotRunning, CallFailed):
+            except ZenmeshError:
                 sure = False
                 self.repeated += 1
                 time.sleep(0.05)

@@ -18,6 +18,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+from bootstrap.cli.asking import client_of
 from bootstrap.cli.lending.model_trial import try_model
 from bootstrap.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from bootstrap.cli.maintenance.doctor_reach import reach_finding, relay_findings
@@ -27,13 +28,11 @@ from bootstrap.daemon.port_mapping.mapper import NOT_MAPPED
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
 from bootstrap.home.ownership import out_of_reach
-from bootstrap.home.socket_path import find_socket
 from bootstrap.identity.identity import Outsider, load_membership
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.pool import RETIRED
 from mesh.agents.processes import obstacle
 from mesh.agents.ray.cluster import ray_problem
-from mesh.api.client import CallFailed, Client
 from mesh.protocol.agent_io import WAITS, Engine, Pool
 from mesh.runtime.interfaces import Scope, interface_addresses
 from wire.errors import ConfigError, NotRunning, ZenmeshError
@@ -85,7 +84,7 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
         return [Check(name="home", state=State.FAILED, found=str(error))]
     try:
         subject = _Subject(home, _status(home))
-    except CallFailed as error:
+    except ZenmeshError as error:
         subject = _Subject(home, None, str(error))
     checks: dict[str, Check] = {}
     for examination in (*EXAMINATIONS, *([_models] if models else [])):
@@ -111,7 +110,7 @@ def _status(home: Home) -> dict[str, Any] | None:
 
 
 def _ask(home: Home, operation: str) -> dict[str, Any]:
-    return Client(find_socket(home.path), timeout_s=5.0).call(operation)
+    return client_of(home, timeout_s=5.0).call(operation)
 
 
 def _config(subject: _Subject) -> Iterator[Check]:
@@ -299,7 +298,7 @@ def _reach(subject: _Subject) -> Iterator[Check]:
     if status is None or "relays" not in status:  # a node of an older version cannot ask
         return
     yield from (_check_of("relay", one) for one in relay_findings(status))
-    answers = Client(find_socket(subject.home.path), timeout_s=30.0).call("reach")["answers"]
+    answers = client_of(subject.home, timeout_s=30.0).call("reach")["answers"]
     yield _check_of("reach", reach_finding(status, answers))
 
 

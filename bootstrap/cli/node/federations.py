@@ -15,8 +15,8 @@ from wire.errors import NotMember, NotRunning, Rejected, UsageError
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
-    from mesh.api.client import Client
     from mesh.protocol.commands import Join
+    from zenmesh import Client
 
 _ANSWER_S = 10.0  # how long `join` waits for the federation's answer through a running node
 _POLL_S = 0.1

@@ -12,7 +12,6 @@ import pytest
 
 from bootstrap.cli.failures import DEBUG, complaint_of
 from bootstrap.home.home import HomeInUse
-from mesh.api.client import CallFailed
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, MemoryPut
 from tests.support.commands import Machine, command, conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
@@ -39,7 +38,7 @@ def alpha(tmp_path: Path) -> Machine:
 @pytest.mark.parametrize(
     ("error", "code", "says"),
     [
-        (CallFailed(FailureKind.NO_QUORUM, "too few", 5.0), 5, "too few"),
+        (NoQuorum("too few", 5.0), 5, "too few"),
         (Unavailable("not now"), 1, "not now"),
         (DecodeError("garbage"), 1, "garbage"),
         (UsageError("not so"), 2, "not so"),
@@ -75,7 +74,6 @@ def test_a_directory_that_is_gone_is_named(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_later_try_is_advised() -> None:
-    assert complaint_of(CallFailed(FailureKind.FAILED, "busy", 2.5)).retry_after_s == 2.5
     assert complaint_of(NoQuorum("too few", 7.0)).retry_after_s == 7.0
     assert complaint_of(UsageError("never")).retry_after_s is None
 

@@ -13,8 +13,7 @@ from bootstrap.cli.maintenance import doctor_checks
 from bootstrap.cli.maintenance.doctor_checks import Check, State, examine
 from bootstrap.identity.founding import found_home
 from mesh.agents.pool import RETIRED
-from mesh.api.client import CallFailed
-from mesh.protocol.commands import FailureKind
+from wire.errors import Busy
 
 LINK = {"swarm": "beta", "clock_offset_ms": 3, "inbound": False, "carried_by": None}
 STATUS: dict[str, Any] = {
@@ -90,7 +89,7 @@ def test_a_disk_that_can_only_be_read(home: Path, monkeypatch: pytest.MonkeyPatc
 
 def test_a_node_that_does_not_answer_is_not_called_stopped(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def silent(_: object) -> None:
-        raise CallFailed(FailureKind.BUSY, "the node is suspended")
+        raise Busy("the node is suspended")
 
     monkeypatch.setattr(doctor_checks, "_status", silent)
     checks = {check.name: check for check in examine(home)}
