@@ -6,6 +6,7 @@ python -m tests.support.api_reference
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
@@ -14,6 +15,7 @@ from bootstrap.cli.lending.lend_change import Lent
 from bootstrap.cli.programs.hive import Attached
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
+from tests.support.command_results import LOCAL_RESULTS, Failed
 from zenmesh import results
 from zenmesh.results import RESULTS
 
@@ -198,10 +200,12 @@ COMMANDS: dict[str, tuple[type, ...]] = {
 def generated() -> dict[Path, str]:
     """The text that each generated file must have."""
     files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(_reference()) + "\n"}
-    for command, kinds in COMMANDS.items():
+    local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
+    for command, kinds in (COMMANDS | local).items():
         schema = {"$schema": "https://json-schema.org/draft/2020-12/schema", **schema_of(*kinds)}
         path = ROOT / "bootstrap" / "schemas" / f"{command.replace(' ', '-')}.json"
-        files[path] = json.dumps(schema | {"title": f"zenmesh {command}"}, indent=2) + "\n"
+        title = "A failure of any command with --json." if command == "error" else f"zenmesh {command}"
+        files[path] = json.dumps(schema | {"title": title}, indent=2) + "\n"
     return files
 
 
@@ -236,6 +240,8 @@ def _type(rule: Schema, objects: dict[str, Schema]) -> str:
             return " or ".join(sorted((_type(one, objects) for one in choices), key="null".__eq__))
         case {"enum": values}:
             return ", ".join(f"`{json.dumps(value)}`" for value in values)
+        case {"pattern": str(pattern)} if words := re.fullmatch(r"\^\((\w+(?:\|\w+)+)\)\$", pattern):
+            return _type({"enum": words[1].split("|")}, objects)
         case {"title": name, "properties": _}:
             objects.setdefault(name, rule)
             return f"[{name}](#{name.lower()}-object)"

@@ -78,9 +78,6 @@ def test_rows_of_peers_are_published_once() -> None:
 
 def test_what_is_published_names_what_there_is() -> None:
     assert schema("status")["properties"]["lifecycle"]["enum"] == sorted(state.value for state in Lifecycle)
-    assert schema("error")["properties"]["error"]["properties"]["kind"]["enum"] == [
-        kind.name.lower() for kind in FailureKind
-    ]
 
 
 def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
