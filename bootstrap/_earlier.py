@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, cast
 
-from mesh.protocol.commands import Operation
+from mesh.protocol.commands import MAX_BLOCK_DIGITS, Operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.versions import old_rules
 from mesh.protocol.discovery.handshake import Handshake
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from chaos.world import World
 
 VOTES_FILE, BALLOTS_FILE, INCARNATION_FILE = ReplicaDriver.name, Voting.name, Detector.name
+MAX_LONG_TEXT = {"block": MAX_BLOCK_DIGITS}
 
 
 class Operations:

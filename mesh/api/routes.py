@@ -3,8 +3,8 @@
     POST /v1/<operation>   JSON object of the operation's fields  →  {"ok": true, "result": {…}}
     GET  /v1/<operation>   those that only show, without fields       {"ok": false, "error": {kind, code, message, …}}
 
-Everything that a client sends is checked here, before the node sees it: unknown fields, types, ranges, nesting. The
-value of a memory entry stays the JSON text that was sent; nobody rewrites a user's numbers.
+A request is checked against the types of its operation's fields, with their constraints, before the node sees it. A
+plain `bytes` field keeps the JSON text that was sent, so that a user's numbers are never rewritten.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from dataclasses import MISSING, dataclass, fields, is_dataclass
 
 import msgspec
 
-from consensus.blocks import MAX_TX
-from consensus.governance.proposals import MAX_REASONING, Choice, Subject
 from mesh.protocol.commands import (
     SERVICE_OPERATIONS,
     Failure,
@@ -27,8 +25,6 @@ from mesh.protocol.commands import (
     Success,
 )
 from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
-from mesh.protocol.work.commands import MAX_WORDS
-from wire.types import KIB
 
 PREFIX = "/v1/"
 
@@ -45,15 +41,10 @@ STATUS_CODES: Mapping[FailureKind, int] = {
     FailureKind.BUSY: 503,
 }
 
-MAX_TEXT = 4096  # characters of any text field; a ticket needs about 700
-MAX_LONG_TEXT = {"block": 2 * (MAX_TX + KIB), "text": MAX_WORDS}  # the exceptions
+MAX_TEXT = 4096  # characters of a text field whose type has no other limit; a ticket needs about 700
 MAX_VALUE_DEPTH = 64  # nested arrays and objects of a memory value
-MAX_EXPIRY_S = 366 * 24 * 3600
-MAX_DEADLINE_S = 7 * 24 * 3600
 
 _BY_GET = ("status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases")
-_FEDERATION = re.compile(r"[0-9a-f]{64}")
-_PROPOSAL = re.compile(r"[0-9a-f]{1,32}")
 
 
 class BadRequest(Exception):
@@ -65,12 +56,22 @@ class _Field:
     name: str
     type: object
     required: bool
+    constraints: tuple[msgspec.Meta, ...]
 
 
 def _fields_of(operation: type) -> tuple[_Field, ...]:
     hints = typing.get_type_hints(operation, include_extras=True)  # with the bounds of service operations
     assert is_dataclass(operation), "operations are dataclasses"
-    return tuple(_Field(f.name, hints[f.name], f.default is MISSING) for f in fields(operation))
+    return tuple(
+        _Field(f.name, hints[f.name], f.default is MISSING, _constraints(hints[f.name])) for f in fields(operation)
+    )
+
+
+def _constraints(hint: object) -> tuple[msgspec.Meta, ...]:
+    """Return the constraints in a type, the innermost first."""
+    if isinstance(hint, msgspec.Meta):
+        return (hint,)
+    return tuple(one for part in typing.get_args(hint) for one in _constraints(part))
 
 
 _FIELDS: Mapping[type[Operation], tuple[_Field, ...]] = {kind: _fields_of(kind) for kind in OPERATIONS.values()}
@@ -133,28 +134,31 @@ def _object(body: bytes) -> dict[str, msgspec.Raw]:
 def _value(field: _Field, raw: bytes) -> object:
     try:
         if field.type is bytes:
-            _check_depth(msgspec.json.decode(raw))
+            _check_depth(raw)
             return raw
         value = msgspec.json.decode(raw, type=field.type)
+        for item in value if isinstance(value, tuple) else ():
+            for part in msgspec.structs.astuple(item) if isinstance(item, msgspec.Struct) else ():
+                if isinstance(part, msgspec.Raw):
+                    _check_depth(bytes(part))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        if "matching regex '^[0-9a-f]" in str(error):
-            raise BadRequest(
-                f"{raw.decode(errors='replace')} is no id, nor the beginning of one: ids have the digits 0-9 a-f"
-            ) from error
-        raise BadRequest(f"{field.name}: {error}") from error
-    check = _CHECKS.get(field.name)
-    if check is _check_deadline and field.type is not int:  # a task's deadline has its bounds in its type
-        check = None
-    most = MAX_LONG_TEXT.get(field.name, MAX_TEXT)
-    if isinstance(value, str) and len(value) > most:
-        raise BadRequest(f"{field.name} has {len(value)} characters, at most {most} are taken")
-    if check is not None and value is not None:
-        check(value)
+        raise BadRequest(_explain(field, raw, error)) from error
+    if isinstance(value, str) and len(value) > MAX_TEXT and not any(one.max_length for one in field.constraints):
+        raise BadRequest(f"{field.name} has {len(value)} characters, at most {MAX_TEXT} are taken")
     return value
 
 
-def _check_depth(value: object) -> None:
-    level = [value]
+def _explain(field: _Field, raw: bytes, error: Exception) -> str:
+    """Return the message that the type has for a violated constraint (`commands.rule`), else that of msgspec."""
+    message = next((one.extra["message"] for one in field.constraints if one.extra), None)
+    if message is None or not re.match(r"Expected `\w+` (<|>|matching|of length)", str(error)):
+        return f"{field.name}: {error}"
+    value = msgspec.json.decode(raw)
+    return str(message).format(name=field.name, value=value, json=raw.decode(), length=len(str(value)))
+
+
+def _check_depth(raw: bytes) -> None:
+    level = [msgspec.json.decode(raw)]
     for _ in range(MAX_VALUE_DEPTH):
         level = [inner for outer in level for inner in _children(outer)]
         if not level:
@@ -166,67 +170,3 @@ def _children(value: object) -> list[object]:
     if isinstance(value, dict):
         return list(value.values())
     return value if isinstance(value, list) else []
-
-
-def _check_items(items: typing.Any) -> None:
-    for item in items:
-        _value(_Field("input", bytes, required=False), bytes(item.input))
-
-
-def _check_expiry(value: object) -> None:
-    if not isinstance(value, int) or not 1 <= value <= MAX_EXPIRY_S:
-        raise BadRequest(f"expires_s is {value}, it must be 1 to {MAX_EXPIRY_S}")
-
-
-def _check_federation(value: object) -> None:
-    if not isinstance(value, str) or not _FEDERATION.fullmatch(value):
-        raise BadRequest("federation is not a federation id: 64 hexadecimal digits, as `status` shows it")
-
-
-def _check_peer(value: object) -> None:
-    host, _, peer = str(value).rpartition("/p2p/")
-    if not host.startswith("/") or not peer.isalnum():
-        raise BadRequest("peer is not a multiaddr like /ip4/192.0.2.1/tcp/4001/p2p/12D3…")
-
-
-def _check_deadline(value: object) -> None:
-    if not isinstance(value, int) or not 1 <= value <= MAX_DEADLINE_S:
-        raise BadRequest(f"deadline_s is {value}, it must be 1 to {MAX_DEADLINE_S}: 7 days at most")
-
-
-def _check_proposal(value: object) -> None:
-    if not isinstance(value, str) or not _PROPOSAL.fullmatch(value):
-        raise BadRequest("proposal is not the id of a proposal, or its beginning: 1 to 32 hexadecimal digits")
-
-
-def _check_reason(value: object) -> None:
-    size = len(str(value).encode())
-    if size > MAX_REASONING:
-        raise BadRequest(f"reason has {size} bytes, at most {MAX_REASONING} are taken")
-
-
-def _check_since(value: object) -> None:
-    if not isinstance(value, int) or value < 0:
-        raise BadRequest(f"since is {value}: a height is 0 or more")
-
-
-def _one_of(name: str, words: list[str]) -> Callable[[object], None]:
-    def check(value: object) -> None:
-        if value not in words:
-            raise BadRequest(f"{name} is {value!r}, it must be one of {', '.join(words)}")
-
-    return check
-
-
-_CHECKS: Mapping[str, Callable[[object], None]] = {
-    "expires_s": _check_expiry,
-    "federation": _check_federation,
-    "items": _check_items,
-    "peer": _check_peer,
-    "subject": _one_of("subject", [subject.value for subject in Subject]),
-    "choice": _one_of("choice", [choice.name.lower() for choice in Choice]),
-    "deadline_s": _check_deadline,
-    "proposal": _check_proposal,
-    "reason": _check_reason,
-    "since": _check_since,
-}

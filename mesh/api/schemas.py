@@ -51,4 +51,6 @@ def _inline(part: Any, named: dict[str, Schema]) -> Any:
     if not isinstance(part, dict):
         return part
     merged = named.get(part.get("$ref", ""), {}) | part
+    if isinstance(pattern := merged.get("pattern"), str):  # JSON Schema spells Python's \Z as $
+        merged["pattern"] = pattern.replace(r"\Z", "$")
     return {key: _inline(value, named) for key, value in merged.items() if key != "$ref"}

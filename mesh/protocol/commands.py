@@ -10,11 +10,46 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
 from msgspec import Meta
 
 GRACE_S = 60.0  # a request that waits for a decision may take so much longer than its deadline
+MAX_EXPIRY_S = 366 * 24 * 3600
+MAX_DEADLINE_S = 7 * 24 * 3600
+MAX_BLOCK_DIGITS = 2 * 65 * 1024  # the largest transaction and a header, in hex
+
+
+def rule(message: str, **constraints: Any) -> Meta:
+    """Return msgspec's constraints for a field, with the message for a client that violates them.
+
+    The message may use the field's {name}, its {value}, its text as {json}, and its {length}.
+    """
+    return Meta(extra={"message": message}, **constraints)
+
+
+def one_of(*words: str) -> Meta:
+    """Return the rule for a text that is one of `words`."""
+    return rule(f"{{name}} is {{value!r}}, it must be one of {', '.join(words)}", pattern=rf"^({'|'.join(words)})\Z")
+
+
+def at_most(characters: int) -> Meta:
+    """Return the rule for a long text."""
+    return rule(f"{{name}} has {{length}} characters, at most {characters} are taken", max_length=characters)
+
+
+def seconds(most: int, remark: str = "") -> Meta:
+    """Return the rule for a duration of at least one second."""
+    return rule(f"{{name}} is {{value}}, it must be 1 to {most}{remark}", ge=1, le=most)
+
+
+_PEER = rule("peer is not a multiaddr like /ip4/192.0.2.1/tcp/4001/p2p/12D3…", pattern=r"^/.*/p2p/[A-Za-z0-9]+\Z")
+_FEDERATION = rule(
+    "federation is not a federation id: 64 hexadecimal digits, as `status` shows it", pattern=r"^[0-9a-f]{64}\Z"
+)
+_PROPOSAL = rule(
+    "proposal is not the id of a proposal, or its beginning: 1 to 32 hexadecimal digits", pattern=r"^[0-9a-f]{1,32}\Z"
+)
 
 
 class FailureKind(IntEnum):
@@ -141,7 +176,7 @@ class MemoryRemove(ServiceOperation):
 class Invite(ServiceOperation):
     """Mint a ticket that admits one swarm within `expires_s` seconds."""
 
-    expires_s: int = 24 * 3600
+    expires_s: Annotated[int, seconds(MAX_EXPIRY_S)] = 24 * 3600
 
 
 @operation("join")
@@ -150,9 +185,9 @@ class Join(ServiceOperation):
     """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through any member on the LAN."""
 
     ticket: str | None = None
-    peer: str | None = None
+    peer: Annotated[str, _PEER] | None = None
     lan: bool = False
-    federation: str | None = None
+    federation: Annotated[str, _FEDERATION] | None = None
 
 
 @operation("admit")
@@ -168,10 +203,10 @@ class Admit(ServiceOperation):
 class Propose(ServiceOperation):
     """Ask the queens to decide. Answered once the chain has the proposal, or with `wait` once it is decided."""
 
-    subject: str
+    subject: Annotated[str, one_of("RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY")]
     action: str
     details: Mapping[str, object]
-    deadline_s: int = 60
+    deadline_s: Annotated[int, seconds(MAX_DEADLINE_S, ": 7 days at most")] = 60
     wait: bool = False
 
     def patience_s(self) -> float:
@@ -183,8 +218,8 @@ class Propose(ServiceOperation):
 class Vote(ServiceOperation):
     """This queen's answer to an open proposal, which is named by the beginning of its id."""
 
-    proposal: str
-    choice: str
+    proposal: Annotated[str, _PROPOSAL]
+    choice: Annotated[str, one_of("approve", "reject", "abstain")]
     reason: str = ""
 
 
@@ -208,8 +243,8 @@ class GetDecisions(ServiceOperation):
     With `proposal` (the beginning of its id): that decision with its proof. While it is open, wait up to `wait_s`.
     """
 
-    since: int = 0
-    proposal: str | None = None
+    since: Annotated[int, rule("since is {value}: a height is 0 or more", ge=0)] = 0
+    proposal: Annotated[str, _PROPOSAL] | None = None
     limit: Annotated[int, Meta(ge=1)] | None = None
     wait_s: Annotated[float, Meta(ge=0, le=8 * 24 * 3600)] = 0.0
 
@@ -244,7 +279,7 @@ class TakeOver(ServiceOperation):
     signature.
     """
 
-    block: str
+    block: Annotated[str, at_most(MAX_BLOCK_DIGITS)]
     signatures: tuple[str, ...]
 
 

@@ -202,6 +202,9 @@ class Voting(Service):
 
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
+        if (size := len(command.reason.encode())) > MAX_REASONING:
+            message = f"reason has {size} bytes, at most {MAX_REASONING} are taken"
+            return Failure(kind=FailureKind.USAGE, message=message)
         if refusal := self.refusal("no vote was cast", now):
             return refusal
         try:

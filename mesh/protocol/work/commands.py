@@ -10,7 +10,7 @@ from msgspec import Meta, Raw, Struct, field
 
 from consensus.governance.actions import Priority
 from mesh.protocol.agent_io import MAX_AFTER, Command, Patterns, Rounds
-from mesh.protocol.commands import ServiceOperation, operation
+from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_VALUE, Choice, Presence
 
@@ -26,8 +26,9 @@ PRIORITIES = tuple(Priority)  # ascending
 Type = Annotated[str, Meta(min_length=1, max_length=64)]
 Cost = Annotated[float, Meta(ge=0, le=1e9)]
 Wait = Annotated[int, Meta(ge=0, le=MAX_WAIT_S)]
-Root = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
-Id = Annotated[str, Meta(pattern=r"^[0-9a-f]{1,32}\Z")]
+_NO_ID = "{json} is no id, nor the beginning of one: ids have the digits 0-9 a-f"
+Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
+Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
 Data = Annotated[bytes, Meta(max_length=MAX_VALUE)]  # base64 in JSON, while a plain `bytes` field is JSON text
@@ -198,7 +199,7 @@ class TaskSay(ServiceOperation):
     turn while it runs, else a new turn that goes on with its files. A repeated `key` says nothing again."""
 
     task: Id
-    text: str
+    text: Annotated[str, at_most(MAX_WORDS)]
     attachments: Roots = ()
     key: Key | None = None
 
@@ -212,7 +213,7 @@ class TaskAnswer(ServiceOperation):
     task: Id
     id: Type | None = None  # of the question or plan; None: the one that is open
     answers: Annotated[dict[str, Answer], Meta(max_length=MAX_FIELDS)] | None = None  # by the name of a field
-    text: str | None = None  # answers the other fields; for a plan, a comment
+    text: Annotated[str, at_most(MAX_WORDS)] | None = None  # answers the other fields; for a plan, a comment
     approve: bool | None = None  # only true approves a plan
     key: Key | None = None  # a repeated one begins no second turn
 

@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from consensus.blocks import MAX_TX
+from consensus.governance.proposals import Choice, Subject
 from mesh.api import routes
 from mesh.protocol.commands import (
     DraftTakeover,
@@ -81,13 +83,19 @@ REFUSED = [
     ("decisions", b'{"since": -1}', "a height is 0 or more"),
     ("decisions", b'{"proposal": ""}', "1 to 32 hexadecimal digits"),
     ("decisions", b'{"proposal": "0AF3"}', "1 to 32 hexadecimal digits"),
-    ("vote", b'{"proposal": "0a", "choice": "maybe"}', "one of approve, reject, abstain"),
-    ("takeover/submit", b'{"block": "%s", "signatures": []}' % (b"ab" * 66_561), "at most 133120 are taken"),
+    ("vote", b'{"proposal": "0a", "choice": "maybe"}', "one of " + ", ".join(Choice.__members__).lower() + "$"),
+    (
+        "takeover/submit",
+        b'{"block": "%s", "signatures": []}' % (b"ab" * 66_561),
+        f"at most {2 * (MAX_TX + 1024)} ",
+    ),
     ("takeover/submit", b'{"block": "ab"}', "needs the field 'signatures'"),
     ("takeover/submit", b'{"block": "ab", "signatures": "ab"}', "signatures: Expected `array`"),
     ("vote", b'{"proposal": "0a"}', "needs the field 'choice'"),
-    ("vote", b'{"proposal": "0a", "choice": "reject", "reason": "%s"}' % (b"x" * 513), "at most 512"),
-    ("propose", b'{"subject": "WEATHER", "action": "a", "details": {}}', "one of RESOURCE_ALLOCATION"),
+    ("invite", b'{"expires_s": "1"}', "expires_s: Expected `int`, got `str`"),
+    ("task/say", b'{"task": "a", "text": "%s"}' % (b"x" * 100_001), "text has 100001 characters, at most 100000"),
+    ("task/submit-many", b'{"items": [{"input": %s}]}' % (b"[" * 65 + b"]" * 65), "nested deeper"),
+    ("propose", b'{"subject": "WEATHER", "action": "a", "details": {}}', f"one of {', '.join(Subject)}$"),
     ("propose", b'{"subject": "PRIORITY_CHANGE", "action": "a", "details": []}', "details: Expected `object`"),
     (
         "propose",

@@ -61,6 +61,8 @@ def test_a_vote_is_final_and_saying_it_again_is_no_fault() -> None:
         town.world.run(SECOND)
     failure = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
     assert (failure.kind, "has voted APPROVE" in failure.message) == (FailureKind.REJECTED, True)
+    failure = refused(town.world.ask(town["beta"], Vote(proposal=proposal, choice="reject", reason="é" * 257)))
+    assert (failure.kind, failure.message) == (FailureKind.USAGE, "reason has 514 bytes, at most 512 are taken")
     assert counted(town, proposal) == {"alpha": "APPROVE"}
 
 
