@@ -29,9 +29,12 @@ _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
 def project_fields(directory: Path, warn: Callable[[str], None]) -> dict[str, object]:
     """Return the settings of the file in `directory`, as fields of `task/submit`. Raises UsageError."""
     path = directory / FILE
-    if not path.is_file():
-        return {}
-    text = read_toml_text(path, MAX_BYTES)
+    return settings_in(_start_of(path, MAX_BYTES), path, warn) if path.is_file() else {}
+
+
+def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> dict[str, object]:
+    """Return the settings in the contents of such a file. Raises UsageError."""
+    text = _text_of(data, path, MAX_BYTES)
     try:
         settings = tomllib.loads(text)
     except (ValueError, RecursionError) as error:
@@ -49,13 +52,21 @@ def project_fields(directory: Path, warn: Callable[[str], None]) -> dict[str, ob
 
 def read_toml_text(path: Path, max_bytes: int) -> str:
     """Return the text of a file, as any editor may have saved it. Raises UsageError."""
+    return _text_of(_start_of(path, max_bytes), path, max_bytes)
+
+
+def _start_of(path: Path, max_bytes: int) -> bytes:
     try:
         with path.open("rb") as file:
-            data = file.read(max_bytes + 1)
-        if len(data) > max_bytes:
-            raise UsageError(f"{path} has more than {max_bytes // 1024} KiB")
+            return file.read(max_bytes + 1)
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {error.strerror}") from None
+
+
+def _text_of(data: bytes, path: Path | str, max_bytes: int) -> str:
+    if len(data) > max_bytes:
+        raise UsageError(f"{path} has more than {max_bytes // 1024} KiB")
+    try:
         return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     except UnicodeError:
         raise UsageError(f"{path} is not text in UTF-8: save it so") from None
-    except OSError as error:
-        raise UsageError(f"{path} cannot be read: {error.strerror}") from None

@@ -18,7 +18,7 @@ from zenmesh._manifest import ManifestError, shown
 from zenmesh.files import git
 from zenmesh.files.base_tree import BaseTree
 from zenmesh.files.branch_files import BranchFiles, Changes
-from zenmesh.files.commit_writer import CommitWriter, plain_message
+from zenmesh.files.commit_writer import CommitWriter, plain_message, subject_of
 from zenmesh.files.commits import BASE, GitData, Work
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
@@ -29,7 +29,6 @@ from zenmesh.files.store import Chunks
 
 _HERS = "Add the uncommitted changes that were sent"
 _LEFT = "The agent left these changes uncommitted."
-_SUBJECT = 72  # characters
 _FORMAT = "--format=%H %T %P%n%B"
 
 
@@ -230,9 +229,7 @@ class _Builder:
         parent = self._old[-1].id if parent == tip and self._old else tip
         if final == self._writer.tree_of(parent):
             return parent
-        line = plain_message(subject.encode(errors="replace") or b"Add the agent's changes").partition("\n")[0]
-        line = line if len(line) <= _SUBJECT else line[: _SUBJECT - 3].rsplit(" ", 1)[0] + "..."
-        return self._commit(final, [parent], f"{line}\n\n{_LEFT}")
+        return self._commit(final, [parent], f"{subject_of(subject)}\n\n{_LEFT}")
 
     def _commit(self, tree: str, above: Iterable[str], message: str) -> str:
         ids = tuple(dict.fromkeys(filter(None, above)))

@@ -14,8 +14,10 @@ from zenmesh.files.commits import MODES
 from zenmesh.files.paths import file_name
 
 MAX_MESSAGE = 64 * 1024  # characters
+_SUBJECT = 72
 _SETTINGS = (
     f"core.hooksPath={os.devnull}",
+    "core.fsync=loose-object,reference",
     "core.splitIndex=false",
     "core.sparseCheckout=false",
     "core.safecrlf=false",
@@ -30,15 +32,26 @@ _MAX_ATTRIBUTE_LINE = 2047
 
 
 class CommitWriter:
-    """Makes objects in the repository at `top`. Paths are below `prefix`. Raises DirectoryError and OSError."""
+    """Makes objects in the repository at `top`. Paths are below `prefix`. Raises DirectoryError and OSError.
 
-    def __init__(self, top: Path, prefix: bytes, scratch: Path) -> None:
-        self._top, self._prefix, self._scratch = top, prefix, scratch
-        self._variables = {"GIT_INDEX_FILE": str(scratch / "index")}
+    With `exact`, contents and modes are written as they are. `variables` are for git.
+    """
+
+    def __init__(
+        self,
+        top: Path,
+        prefix: bytes,
+        scratch: Path,
+        *,
+        exact: bool = False,
+        variables: Mapping[str, str] | None = None,
+    ) -> None:
+        self._top, self._prefix, self._scratch, self._exact = top, prefix, scratch, exact
+        self._variables = {"GIT_INDEX_FILE": str(scratch / "index"), **(variables or {})}
         for role in ("AUTHOR", "COMMITTER"):
-            if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128)).returncode:
+            if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128), variables=variables).returncode:
                 self._variables |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
-        self._has_modes = self.ask("config", "--type=bool", "--default=true", "core.fileMode") == "true"
+        self._has_modes = exact or self.ask("config", "--type=bool", "--default=true", "core.fileMode") == "true"
         self._trees = {"": self.ask("hash-object", "-t", "tree", "--stdin")}  # by commit
 
     def ask(self, *arguments: str, stdin: bytes = b"") -> str:
@@ -91,8 +104,10 @@ class CommitWriter:
                     file.write(piece)
                     if b"\r" in piece:
                         with_returns.add(self._prefix + path)
-        converted = git.filtered_among(self._top, [self._prefix + path for path in blobs])
-        converted |= with_returns - self._committed_with_returns(sorted(with_returns))
+        converted = set[bytes]()
+        if not self._exact:
+            converted = git.filtered_among(self._top, [self._prefix + path for path in blobs])
+            converted |= with_returns - self._committed_with_returns(sorted(with_returns))
         names = {}
         for path in [
             path for path in blobs if self._prefix + path in converted and blobs[path].kind is not Kind.LINK
@@ -122,6 +137,12 @@ def plain_message(message: bytes) -> str:
     """Return a message as text that cannot steer the terminal that shows `git log`."""
     text = _CONTROL.sub("", message.decode(errors="replace")[:MAX_MESSAGE])
     return "".join(letter for letter in text if ord(letter) & 0xFFFE != 0xFFFE).strip() or "(no message)"
+
+
+def subject_of(request: str) -> str:
+    """Return the first line of a commit's message, made of a request."""
+    line = plain_message(request.encode(errors="replace") or b"Add the agent's changes").partition("\n")[0]
+    return line if len(line) <= _SUBJECT else line[: _SUBJECT - 3].rsplit(" ", 1)[0] + "..."
 
 
 def why_git_refuses(path: bytes, blob: Blob | None) -> str:

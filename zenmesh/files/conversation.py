@@ -37,13 +37,17 @@ class SentTree:
         """Return the paths of all files and links that the sender had."""
         return list(filter(self.base, dict.fromkeys((*self.entries, *self.local))))
 
-    def rules(self) -> Rules:
-        """Return the sender's rules as far as they travelled with her files."""
-        path, blob = os.fsencode(IGNORE_FILE), None
+    def followed(self, path: bytes) -> Blob | None:
+        """As `base`, behind any links."""
         for _ in range(MAX_LINKS):
             if (blob := self.base(path)) is None or blob.kind is not Kind.LINK:
-                break
+                return blob
             path = os.path.normpath(os.path.join(os.path.dirname(path), blob.read()))
+        return None
+
+    def rules(self) -> Rules:
+        """Return the sender's rules as far as they travelled with her files."""
+        blob = self.followed(os.fsencode(IGNORE_FILE))
         rules = Rules(ignore_files=(decoded(blob.read()) if blob else "",))
         if self.checkout is None:
             return rules

@@ -89,6 +89,16 @@ class Patch(Edits):
                 break
         return patch
 
+    def lines(self) -> tuple[int, int]:
+        """Return how many lines it adds and removes."""
+        rows = [
+            row.split(b"\t")
+            for part in self._batches()
+            for row in _compare(part, b"", "--numstat", "-M").splitlines()
+        ]
+        added, removed = (sum(int(row[side]) for row in rows if row[side].isdigit()) for side in (0, 1))
+        return added, removed
+
     def _batches(self) -> Iterator[dict[bytes, Edit]]:
         """Yield the edits in parts. The two sides of a rename stay together."""
         moved, batch, size = set(self.renames.values()), dict[bytes, Edit](), 0

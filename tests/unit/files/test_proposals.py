@@ -1,0 +1,185 @@
+"""A commit of the lender's project goes to an agent, and its change comes back as one new branch. With real git."""
+
+import os
+
+import pytest
+
+from tests.support.coding import repository
+from tests.support.trees import MemoryChunks, exactly, sh, write
+from zenmesh import files
+from zenmesh.files.commit_packing import CommitPacker, packed_file
+from zenmesh.files.own_repository import OwnRepository
+from zenmesh.files.proposal import Proposal
+
+FILES = {"app.py": "one\n", "lib/util.py": "util\n", "lib.txt": "beside\n", ".gitignore": ".env\n"}
+
+
+class Store(MemoryChunks):
+    puts = 0
+
+    def __contains__(self, name):
+        return name in self.chunks
+
+    def put(self, chunk):
+        self.puts += len(chunk)
+        return super().put(chunk)
+
+
+class Lent:
+    """The branch main of a repository, in the directory of an agent."""
+
+    def __init__(self, repo, task, hidden=()):
+        self.repo, self.task, self.store, self.told = repo, task, Store(), []
+        self.base = CommitPacker(repo, self.store, hidden).pack("main")
+        self.baseline = files.receive(self.base, self.store, task, repo=True)
+
+    def propose(self, script):
+        sh(self.task, script)
+        result = files.pack_changes(self.task, self.store, self.baseline, self.told.append)
+        return Proposal(self.base, result, self.store, self.told.append)
+
+    def accept(self, proposal, name="change", request="Add two"):
+        return proposal.make_branch(self.repo, name, request=request, asker="bob", review="ab" * 16)
+
+
+@pytest.fixture
+def repo(tmp_path):
+    return repository(tmp_path / "her repo", FILES)
+
+
+def branches(repo):
+    return sh(repo, "git for-each-ref '--format=%(refname:short)' refs/heads").split()
+
+
+def test_an_agent_gets_the_commit_and_nothing_else_of_hers(repo, tmp_path):
+    write(repo, {"gone": "PRIVATE", "key": "PRIVATE", "notes/a": "PRIVATE", ".zenmeshignore": "notes/\n"})
+    sh(repo, "ln -s app.py link; ln -s /etc/passwd out; chmod +x app.py; git add -A; git commit -qm PRIVATE")
+    sh(repo, "git rm -q gone; git commit -qm PRIVATE; git remote add origin https://PRIVATE@example.org/x")
+    sh(
+        repo,
+        "echo PRIVATE > app.py; git stash -q; git checkout -qb PRIVATE; echo PRIVATE >> lib.txt; git commit -qam x",
+    )
+    sh(repo, "echo PRIVATE | tee .env new app.py .git/hooks/pre-commit .git/info/exclude; git add new")
+    lent = Lent(repo, tmp_path / "task", [repo / "key"])
+    everything = b"".join(lent.store.chunks.values())
+    assert b"PRIVATE" not in everything
+    assert os.fsencode(tmp_path) not in everything
+    wanted = [row for row in sh(repo, "git ls-tree -r main").splitlines() if not row.endswith(("\tkey", "\tnotes/a"))]
+    assert sh(lent.task, "git ls-tree -r HEAD").splitlines() == wanted
+    assert sh(lent.task, "git status --porcelain; git rev-list --all --count") == "1\n"
+
+
+def test_only_the_changed_part_of_a_later_commit_is_read(tmp_path):
+    repo = repository(tmp_path / "large", {f"d{n % 40}/f{n}": f"{n}\n" * 200 for n in range(3000)})
+    sh(repo, "ln -s /etc d0/out; git add -A; git commit -qm link")
+    packer = CommitPacker(repo, store := Store())
+    first, whole = packer.pack("main"), store.puts
+    assert (packer.pack("main"), store.puts) == (first, whole)
+    sh(repo, "echo more >> d7/f7; git commit -qam more")
+    second = packer.pack("main")
+    assert store.puts < 1.6 * whole
+    assert second == CommitPacker(repo, Store()).pack("main")
+    store.chunks.clear()  # as the node does with chunks that nobody has used
+    assert packed_file(packer.pack("main"), store, "d7/f7").endswith(b"7\nmore\n")
+
+
+def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path):
+    lent = Lent(repo, tmp_path / "task")
+    proposal = lent.propose(
+        "echo hidden > between; git add -A; git commit -qm first; rm between; git mv lib/util.py lib/moved.py;"
+        r"printf 'one\r\ntwo\r\n' > app.py; chmod +x app.py; printf '\0\1' > data; ln -s data link;"
+        "echo '* filter=mark text' > .gitattributes; echo x > .gitmodules; ln -s /etc out;"
+        ": > .gitignore; echo x > .env"
+    )
+    mark = f"touch '{tmp_path}/ran'"
+    start = sh(repo, "git rev-parse main").strip()
+    sh(
+        repo,
+        "echo later > later; git add -A; git commit -qm later; echo staged > app.py; git add -A; echo x > app.py",
+    )
+    write(repo, {".gitattributes": "* filter=mark\n"})
+    for hook in ("reference-transaction", "post-index-change", "post-commit"):
+        write(repo, {f".git/hooks/{hook}": f"#!/bin/sh\n{mark}\n"})
+    sh(repo, f'chmod +x .git/hooks/*; git config filter.mark.clean "{mark}; cat"; git config core.autocrlf true')
+    before = exactly(repo)
+    name, commit = lent.accept(proposal, request="Add two\x1b[2J\nSigned-off-by: alice")
+    after = exactly(repo)
+    assert not (tmp_path / "ran").exists()
+    assert all(after[path][::2] == was[::2] for path, was in before.items())
+    assert all(
+        path.startswith((".git/objects", ".git/refs/heads/change", ".git/logs")) for path in after.keys() - before
+    )
+    assert sh(repo, f"git rev-parse {name} {name}^").split() == [commit, start]
+    assert sh(repo, "git diff-tree -r -p --binary -M change^ change").encode() == proposal.diff()
+    assert sh(repo, "git cat-file -s change:app.py") == "10\n"
+    assert sorted(proposal.paths()) == [
+        ".gitattributes",
+        ".gitignore",
+        "app.py",
+        "data",
+        "lib/moved.py",
+        "lib/util.py",
+        "link",
+    ]
+    assert {sentence.split()[0] for sentence in lent.told} == {".env", ".gitmodules", "out"}
+    assert proposal.lines() == (4, 2)
+    shown = sh(repo, "git fsck --strict --no-dangling; git log -1 '--format=%an|%s|%(trailers)' change")
+    assert shown == f"bob|Add two[2J|Requested-by: bob\nZenmesh-Review: {'ab' * 16}\n\n"
+
+
+@pytest.mark.parametrize("making", ["git clone -q --bare . ../other", "git worktree add -q --detach ../other"])
+def test_a_bare_repository_and_a_worktree_get_a_branch(repo, tmp_path, making):
+    sh(repo, making)
+    lent = Lent(tmp_path / "other", tmp_path / "task")
+    lent.accept(lent.propose("echo two >> app.py"))
+    assert sh(lent.repo, "git show change:app.py") == "one\ntwo\n"
+
+
+def test_a_repeated_order_finds_its_branch_under_any_name(repo, tmp_path):
+    lent = Lent(repo, tmp_path / "task")
+    _, commit = lent.accept(proposal := lent.propose("echo two >> app.py"))
+    sh(repo, "git checkout -q change; git commit -q --allow-empty -m hers; git branch -m renamed")
+    assert lent.accept(proposal, "second") == ("renamed", commit)
+    assert branches(repo) == ["main", "renamed"]
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [("main", "exists"), ("main/x", "beside main"), ("a..b", "no valid"), ("-f", "no valid"), ("a//b", "no valid")],
+)
+def test_no_existing_branch_is_moved(repo, tmp_path, name, why):
+    lent, before = Lent(repo, tmp_path / "task"), sh(repo, "git for-each-ref")
+    with pytest.raises(files.DirectoryError, match=why):
+        lent.accept(lent.propose("echo two >> app.py"), name)
+    assert sh(repo, "git for-each-ref") == before
+
+
+def test_a_change_cannot_replace_what_the_agent_never_had(repo, tmp_path):
+    write(repo, {"private/a": "a", ".zenmeshignore": "private/a\n"})
+    sh(repo, f"git add -A; git update-index --add --cacheinfo 160000,{'1' * 40},sub; git commit -qm more")
+    lent = Lent(repo, tmp_path / "task")
+    assert lent.propose("echo x > sub").paths() == []
+    with pytest.raises(files.DirectoryError, match="would replace private/a"):
+        lent.accept(lent.propose("echo x > private"))
+    assert branches(repo) == ["main"]
+
+
+def test_a_repository_that_is_gone_is_not_mistaken_for_the_one_around_it(repo, tmp_path):
+    lent = Lent(repo, tmp_path / "task")
+    proposal = lent.propose("echo two >> app.py")
+    (repo / ".git").rename(tmp_path / ".git")
+    with pytest.raises(files.DirectoryError, match="is not the top of a git repository"):
+        lent.accept(proposal)
+    assert b"+two" in proposal.diff()
+    sh(repo, "git init -q")
+    with pytest.raises(files.DirectoryError, match="no longer has the commit"):
+        lent.accept(proposal)
+
+
+def test_the_default_base_is_not_the_branch_that_she_works_on(repo):
+    sh(repo, "git checkout -qb private")
+    assert OwnRepository(repo).default_branch() == "main"
+    sh(repo, "git branch -q dev; git symbolic-ref refs/remotes/origin/HEAD refs/remotes/origin/dev")
+    assert OwnRepository(repo).default_branch() == "dev"
+    with pytest.raises(files.DirectoryError, match="has no branch main~0"):
+        OwnRepository(repo).tip("main~0")
