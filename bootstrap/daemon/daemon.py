@@ -28,6 +28,7 @@ from bootstrap.daemon.hooks import hook_of
 from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pools import Pools
 from bootstrap.daemon.renewal import renew_ended
+from bootstrap.daemon.review_worker import ReviewWorker
 from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
@@ -164,6 +165,7 @@ class Daemon:
         self._task_worker = TaskWorker(self._archive, self.execute, self._notice, self._chunks)
         self._pools = Pools(home, config, self._notice, self._chunks)
         self._agents = self._pools.agents
+        self._reviews = ReviewWorker(home.path, lambda: self._agents.pools, self._chunks, self._notice)
 
     # running
 
@@ -182,6 +184,7 @@ class Daemon:
                 self._upgrade,
                 self._hook,
                 {**self._agents.workers, **self._chunk_worker.workers, **self._task_worker.workers}
+                | {**self._reviews.workers}
                 | {UseRelays: network.relays.use},
             )
             if self._config.mdns:
@@ -203,6 +206,7 @@ class Daemon:
                 nursery.start_soon(self._agents.run)
                 nursery.start_soon(self._chunk_worker.run)
                 nursery.start_soon(self._task_worker.run)
+                nursery.start_soon(self._reviews.run)
                 if self._hook is not None:
                     nursery.start_soon(self._hook.run)
                 for address in network.addresses:
@@ -400,7 +404,7 @@ class Daemon:
         problems = [] if self._mdns is None else list(self._mdns.problems)
         warnings = status["warnings"]
         assert isinstance(warnings, list), "as the schema of `status` says"
-        warnings = [*warnings, *self._warnings, *self._pools.warnings()]
+        warnings = [*warnings, *self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
         warnings += self._mapper.warnings if self._mapper else []
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]

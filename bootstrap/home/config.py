@@ -28,6 +28,7 @@ from mesh.agents.packages import INDEXES, index_host
 from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import (
     KEEP_MIB,
+    REVIEW_DAYS,
     TOKENS_PER_DAY,
     WARM_S,
     Ability,
@@ -51,6 +52,7 @@ MIB = 1024 * 1024
 MAX_AGENTS = 1000  # of one type
 MAX_TYPE = 56  # characters; the agents are called TYPE-NUMBER
 MAX_COST = 1_000_000  # units an hour
+MAX_ABOUT = 200  # characters
 ANY_SWARM = "*"
 ASK = "ask"  # the operator, or the hook
 CHOICES: dict[str, Choice | None] = {**{choice.name.lower(): choice for choice in Choice}, ASK: None}
@@ -410,6 +412,20 @@ def _schedule(value: object) -> str:
     return value
 
 
+def _about(value: object) -> str:
+    if not isinstance(value, str) or len(value) > MAX_ABOUT or len(f"{value}.".splitlines()) > 1:
+        raise ValueError(f"one line of at most {MAX_ABOUT} characters")
+    if any(unicodedata.category(letter) in ("Cc", "Cs") for letter in value):
+        raise ValueError("text without control characters")
+    return value
+
+
+def _branch(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(r"(?!-)[^\x00-\x20\x7f~^:?*\[\\]{0,250}", value):
+        raise ValueError("the name of a branch, such as main or origin/main")
+    return value
+
+
 def _engine(value: object) -> Engine:
     if value not in list(Engine):
         raise ValueError("one of " + ", ".join(Engine))
@@ -455,6 +471,13 @@ POOL_FIELDS: dict[str, _Field] = {
     "environment": _Field(_variables, [], "Variables of the node's environment that it gets, such as an API key's."),
     "closed": _Field(_switch, False, "Its sandbox shows none of your files, and has no network."),
     "knows": _Field(_optional(_paths, "a path"), "", "A git repository of yours. It gets a read-only copy."),
+    "about": _Field(_about, "", "What its agents are for. Borrowers read it."),
+    "works_on": _Field(
+        _optional(_paths, "a path"), "", "A git repository of yours. You review its changes to a copy."
+    ),
+    "base": _Field(_branch, "", "The branch of works_on that it starts from. Default: the main branch."),
+    "review_days": _Field(_number(1, 366), REVIEW_DAYS, "How long a change waits for your review."),
+    "notify": _Field(_program, [], "A program that gets each new review as JSON on its input."),
     "move_to": _Field(lambda value: None if value is None else _swarms(value), None, "Where its work may move."),
     "key_file": _Field(_optional(_paths, "a path"), "", "The file with the API key that the gateway adds."),
     "key_env": _Field(_optional(_variables, "the name of a variable"), "", "Or the node's variable with the key."),
@@ -530,10 +553,10 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
     if "usd_per_day" in table:
         implied["tokens_per_day"] = 0
     given = {**implied, **table}
-    if given.get("mode") == "acp" or given.get("runs_code") or given.get("knows"):
+    if given.get("mode") == "acp" or any(given.get(name) for name in ("runs_code", "knows", "works_on")):
         implied["lend_to"] = []
     if given.get("mode") == "acp" or any(
-        given.get(name) for name in ("model_api", "allow_hosts", "indexes", "knows")
+        given.get(name) for name in ("model_api", "allow_hosts", "indexes", "knows", "works_on")
     ):
         implied["closed"] = True
     return implied
@@ -541,7 +564,7 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
 
 def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     """Yield each field that does not fit the others, with its rule."""
-    confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows
+    confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield "standby", 'only agents with mode = "lines" can wait loaded, and none that executes what others send'
     if pool.engine is Engine.RAY and not pool.address:
@@ -551,12 +574,21 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     for name in ("address", "cpus", "gpus"):
         if pool.engine is not Engine.RAY and getattr(pool, name) != POOL_FIELDS[name].default:
             yield name, 'it needs engine = "ray"'
+    for name in ("base", "review_days", "notify"):
+        if not pool.works_on and getattr(pool, name) not in (POOL_FIELDS[name].default, ()):
+            yield name, "it needs works_on, a repository of yours"
+    if pool.works_on and pool.engine is Engine.RAY:
+        yield "works_on", "agents on Ray cannot work on a repository of yours"
+    if pool.works_on and pool.mode is Mode.LINES and not pool.runs_code:
+        yield "works_on", 'a process that serves several tasks cannot work on your repository: use mode = "once"'
+    if pool.works_on and pool.move_to:
+        yield "move_to", "work on your own repository never moves to another swarm"
     if pool.standby and confined:
         yield "standby", "agents with a model, allow_hosts or knows cannot have standbys"
     if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:
         yield "lend_to", "agents that execute what a borrower sends are lent to swarms that you name, never to all"
     if confined and not pool.closed:
-        yield "closed", "coding agents, and agents with a model, allow_hosts or knows, are always closed"
+        yield "closed", "coding agents, and agents with a model, allow_hosts, knows or works_on, are always closed"
     if pool.key_file and pool.key_env:
         yield "key_env", "name either a key file or a variable, not both"
     if pool.key_env in pool.environment:

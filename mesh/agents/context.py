@@ -34,6 +34,7 @@ from mesh.agents.sandbox import Sandbox
 from mesh.agents.threads import in_thread
 from mesh.agents.trash import Trash
 from mesh.agents.warm import WarmWorkspaces
+from mesh.agents.works_on import OwnProject
 from mesh.agents.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Pool, RunEnded
 from mesh.storage.chunks import ChunkStore
@@ -123,6 +124,7 @@ class PoolContext:
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) else None
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool)
+        self.own = OwnProject(pool, host.chunks, sandbox.hidden) if pool.works_on else None
         self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()
 

@@ -422,4 +422,5 @@ def _without_terms(pool: Pool) -> Pool:
     """Return the pool without the settings that only the node reads, whose change restarts no process."""
     count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0, keep_mib=0)
+    pool = replace(pool, about="", review_days=0, notify=())
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -31,6 +31,7 @@ from mesh.agents.project import ProjectSteps, failure
 from mesh.agents.run_files import RunFiles, keep_workspace
 from mesh.agents.talk import Talk
 from mesh.agents.threads import in_thread
+from mesh.agents.works_on import REVIEWED, change_of
 from mesh.protocol.agent_io import Check, Mode, RunEnded, RunTask, RunUsage, TellRun
 from mesh.protocol.spending import NO_USAGE, Quota
 from wire.errors import ZenmeshError
@@ -69,6 +70,7 @@ class Run:
         self._spent = NO_USAGE
         self._files = RunFiles(order, place)
         self._project = ProjectSteps(order, place, self._files, self.live, self._step)
+        self._is_complete = False  # an order for the lender's project has got its files and commands
         self._has_begun = True  # with the files that it has, if it has any
         self._rounds = 0  # how often a failed check went back to the agent
         self._upstream_error: UpstreamError | None = None
@@ -169,6 +171,7 @@ class Run:
     async def take_over(self, last: Run) -> bool:
         """Take the files of a warm run, if this is its next turn. Else they must be put away."""
         try:
+            await self._complete_order()
             if not await self._files.take_over(last._files):
                 return False
         except (ZenmeshError, OSError) as error:
@@ -193,12 +196,13 @@ class Run:
             self.fail(self.talk.refusal)
             return False
         try:
+            order = await self._complete_order()
             if self.has_files:
                 await in_thread(context.workspace.load_baseline)
             else:
                 await self._files.receive()
                 if order.repo and order.files and not await self._git.restore(order.files, order.changes):
-                    self.notes += [] if self._files.goes_on else [ONE_COMMIT]
+                    self.notes += [] if self._files.goes_on else [REVIEWED if order.works_on else ONE_COMMIT]
             self.resumed, self._has_begun = self.has_files and self._has_begun, True
             if self.attempt:
                 await self._begin_attempt()
@@ -301,6 +305,24 @@ class Run:
             self._context.log.note(sentence)
             self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
 
+    async def _complete_order(self) -> RunTask:
+        """Add the lender's own files and commands to an order for her project, once. Raises ZenmeshError."""
+        context = self._context
+        if not self.order.works_on or self._is_complete:
+            return self.order
+        if context.shared.own is None:
+            raise ZenmeshError("its agents no longer work on a project of their lender")
+        try:
+            self.order = await context.shared.own.completed(self.order)
+        except (OSError, ZenmeshError) as error:
+            LOGGER.error(
+                "agents of type %s cannot get a copy of %s: %s", context.pool.type, context.pool.works_on, error
+            )
+            raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
+        self._files, self._is_complete = RunFiles(self.order, context), True
+        self._project = ProjectSteps(self.order, context, self._files, self.live, self._step)
+        return self.order
+
     async def _begin_attempt(self) -> None:
         context = self._context
         if not self.resumed and (kept := context.host.interrupted.find(self.attempt)):
@@ -326,12 +348,15 @@ class Run:
                 state = await in_thread(self._files.pack_state, left_out.append)
                 size = 0 if state is None else await in_thread(files.size_of, state, store)
                 ended = replace(ended, state=state, state_size=size)
+            if order.works_on and ended.value is not None and ended.files and not self.talk.planning:
+                ended = replace(ended, change=await in_thread(change_of, order, ended.files, store, left_out.append))
             packed = True
         except (ZenmeshError, OSError) as error:
             left_out.append(why := f"its files cannot be sent: {space.without_paths(str(error))}"[:MAX_ERROR])
             ended = replace(ended, value=None, error=ended.error or why)
         self.note(left_out)
         self.live.flush()
+        ended = replace(ended, base=self._files.base)
         reported = replace(ended, files=order.changes) if self.talk.planning else ended
         if order.saves:
             await in_thread(recovery.note, space.side, reported)

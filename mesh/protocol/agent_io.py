@@ -102,6 +102,7 @@ class Pool:
     works_on: str = ""  # a repository of the lender. Its agents change a copy, and each change waits for a review
     base: str = ""  # the branch that they start from
     review_days: int = REVIEW_DAYS  # that a change waits
+    notify: tuple[str, ...] = ()  # a program that gets each new review on its input
 
     @property
     def confined(self) -> bool:

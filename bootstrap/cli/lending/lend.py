@@ -93,6 +93,13 @@ def lend(
     ] = False,
     warm_s: Annotated[Number, _option("--warm-s N", "Seconds that it waits for the next turn. Default: 300.")] = None,
     effort: Annotated[Texts, _option("--effort LEVEL", "An effort on offer. Repeatable, the default first.")] = None,
+    works_on: Annotated[
+        Text, _option("--works-on REPO", "Your git repository, which borrowers ask it to change. You review.")
+    ] = None,
+    base: Annotated[Text, _option("--base BRANCH", "With --works-on: where it starts. Default: main.")] = None,
+    about: Annotated[Text, _option("--about TEXT", "What it is for. Borrowers read this line.")] = None,
+    review_days: Annotated[Number, _option("--review-days N", "How long a change waits for you. Default: 7.")] = None,
+    notify: Annotated[Text, _option("--notify COMMAND", "Runs for each new review, with JSON on its input.")] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -122,6 +129,11 @@ def lend(
         "prices": price or None,
         "premium_tiers": premium_tiers,
         "knows": knows and _absolute(knows),
+        "works_on": works_on and _absolute(works_on),
+        "base": base,
+        "about": about,
+        "review_days": review_days,
+        "notify": notify and _words("--notify", notify),
         "allow_hosts": allow_host or None,
         "indexes": index or None,
         "tools": tool or None,
@@ -186,6 +198,13 @@ def _offer_trial(home: Home, pool: Pool) -> None:
         console.say(tried)
 
 
+def _words(option: str, command: str) -> list[str]:
+    try:
+        return shlex.split(command)
+    except ValueError as error:
+        raise UsageError(f"{option}: {error}") from None
+
+
 def _absolute(path: str) -> str:
     return os.path.abspath(os.path.expanduser(path))
 
@@ -201,6 +220,10 @@ def _show_pool(pool: Pool, result: Result) -> None:
         {
             "type": f"{pool.type}, {pool.count} agent{'s' * (pool.count > 1)}",
             "program": pool.preset or shlex.join(pool.command),
+            "about": pool.about or None,
+            "works on": f"{pool.works_on}, branch {pool.base or 'main'}" if pool.works_on else None,
+            "reviews": f"wait {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
+            "notifies": shlex.join(pool.notify) or None,
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",
             "available": pool.available or None,
             "model": f"{', '.join(pool.models) or 'any'} at {pool.model_url}" if pool.model_api else None,

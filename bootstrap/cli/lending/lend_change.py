@@ -10,6 +10,7 @@ from typing import Any, TypedDict
 from bootstrap.cli.asking import ask
 from bootstrap.cli.lending.lend_indexes import index_hints
 from bootstrap.cli.lending.lend_program import find_command, find_preset
+from bootstrap.cli.lending.lend_project import project_fields, project_warnings
 from bootstrap.cli.lending.lend_quota import price_warnings, with_quota
 from bootstrap.cli.lending.lend_tools import find_tools, read_warnings, try_tools
 from bootstrap.cli.lending.lend_trial import try_pool
@@ -70,6 +71,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
         table = with_quota(_merged(before or new, given), before, given)
         if "tools" in given and "tools" in table:
             table["tools"] = find_tools(filter(None, given["tools"]))
+        table |= project_fields(table, given)
         _, pool = _checked(file, table)
         _check_models(pool, given.get("models", ()))
         if "command" in given or "preset" in given:
@@ -119,6 +121,8 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
         dropped |= {*_KEY} - given.keys()
     if changed & {"model_api", "model_url"}:
         dropped |= {"model_headers", "prices"} - given.keys()
+    if "works_on" in changed:
+        dropped |= {"base", *(() if given["works_on"] else ("review_days", "notify"))} - given.keys()
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
     if "readable" in given and "preset" not in changed:
         table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))
@@ -171,6 +175,8 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         except DirectoryError as error:
             raise UsageError(f"--knows: {error}") from None
         yield f"borrowers can read every file in {pool.knows} that git does not ignore (now {count:,})"
+    if pool.works_on:
+        yield from project_warnings(pool, sandbox)
     if pool.key_env:
         unset = "; it is not set in this shell" if key_problem(pool) else ""
         yield f"the node must have been started with {pool.key_env} in its environment{unset}"

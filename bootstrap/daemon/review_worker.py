@@ -1,0 +1,80 @@
+"""Carries out what a node orders for reviews (`mesh.protocol.review_io`): it makes branches, and tells the owner."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+import trio
+
+from mesh.agents.threads import in_thread
+from mesh.protocol.agent_io import Pool
+from mesh.protocol.review_io import BranchMade, MakeBranch, NotifyReview
+from mesh.runtime.hook import HookConfig, HookFailed, consult
+from mesh.runtime.loop import Worker
+from mesh.runtime.reporting import LOGGER
+from mesh.storage.chunks import ChunkStore
+from wire.errors import ZenmeshError
+from wire.types import MIB
+from zenmesh.files.proposal import Proposal
+
+
+class ReviewWorker:
+    """Works on one branch and one notification at a time. `pools` returns the present pools."""
+
+    def __init__(
+        self,
+        home: Path,
+        pools: Callable[[], Sequence[Pool]],
+        chunks: ChunkStore,
+        report: Callable[[msgspec.Struct], None],
+    ) -> None:
+        self._home, self._pools, self._chunks, self._report = home, pools, chunks, report
+        self._accept, self._accepted = trio.open_memory_channel[MakeBranch](math.inf)  # the node bounds them
+        self._notify, self._notices = trio.open_memory_channel[NotifyReview](math.inf)
+        self._failures: dict[str, str] = {}  # of the last notification, by type
+
+    @property
+    def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
+        """The handler of each order. None of them waits."""
+        return {MakeBranch: self._accept.send_nowait, NotifyReview: self._notify.send_nowait}
+
+    def warnings(self) -> list[str]:
+        """Return the lines for `status`."""
+        return [
+            f"agents of type {type_}: their notify command failed: {why}" for type_, why in self._failures.items()
+        ]
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._run_notifications)
+            async for order in self._accepted:
+                self._report(await in_thread(make_branch, order, self._chunks))
+
+    async def _run_notifications(self) -> None:
+        async for order in self._notices:
+            self._failures.pop(order.type, None)
+            if words := next((pool.notify for pool in self._pools() if pool.type == order.type), ()):
+                config = HookConfig(program=words, directory=self._home, output_bytes=4 * MIB)
+                try:
+                    await consult(config, order.review)
+                except HookFailed as error:
+                    self._failures[order.type] = str(error)
+                    LOGGER.warning("agents of type %s: their notify command failed: %s", order.type, error)
+
+
+def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
+    """Make the branch of an accepted change, or find it again. This blocks."""
+    name = order.branch or f"zenmesh/{re.sub(r'[^a-z0-9_-]', '-', order.asker)}-{order.review[:8]}"
+    try:
+        proposal = Proposal(order.base, order.files, chunks, LOGGER.debug)
+        top = Path(os.path.expanduser(order.repo))
+        name, commit = proposal.make_branch(top, name, request=order.subject, asker=order.asker, review=order.review)
+    except (OSError, ZenmeshError) as error:
+        return BranchMade(review=order.review, error=str(error))
+    return BranchMade(review=order.review, branch=name, commit=commit)
