@@ -29,7 +29,7 @@ async def save_meanwhile(
         began = trio.current_time()
         with suppress(ZenmeshError, OSError):
             if (state := await _still_history(files)) is not None:
-                saved = RunSaved(run=run, files=await pack_changes(LOGGER.debug), state=state, base=files.base)
+                saved = RunSaved(run=run, files=await pack_changes(LOGGER.debug), state=state)
                 if saved != last:
                     report(last := saved)
         took = trio.current_time() - began

@@ -32,7 +32,7 @@ from mesh.agents.run_files import RunFiles, keep_workspace
 from mesh.agents.talk import Talk
 from mesh.agents.threads import in_thread
 from mesh.agents.works_on import REVIEWED, change_of
-from mesh.protocol.agent_io import Check, Mode, RunEnded, RunTask, RunUsage, TellRun
+from mesh.protocol.agent_io import BasePacked, Check, Mode, RunEnded, RunTask, RunUsage, TellRun
 from mesh.protocol.spending import NO_USAGE, Quota
 from wire.errors import ZenmeshError
 from zenmesh import files
@@ -313,15 +313,17 @@ class Run:
         if context.shared.own is None:
             raise ZenmeshError("its agents no longer work on a project of their lender")
         try:
-            self.order = await context.shared.own.completed(self.order)
+            order = await context.shared.own.completed(self.order)
         except (OSError, ZenmeshError) as error:
             LOGGER.error(
                 "agents of type %s cannot get a copy of %s: %s", context.pool.type, context.pool.works_on, error
             )
             raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
-        self._files, self._is_complete = RunFiles(self.order, context), True
-        self._project = ProjectSteps(self.order, context, self._files, self.live, self._step)
-        return self.order
+        if self.order.files is None and order.files is not None:
+            context.report(BasePacked(run=order.run, root=order.files))
+        self.order, self._files, self._is_complete = order, RunFiles(order, context), True
+        self._project = ProjectSteps(order, context, self._files, self.live, self._step)
+        return order
 
     async def _begin_attempt(self) -> None:
         context = self._context
@@ -356,7 +358,6 @@ class Run:
             ended = replace(ended, value=None, error=ended.error or why)
         self.note(left_out)
         self.live.flush()
-        ended = replace(ended, base=self._files.base)
         reported = replace(ended, files=order.changes) if self.talk.planning else ended
         if order.saves:
             await in_thread(recovery.note, space.side, reported)

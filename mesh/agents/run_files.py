@@ -70,11 +70,6 @@ class RunFiles:
         return files.Caps(size=most) if most else files.Caps()
 
     @property
-    def base(self) -> bytes | None:
-        """The root of the lender's own files, if the run works on those."""
-        return self._order.files if self._order.works_on else None
-
-    @property
     def goes_on(self) -> bool:
         """Whether an agent has worked on this conversation before."""
         order = self._order

@@ -217,6 +217,17 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
     rounds: Rounds = 0  # how often it failed before, and went back to the agent
 
 
+def check_shown(command: str, check: Check | None) -> dict[str, object]:
+    """A check as the API shows it."""
+    return {
+        "command": command,
+        "status": "not_run" if check is None else "failed" if check.exit_status else "passed",
+        "exit_status": None if check is None else check.exit_status,
+        "output": "" if check is None else check.output,
+        "rounds": 0 if check is None else check.rounds,
+    }
+
+
 MAX_DIFF = 128 * 1024  # bytes of a change's diff that its borrower gets
 MAX_TESTS = 20  # that a change names
 
@@ -433,13 +444,19 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
     lines: tuple[tuple[str, str], ...]
 
 
+class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
+    """The root of the lender's files that a run with `works_on` and without `files` starts from."""
+
+    run: str
+    root: bytes
+
+
 class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
     """The work of a run so far, while it goes on: the roots of its changes and of its state."""
 
     run: str
     files: bytes | None
     state: bytes
-    base: bytes | None = None  # as in `RunEnded`
 
 
 class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
@@ -513,5 +530,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     state_size: int = 0  # bytes
     check: Check | None = None
     heard: tuple[str, ...] = ()  # the ids of the `Words` and `Reply` that the agent got in this task, in any attempt
-    base: bytes | None = None  # with `works_on`: the root of the lender's files that `files` changes
     change: Change | None = None  # with `works_on` and an answer, if `files` changes anything
