@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING
 from bootstrap.home.home import Home
 from bootstrap.run_options import RunOptions
 from chaos.rules import Rules
+from mesh.protocol.events import NetworkEvent
+from wire.ids import PeerId
 from wire.rng import Rng
+from wire.types import Channel
 
 if TYPE_CHECKING:
-    from mesh.protocol.events import NetworkEvent
     from mesh.runtime.loop import Network
-    from wire.ids import PeerId
-    from wire.types import Channel
 
 RATE = 0.3  # of all messages
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.outbox import Outbox
@@ -15,9 +16,6 @@ from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.messages import TaskResult
 from wire.time import Instant
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 class Generous(Rules):

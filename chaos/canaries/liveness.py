@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.replication.anti_entropy import AntiEntropy
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 class Sleeping(Rules):

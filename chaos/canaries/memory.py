@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from mesh.protocol.messages import Ping
-    from mesh.protocol.peers.links import Link
-    from wire.time import Instant
+from mesh.protocol.messages import Ping
+from mesh.protocol.peers.links import Link
+from wire.time import Instant
 
 
 class Hoarding(Rules):

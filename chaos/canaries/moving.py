@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import structs
 
 from chaos.canaries.voting import Hasty
+from chaos.host import Running
 from chaos.rules import Rules
 from chaos.shelf import Shelf
 from mesh.protocol.effects import RecordKind
@@ -17,9 +18,6 @@ from mesh.protocol.work.migration.target import Arrivals
 from mesh.storage.chunks import MissingChunk
 from mesh.storage.store import Recovered
 from wire.manifest import Entry
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 class Rash(Hasty):

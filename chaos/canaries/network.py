@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from crdt.ops import Author
@@ -19,9 +19,6 @@ from mesh.protocol.replication.anti_entropy import AntiEntropy
 from wire.errors import ProtocolViolation
 from wire.ids import PeerId, SwarmId
 from wire.types import Channel, MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 def _direct(

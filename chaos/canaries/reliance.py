@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from consensus.blocks import BallotTx, decode_tx
@@ -13,9 +12,6 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from wire.errors import ProtocolViolation
 from wire.time import Instant
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 def _meek(check: OwnLogCheck, now: Instant) -> None:

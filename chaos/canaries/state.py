@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from crdt.ops import Author
 from crdt.owner_log import OwnerLog, Undo
 from crdt.replica import Receipt, ReceiptStatus
 from crdt.scan import effect_of
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 def _hoard(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:

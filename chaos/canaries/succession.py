@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.failover.backup import BackupQueen
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 class Undead(Rules):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from consensus.blocks import BallotTx, Block, decode_tx
@@ -17,9 +18,6 @@ from consensus.state import State, Step
 from consensus.validators import ValidatorSet
 from mesh.protocol.governance.voting import Voting
 from wire.ids import Digest, SwarmId
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 _BOAST = 1_000
 _BOASTER = "s1"

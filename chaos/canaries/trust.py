@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec import structs
 
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from crdt.replica import Receipt
 from crdt.sync.messages import Hello, VectorRow, Want, Wants
 from crdt.sync.session import SyncEvent, SyncSession, _Heard
-from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.anti_entropy import AntiEntropy, _Active
 from mesh.protocol.replication.writer import Writer
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from mesh.protocol.replication.anti_entropy import _Active
-    from wire.ids import PeerId
-    from wire.time import Instant
+from wire.ids import PeerId
+from wire.time import Instant
 
 Said = TypeVar("Said", VectorRow, Want)
 

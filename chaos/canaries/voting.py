@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
+from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from consensus.bft.messages import Phase
@@ -26,9 +27,6 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.group_commit import Commit
 from wire.ids import Digest, SwarmId
 from wire.time import Instant
-
-if TYPE_CHECKING:
-    from chaos.host import Running
 
 
 class Hasty(Rules):

@@ -7,16 +7,13 @@ not lie and its disk was not rolled back. Each hash has one state root. An hones
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.host import Running
+from chaos.world import World
 from crdt.ops import Author
 from crdt.owner_log import Flag
 from crdt.replica import Row
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Agreement(Checker):

@@ -9,19 +9,16 @@ without a quorum.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.host import Running
 from chaos.ledger import quorum
+from chaos.world import World
 from consensus.validators import Validator
 from mesh.protocol.commands import Leave, Operation, Propose, Success, Vote
 from mesh.protocol.effects import Effect, Reply
 from mesh.protocol.events import InEvent, MessageReceived
 from wire.ids import PeerId
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _PROMISES = (Propose, Vote, Leave)
 

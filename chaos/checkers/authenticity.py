@@ -7,18 +7,15 @@ signature itself. The state that a node serves must match the signed root.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
+from chaos.host import Running
+from chaos.world import World
 from crdt import batch
 from crdt.owner_log import Flag
 from crdt.replica import Row
 from wire import keys
 from wire.errors import RemoteError
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Authentic(Checker):

@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
+from typing import ClassVar, Generic, TypeVar
 
+from chaos.host import Host, Running
+from chaos.world import World
 from crdt.replica import Row
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Persist
 from mesh.protocol.events import InEvent
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 T = TypeVar("T")
 

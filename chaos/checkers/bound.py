@@ -10,11 +10,13 @@ the one that the voter received, even if no honest node has sent it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import Statement, kept_in, promised, read, said_in, voters_of
+from chaos.host import Running
 from chaos.ledger import quorum
+from chaos.world import World
 from consensus.bft.messages import NewView, ViewChangeHeader, open_view_change
 from mesh.protocol.effects import Effect, Persist, Send
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -22,10 +24,6 @@ from wire import cbor
 from wire.errors import RemoteError
 from wire.ids import SwarmId
 from wire.types import MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _LIMIT = 4 * 1024 * 1024
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
+from chaos.host import Running
 from chaos.process import MAX_INBOX
+from chaos.world import World
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.discovery.announcing import MAX_HELD, Announcing
 from mesh.protocol.discovery.handshake import Handshake
@@ -16,10 +17,6 @@ from mesh.protocol.peers.links import CLOCK_SAMPLES
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.sync_scheduler import MAX_ROOTS
 from mesh.protocol.replication.writer import Writer
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _SAMPLES = attrgetter("clock_offsets_ms")
 

@@ -7,20 +7,17 @@ node sends, alone or in a VIEW_CHANGE or NEW_VIEW. It takes the voters from the 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.statements import core_in, promised, voters_of, wrong_with
+from chaos.host import Running
+from chaos.world import World
 from consensus.bft.messages import CONTENT, CertificateNews, NewView, ViewChange
 from consensus.blocks import block_hash
 from mesh.protocol.effects import Effect, Send
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.types import ContentType, MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _LIMIT = 4 * 1024 * 1024
 _LOCKS: dict[int, type[ViewChange] | type[NewView]] = {

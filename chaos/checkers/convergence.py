@@ -7,17 +7,14 @@ forks if its owner has a twin or forgot what it signed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
+from chaos.host import Host
+from chaos.world import World
 from crdt.owner_log import Flag
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
 from mesh.protocol.replication.signing import Signing
-
-if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.world import World
 
 
 def forked(hosts: Iterable[Host]) -> set[bytes]:

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from chaos.coding import CODER, EDITS, HISTORY, Lines, host_of
+from chaos.host import Running
+from chaos.world import World
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskState
@@ -23,10 +24,6 @@ from mesh.protocol.work.lender.unfinished import Turn
 from mesh.protocol.work.messages import Checkpoint
 from wire import cbor
 from wire.ids import PeerId
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Continued(Checker):

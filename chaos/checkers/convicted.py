@@ -9,17 +9,14 @@ swarm starts with a clean record.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
+from chaos.host import Host, Running
+from chaos.world import World
 from consensus.membership import MemberState
 from mesh.protocol.effects import Effect, Trace
 from mesh.protocol.trace import TraceKind
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 
 class Convicted(Checker):

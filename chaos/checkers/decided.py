@@ -7,15 +7,12 @@ reference chain, which has no injected bugs.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.statements import promised
+from chaos.host import Running
+from chaos.world import World
 from consensus.blocks import block_hash
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Decided(Checker):

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from chaos.actions import Batch, Task, Turn
 from chaos.checkers.base import Checker
+from chaos.host import Host, Running
+from chaos.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 _ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Turn)
 

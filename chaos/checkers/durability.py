@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import cbor2
 from msgspec import Struct
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.host import Host, Running
+from chaos.world import World
 from crdt.batch import Header, parse, parse_header
 from crdt.ops import Author
 from crdt.sync.messages import Batches, Hello, Snapshot, VectorRow
@@ -25,10 +27,6 @@ from mesh.protocol.replication.own_log_check import OwnLogCheck
 from wire import cbor, cose
 from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 _StructT = TypeVar("_StructT", bound=Struct)
 _Claim = Header | Heartbeat | VectorRow  # a log and how far it goes

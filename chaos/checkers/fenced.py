@@ -9,18 +9,15 @@ true time, whatever their clocks say.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
+from chaos.host import Running
+from chaos.world import World
 from crdt.owner_log import Flag
 from crdt.replica import Row
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Reply
 from wire.ids import SwarmId
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Fenced(Checker):

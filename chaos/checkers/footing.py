@@ -8,18 +8,15 @@ batches that the node signed. Such a node signs nothing new until its peers have
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
+from chaos.host import Running
+from chaos.world import World
 from crdt.batch import parse
 from crdt.ops import Author
 from crdt.replica import Row
 from mesh.protocol.effects import Effect, Persist, RecordKind, Subscribe
 from mesh.protocol.replication.own_log_check import OwnLogCheck
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _NEEDED = (".log", ".snap")  # the files that a node rests on
 

@@ -8,11 +8,13 @@ exempt: nobody relies on them, and a later round corrects a claim that was too h
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import cbor2
 
 from chaos.checkers.base import Checker
+from chaos.host import Running
+from chaos.world import World
 from crdt.batch import SignedHeader, parse, parse_header
 from crdt.ops import Author
 from mesh.protocol.effects import Effect, Persist, RecordKind, SaveFile, Send, Subscribe
@@ -21,10 +23,6 @@ from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.ids import SwarmId
 from wire.types import REGISTRY, MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class _End(NamedTuple):

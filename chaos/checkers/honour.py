@@ -10,18 +10,14 @@ height.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
+from chaos.host import Host, Running
+from chaos.world import World
 from mesh.protocol.effects import Disconnect, Effect, Penalize
 from wire.errors import Offence
 from wire.time import SECOND
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
-
 
 # The prefixes of the valid reasons for closing a link to an honest peer.
 _EXCUSES = ("too many links", "its place is needed")

@@ -6,12 +6,13 @@ A task belongs to the node that accepted it. It is exempt if that node is Byzant
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.convergence import forked
 from chaos.checkers.demands import allowed
+from chaos.host import Host, Running
 from chaos.workers import POOL, answer_to
+from chaos.world import World
 from mesh.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Instruct, Reply
@@ -20,10 +21,6 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks, TaskState
 from wire.ids import PeerId
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 
 class Lent(Checker):

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
+from chaos.host import Running
+from chaos.world import World
 
 
 class OneChain(Checker):

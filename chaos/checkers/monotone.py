@@ -8,19 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.host import Running
+from chaos.world import World
 from crdt.batch import parse
 from crdt.ops import Author
 from crdt.owner_log import Flag
 from crdt.replica import Row
 from mesh.protocol.effects import Persist, RecordKind
 from wire.ids import SwarmId
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 @dataclass(slots=True)

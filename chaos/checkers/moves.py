@@ -7,10 +7,11 @@ then belongs to the destination, which resumes from exactly the checkpoint that 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
+from chaos.host import Host, Running
+from chaos.world import World
 from mesh.protocol.agent_io import RunTask, ThawRun
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send, Subscribe
 from mesh.protocol.work.migration.messages import MoveHandoff
@@ -20,10 +21,6 @@ from wire import cbor
 from wire.frame import unpack_message
 from wire.ids import PeerId
 from wire.types import MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 
 class Moved(Checker):

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.host import Running
+from chaos.world import World
 from crdt.batch import parse
 from mesh.protocol.effects import Persist, RecordKind
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Once(Checker):

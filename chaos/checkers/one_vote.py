@@ -8,19 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import STATEMENTS, said_in
+from chaos.host import Running
+from chaos.world import World
 from consensus.blocks import BallotTx, decode_tx
 from consensus.governance.proposals import BallotBody, peek_ballot
 from mesh.protocol.effects import Effect, Send
 from wire.frame import code_of, unpack_message
 from wire.types import MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 @lru_cache(maxsize=256)

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import VOTES, kept_in
+from chaos.host import Running
+from chaos.world import World
 from mesh.protocol.effects import Persist
 from wire.ids import PublicKey
 from wire.types import MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 @dataclass(slots=True)

@@ -7,10 +7,11 @@ anybody. For such a task, the only check is that a forged result is attributed t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.cheats import FORGED, false_result
 from chaos.checkers.base import Checker
+from chaos.host import Running
+from chaos.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived
@@ -21,10 +22,6 @@ from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.ids import PeerId
 from wire.types import MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _WORDS = (MessageType.TASK, MessageType.MOVE_REQUEST, MessageType.MOVE_ANSWER, MessageType.EFFECT_ANSWER)
 

@@ -7,17 +7,14 @@ allowed, for the view change itself and for wrong clocks.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.statements import kept_in
+from chaos.host import Host, Running
+from chaos.world import World
 from consensus.bft.pacemaker import TimeoutBounds
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from wire.types import MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 MOST_DOUBLINGS = 16
 _MORE = 2

@@ -7,11 +7,12 @@ within the time that views may take (`patience`). After a failed view, the next 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
 from chaos.checkers.convergence import expected
 from chaos.checkers.patience import MOST_DOUBLINGS, Patience
+from chaos.host import Host, Running
+from chaos.world import World
 from consensus.bft.effects import NoteKind
 from consensus.bft.pacemaker import TimeoutBounds
 from mesh.protocol.commands import Operation, Propose
@@ -20,10 +21,6 @@ from mesh.protocol.events import InEvent
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.trace import TraceKind
 from wire.time import SECOND
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 _SLACK = 20 * SECOND  # allows for reconnecting, and for clocks that were wrong when a proposal was made
 

@@ -8,18 +8,15 @@ others may follow them.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker
+from chaos.host import Running
+from chaos.world import World
 from crdt.batch import parse
 from crdt.ops import Author
 from mesh.protocol.core.context import FUTURE_MS
 from mesh.protocol.effects import Persist, RecordKind
 from wire.time import hlc_wall_ms
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 MOST_MS = FUTURE_MS + 1_000  # a node may misjudge the clocks of others by so much
 

@@ -7,9 +7,11 @@ checked against the ledger's voters of the epoch, and their weights are summed h
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from chaos.host import Running
 from chaos.ledger import quorum
+from chaos.world import World
 from consensus.bft.messages import NewView, NewViewHeader, PrePrepare, ViewChange, ViewChangeHeader, Vote
 from consensus.bft.safety import MAX_RECORD, Record
 from consensus.blocks import Certificate, Core, open_certificate
@@ -20,10 +22,6 @@ from wire.errors import RemoteError
 from wire.frame import code_of, unpack_message
 from wire.ids import PublicKey, SwarmId
 from wire.types import ContentType, MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 VOTES = (MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT)
 _KINDS = {kind.value: kind for kind in (*VOTES, MessageType.VIEW_CHANGE, MessageType.NEW_VIEW)}

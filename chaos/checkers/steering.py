@@ -7,24 +7,21 @@ a turn that failed or was cancelled.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from chaos.cheats import FORGED
 from chaos.checkers.conversations import Continued
 from chaos.conversing import sayings_in
+from chaos.host import Running
 from chaos.listening import heard_in
+from chaos.world import World
 from mesh.protocol.agent_io import RunTask, TellRun
 from mesh.protocol.commands import Operation, Success
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Reply
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskAnswer, TaskSay, TaskState
 from wire import cbor
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 class Heard(Continued):

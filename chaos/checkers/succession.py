@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import combinations
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from chaos.checkers.base import Checker
 from chaos.checkers.convergence import expected, in_service
 from chaos.checkers.patience import Patience
+from chaos.host import Host, Running
+from chaos.world import World
 from consensus.certificates import Backup
 from consensus.membership import MemberState
 from mesh.protocol.config import ProfileName
@@ -22,10 +24,6 @@ from mesh.protocol.effects import Persist
 from mesh.protocol.events import InEvent
 from wire.ids import SwarmId
 from wire.time import SECOND
-
-if TYPE_CHECKING:
-    from chaos.host import Host, Running
-    from chaos.world import World
 
 
 class Within(NamedTuple):

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.statements import promised
+from chaos.host import Running
 from chaos.ledger import least
+from chaos.world import World
 from consensus.blocks import MAX_BLOCK, BallotTx, Block, ProposalTx, decode_tx
 from consensus.governance.proposals import Choice, ProposalBody, Subject, peek_ballot, peek_proposal
 from consensus.governance.state import Outcome
@@ -21,10 +22,6 @@ from consensus.governance.tally import Status, Tally
 from consensus.quorum import QuorumName
 from consensus.validators import ValidatorSet
 from wire import cbor
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 _WAITS = ("expel", "reinstate", "set_weight")  # once approved, these may be delayed to limit changes of voters
 

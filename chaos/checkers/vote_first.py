@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.one_vote import ballot_in
@@ -23,6 +22,8 @@ from chaos.checkers.statements import (
     voters_of,
     wrong_with,
 )
+from chaos.host import Running
+from chaos.world import World
 from consensus.bft.safety import MAX_RECORD, Record
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send, Subscribe
@@ -32,10 +33,6 @@ from mesh.protocol.messages import BlockRecord, ChainBlocks
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, ContentType, MessageType
-
-if TYPE_CHECKING:
-    from chaos.host import Running
-    from chaos.world import World
 
 
 @dataclass(slots=True)

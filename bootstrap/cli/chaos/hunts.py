@@ -13,6 +13,7 @@ from bootstrap.cli.asking import Result, hand_over
 from bootstrap.cli.chaos.files import command, write_new
 from bootstrap.cli.chaos.scenarios import BROKEN, CanaryOption, ForOption, as_dict, seconds_of_faults, sentence
 from bootstrap.cli.chaos.screen import meter
+from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import JsonOption, between
 from wire.errors import UsageError
 
@@ -108,8 +109,6 @@ def _failure(plan: Plan, verdict: Verdict, out: Path) -> dict[str, Any]:
 
 
 def _show_fuzz(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
-
     last = result["from"] + result["seeds"] - 1
     hours = result["virtual_s"] / 3600
     facts(
@@ -155,8 +154,6 @@ def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
 
 
 def _show_canaries(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     rows = [
         [row["name"], row["seeds"] if row["caught"] else "survived", row["checker"], row["what"]]
         for row in result["canaries"]

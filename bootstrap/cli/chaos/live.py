@@ -15,6 +15,7 @@ import typer
 from bootstrap.cli.asking import Result, hand_over
 from bootstrap.cli.chaos.scenarios import BROKEN, SwarmsOption, TraceOption
 from bootstrap.cli.chaos.screen import meter
+from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import JsonOption, between
 from wire.errors import UsageError
 
@@ -128,8 +129,6 @@ def _result(plan: Plan, verdict: Verdict) -> dict[str, Any]:
 
 
 def _show(result: Result) -> None:
-    from bootstrap.cli.console import facts, say, table
-
     say("")
     table(
         ["swarm", "lifecycle", "height", "acknowledged", "lag", "longest", "converged", "memory", "CPU"],

@@ -16,6 +16,7 @@ import typer
 from bootstrap.cli.asking import Result, hand_over
 from bootstrap.cli.chaos.files import command, read, write_new
 from bootstrap.cli.chaos.screen import meter
+from bootstrap.cli.console import facts, table
 from bootstrap.cli.options import JsonOption, between
 from mesh.protocol.commands import FailureKind
 from wire.errors import UsageError
@@ -49,8 +50,6 @@ def list_(as_json: JsonOption = False) -> None:
 
 
 def _show_list(result: Result) -> None:
-    from bootstrap.cli.console import table
-
     table(["name", "swarms", "what"], [[row["name"], row["swarms"], row["what"]] for row in result["scenarios"]])
 
 
@@ -154,8 +153,6 @@ def sentence(violation: Result) -> str:
 
 
 def _show_run(result: Result) -> None:
-    from bootstrap.cli.console import facts
-
     settled = None if result["violations"] else result["settled_s"]
     facts(
         {
@@ -233,8 +230,6 @@ def minimize(
 
 
 def _show_minimize(result: Result) -> None:
-    from bootstrap.cli.console import facts
-
     facts(
         {
             "left": f"{result['actions']} of {result['actions_before']} actions, {result['swarms']} swarms,"

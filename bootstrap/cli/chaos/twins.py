@@ -10,6 +10,7 @@ import typer
 from bootstrap.cli.asking import Result, hand_over
 from bootstrap.cli.chaos.scenarios import BROKEN, CanaryOption
 from bootstrap.cli.chaos.screen import meter
+from bootstrap.cli.console import facts, table
 from bootstrap.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -74,8 +75,6 @@ def _as_dict(found: Found) -> dict[str, Any]:
 
 
 def _show(result: Result) -> None:
-    from bootstrap.cli.console import facts, table
-
     rows = [
         [row["queen"], row["schedules"], row["states"], row["violation"]["checker"] if row["violation"] else "held"]
         for row in result["doubled"]

@@ -20,6 +20,7 @@ from bootstrap.cli.maintenance import service
 from bootstrap.cli.node import nodes
 from bootstrap.cli.node.relay import keep_relays, typed_relays
 from bootstrap.cli.options import HomeOption, JsonOption, MapPortOption
+from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
 
 if TYPE_CHECKING:
@@ -149,7 +150,6 @@ def _found_federation(home: Home, name: str | None, tell: Tell) -> None:
 
 def _join(home: Home, ticket: Ticket) -> None:
     from bootstrap.identity.founding import genesis_of, keep_join
-    from mesh.protocol.commands import Join
 
     genesis = genesis_of(home)
     if genesis is None:

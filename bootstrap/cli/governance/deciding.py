@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from bootstrap.cli.asking import Result, hand_over, node_of
+from bootstrap.cli.console import facts, say
 from bootstrap.cli.governance.decision_text import Names, decision_facts, is_swarm_id, names_in, names_of_swarms
 from bootstrap.cli.work.memories import parsed
 from mesh.protocol.commands import FailureKind
@@ -87,8 +88,6 @@ def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
 
 
 def _show(result: Result, names: Names) -> None:
-    from bootstrap.cli.console import facts, say
-
     if result["status"] == OPEN:
         say(f"proposed {result['proposal']}: `zenmesh proposals` shows how it stands")
     else:

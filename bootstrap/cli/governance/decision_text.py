@@ -7,10 +7,10 @@ import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from bootstrap.cli.asking import Result
 from wire.errors import ZenmeshError
 
 if TYPE_CHECKING:
-    from bootstrap.cli.asking import Result
     from zenmesh import Client
 
 Names = Mapping[str, str]  # of swarms, by their ids

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Literal
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, node_of, typed_text
+from bootstrap.cli.console import facts, on_terminal, say, table
 from bootstrap.cli.governance.deciding import Asked, details_of, tell_decision
 from bootstrap.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
 from bootstrap.cli.node.health_text import duration_text
@@ -61,8 +62,6 @@ def proposals(home: NodeOption = None, as_json: JsonOption = False, credentials:
 
 
 def _show_proposals(result: Result, names: Names) -> None:
-    from bootstrap.cli.console import on_terminal, say, table
-
     if not result["proposals"]:
         say("nothing is open")
         return
@@ -143,8 +142,6 @@ def _write(document: Result, path: Path) -> dict[str, Any]:
 
 
 def _show_decisions(result: Result, names: Names) -> None:
-    from bootstrap.cli.console import on_terminal, say, table
-
     if not result["decisions"]:
         say("nothing was decided" + (f" from height {result['since']} on" if result["since"] else ""))
         return
@@ -180,8 +177,6 @@ def _show_decisions(result: Result, names: Names) -> None:
 
 
 def _show_decision(result: Result, names: Names) -> None:
-    from bootstrap.cli.console import facts, say
-
     facts(decision_facts(result, names))
     if "file" in result:
         say("")
@@ -218,8 +213,6 @@ def verify(
 
 
 def _show_verified(result: Result, names: Names) -> None:
-    from bootstrap.cli.console import facts, say
-
     say(f"{result['decision']} holds.")
     say("")
     shown = {"federation": f"{result['federation_name']} {result['federation_id']}", **decision_facts(result, names)}

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from bootstrap.cli.asking import Result, ask, hand_over, node_of
+from bootstrap.cli.console import facts, on_terminal, say, table
 from bootstrap.cli.governance.deciding import Asked, swarm_id, tell_decision
 from bootstrap.cli.governance.decision_text import shown_id
 from bootstrap.cli.node.health_text import health_text, quorum_facts
@@ -36,8 +37,6 @@ def members(home: NodeOption = None, as_json: JsonOption = False, credentials: C
 
 
 def _show_members(result: Result) -> None:
-    from bootstrap.cli.console import facts, on_terminal, say, table
-
     short = on_terminal()
     governor = "its queens" if result["governed_by"] == "queens" else "its creator"
     facts(
@@ -125,8 +124,6 @@ def leave(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _show_leave(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     say(f"{result['swarm']} has left the federation, at height {result['height']}.")
     if result["others_know"]:
         say("Its node can be stopped.")

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, node_of, warn
+from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work.usage import cost_text, usd_cell
 from wire.errors import UsageError
@@ -53,15 +54,11 @@ def stop(
     credentials: CredentialsOption = None,
 ) -> None:
     """Stop a task that works on your agents. Its borrower is told."""
-    from bootstrap.cli.console import say
-
     stopped = node_of(home, credentials).call("lent/stop", {"task": task, "reason": reason, "swarm": swarm})
     hand_over(stopped, as_json, lambda run: say(f"task {run['task'][:8]} stops, and {run['borrower']} is told"))
 
 
 def _show_list(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     if not result["runs"]:
         say("nothing to list; the node records the tasks of agents that have a model or allowed hosts")
         return
@@ -87,7 +84,6 @@ def _row(run: Result) -> list[object]:
 
 
 def _show_runs(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
     from bootstrap.cli.work.task_text import tokens
 
     for number, run in enumerate(result["runs"]):

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, node_of
+from bootstrap.cli.console import clean, facts, say, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from mesh.protocol.commands import FailureKind
 from wire.errors import UsageError
@@ -104,8 +105,6 @@ def drain(
 
 
 def _show_started(row: Result) -> None:
-    from bootstrap.cli.console import say
-
     if row["state"] == "MOVING":
         say(f"{_subject(row)} moves to {row['to']}: `zenmesh migration show {row['id'][:8]}`")
     else:
@@ -113,8 +112,6 @@ def _show_started(row: Result) -> None:
 
 
 def _show_one(row: Result) -> None:
-    from bootstrap.cli.console import facts
-
     facts(
         {
             "migration": row["id"],
@@ -128,8 +125,6 @@ def _show_one(row: Result) -> None:
 
 
 def _show_list(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     rows: list[dict[str, Any]] = result["migrations"]
     if not rows:
         say("none: `zenmesh migrate AGENT` moves an agent that works")
@@ -141,8 +136,6 @@ def _show_list(result: Result) -> None:
 
 
 def _show_drained(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     if not result["draining"]:
         say("this node takes work again")
         return
@@ -158,8 +151,6 @@ def _show_drained(result: Result) -> None:
 
 
 def _tell_waiting(line: str) -> None:
-    from bootstrap.cli.console import clean
-
     sys.stderr.write(clean(f"{line}. Waiting until its task ends.") + "\n")
 
 

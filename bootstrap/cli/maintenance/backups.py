@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bootstrap.cli.asking import Result, hand_over
+from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.maintenance.certificates import RootOption, own_row, reissue
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 
@@ -69,8 +70,6 @@ def _change(
 
 
 def _show(result: Result) -> None:
-    from bootstrap.cli.console import facts, say, table
-
     facts({"swarm": result["swarm"], "queen": f"{result['queen']}, in term {result['term']}"})
     say("")
     if not result["backups"]:

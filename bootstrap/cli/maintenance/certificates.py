@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bootstrap.cli.asking import Result, ask, hand_over, home_of, node_of
+from bootstrap.cli.console import say
 from bootstrap.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
 
@@ -74,8 +75,6 @@ def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, s
 
 
 def _show(result: Result, until_ms: int) -> None:
-    from bootstrap.cli.console import say
-
     until = time.strftime("%Y-%m-%d", time.gmtime(result["expires_ms"] / 1000))
     say(f"The certificate of {result['swarm']} in term {result['term']} holds until {until}.")
     if result["expires_ms"] > until_ms:

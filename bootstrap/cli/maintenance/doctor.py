@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from bootstrap.cli.asking import Result, hand_over
+from bootstrap.cli.console import say
 from bootstrap.cli.options import HomeOption, JsonOption
 from mesh.protocol.commands import FailureKind
 
@@ -26,8 +27,6 @@ def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _Models
 
 
 def _show(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     for check in result["checks"]:
         say(f"{_MARKS[check['state']]} {check['name']}: {check['found']}")
         if check["advice"]:

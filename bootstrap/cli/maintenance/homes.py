@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, home_of, typed_ticket
+from bootstrap.cli.console import facts, say
 from bootstrap.cli.maintenance.certificates import RootOption
 from bootstrap.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
@@ -68,8 +69,6 @@ def init(
 
 
 def _show_backup(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
-
     facts({"home": result["home"], "backup of": result["swarm"], "node": result["peer_id"]})
     say("")
     say("Next: `zenmesh run` here; and on the node of the queen, with the root key:")
@@ -78,8 +77,6 @@ def _show_backup(result: Result) -> None:
 
 
 def _show_init(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
-
     facts({"home": result["home"], "swarm": result["swarm"], "node": result["peer_id"]})
     say("")
     say(f"The root key is {result['root_key']}: whoever holds it owns the swarm.")
@@ -114,8 +111,6 @@ def recover(
 
 
 def _show_recover(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     term = f"term {result['term']} of {result['swarm']}"
     if result["ordered"]:
         say(f"{term} has begun: the root key has confirmed it.")
@@ -146,8 +141,6 @@ def export(
 
 
 def _show_export(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     say(f"{result['files']} files of {result['home']} are in {result['file']}. It contains keys: keep it secret.")
     if not result["with_root_key"]:
         say("The root key is not in it.")
@@ -167,8 +160,6 @@ def restore(
 
 
 def _show_restore(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     say(f"{result['home']} is restored from {result['file']}.")
     say("Make sure that the node it was taken from never runs again. Next: `zenmesh recover --new-term`.")
 

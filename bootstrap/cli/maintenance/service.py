@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -174,7 +175,6 @@ def _node_status(service: Service, home: Home) -> dict[str, Any]:
 
 
 def _described(service: Service) -> dict[str, object]:
-    from dataclasses import asdict
 
     from bootstrap.system.service import ServiceState
 

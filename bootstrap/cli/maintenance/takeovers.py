@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from bootstrap.cli.asking import Result, ask, hand_over, home_of
+from bootstrap.cli.console import facts, say
 from bootstrap.cli.maintenance.certificates import RootOption
 from bootstrap.cli.options import HomeOption, JsonOption
 
@@ -30,8 +31,6 @@ def request(output: Output = None, home: HomeOption = None, as_json: JsonOption 
 
 
 def _show(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
-
     facts({**_what(result), "out of reach": ", ".join(result["out_of_reach"])})
     say("")
     if others := [name for name in result["out_of_reach"] if name != result["creator"]]:
@@ -72,8 +71,6 @@ def sign(
 
 
 def _show_signed(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
-
     facts(_what(result))
     say("")
     say("By this you say that")
@@ -111,6 +108,4 @@ def submit(
 
 
 def _show_done(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     say(f"The queens of {', '.join(result['voters'])} govern, from height {result['height']} on.")

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from bootstrap.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn
+from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
+from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
-    from mesh.protocol.commands import Join
     from zenmesh import Client
 
 _ANSWER_S = 10.0  # how long `join` waits for the federation's answer through a running node
@@ -65,8 +66,6 @@ def create(
 
 
 def _show_create(result: Result) -> None:
-    from bootstrap.cli.console import facts, say
-
     facts({"federation": result["federation_name"], "id": result["federation_id"], "admission": result["admission"]})
     say("")
     say("Next: `zenmesh run`, and in another terminal `zenmesh invite` for each swarm that you want in it.")
@@ -179,7 +178,6 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
     """The join that the command line means. Raises UsageError."""
     from bootstrap.home.multiaddrs import parse_typed
     from consensus.tickets import parse_ticket
-    from mesh.protocol.commands import Join
 
     if sum([ticket is not None, peer is not None, lan]) != 1:
         raise UsageError("name one way in: a TICKET, or --peer MULTIADDR, or --lan")
@@ -227,8 +225,6 @@ def _word(client: Client) -> dict[str, Any] | None:
 
 
 def _show_join(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     say(f"{result['state']}: {result['reason']}")
     if result["state"] == "kept":
         say("Next: `zenmesh run`.")
@@ -260,8 +256,6 @@ def discover(
 
 
 def _show_found(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     if not result["found"]:
         say("nobody answered: no node announces itself on this LAN, or multicast does not get through")
         return

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, home_of, node_of
+from bootstrap.cli.console import facts, on_terminal, say, table
 from bootstrap.cli.node.health_text import duration_text, health_text, quorum_facts
 from bootstrap.cli.node.status_text import Activity, activity_of, attention, summary
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
@@ -87,8 +88,6 @@ def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 
 def show_status(status: Result, activity: Activity | None = None, verbose: bool = False) -> None:
     """The node for people."""
-    from bootstrap.cli.console import facts, say
-
     activity = activity or Activity()
     facts(summary(status, activity) | (_details(status) if verbose else {}))
     if verbose:
@@ -101,8 +100,6 @@ def show_status(status: Result, activity: Activity | None = None, verbose: bool 
 
 
 def _show_members(status: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     if status["members"]:
         say("")
         table(
@@ -125,8 +122,6 @@ def _show_members(status: Result) -> None:
 
 def show_federation(status: Result) -> None:
     """One line for each member, and the totals."""
-    from bootstrap.cli.console import say, table
-
     members, totals = status["federation"]["members"], status["federation"]["totals"]
     columns = ["swarm", "state", "busy", "free", "queued", "running", "done", "failed", "tokens used", "lent", "age"]
     table(columns, [(cells + [None] * len(columns))[: len(columns)] for cells in map(_report_cells, members)])
@@ -190,8 +185,6 @@ def _government(status: Result) -> str | None:
 
 def show_peers(rows: list[dict[str, Any]]) -> None:
     """Links and dials for people."""
-    from bootstrap.cli.console import on_terminal, say, table
-
     if not rows:
         say("nobody: no link, and no address of anyone")
         return

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, node_of
+from bootstrap.cli.console import say, table
 from bootstrap.cli.node.health_text import duration_text
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from mesh.protocol.agent_io import WAITS
@@ -57,8 +58,6 @@ def release(
 
 
 def _show_agents(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     if result["agents"]:
         pools = result.get("pools", [])
         isolation = {pool["type"]: pool["isolation"] for pool in pools}
@@ -121,8 +120,6 @@ def _free(offer: Result) -> str:
 
 
 def _show_leases(result: Result) -> None:
-    from bootstrap.cli.console import say
-
     if not result["leases"] and not result["lent"]:
         say("none: `zenmesh request TYPE` holds an agent")
     if result["leases"]:
@@ -133,8 +130,6 @@ def _show_leases(result: Result) -> None:
 
 
 def _show_held(rows: list[dict[str, Any]]) -> None:
-    from bootstrap.cli.console import table
-
     now_ms = time.time() * 1000
     table(
         ["lease", "agent", "swarm", "task", "ends in"],
@@ -152,8 +147,6 @@ def _show_held(rows: list[dict[str, Any]]) -> None:
 
 
 def _show_released(row: Result) -> None:
-    from bootstrap.cli.console import say
-
     say(f"{row['agent']} is back with {row['swarm']}")
 
 

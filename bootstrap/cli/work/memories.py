@@ -13,6 +13,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from bootstrap.cli.console import table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import UsageError
 from wire.text import clean, escape
@@ -200,12 +201,8 @@ def _show_removed(result: Result) -> None:
 
 
 def _show_keys(result: Result) -> None:
-    from bootstrap.cli.console import table
-
     table(["swarm", "key"], [[swarm, key] for swarm, keys in result["keys"].items() for key in keys])
 
 
 def _show_shared(result: Result) -> None:
-    from bootstrap.cli.console import table
-
     table(["kind", "key"], [[kind, key] for kind, keys in result["keys"].items() for key in keys])

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from bootstrap.cli.asking import Result, hand_over, node_of
+from bootstrap.cli.console import say, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 
 
@@ -44,8 +45,6 @@ def cost_text(cost: Result | None) -> str | None:
 
 
 def _show(result: Result) -> None:
-    from bootstrap.cli.console import say, table
-
     rows = [_row(f"lent to {row['swarm']}", row) for row in result["lent"]]
     rows += [_row(f"borrowed from {row['swarm']}", row) for row in result["borrowed"]]
     if rows:

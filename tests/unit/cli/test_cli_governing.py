@@ -160,7 +160,8 @@ def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
 ) -> None:
     long = alpha.json("expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
     proposal = weigh(town, alpha)
-    monkeypatch.setattr("bootstrap.cli.console.on_terminal", lambda: True)
+    for module in ("console", "governance.governing"):
+        monkeypatch.setattr(f"bootstrap.cli.{module}.on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", "300")
     for command, shown in (("proposals", proposal), ("decisions", long)):
         told = alpha(command).out
