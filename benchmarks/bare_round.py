@@ -1,9 +1,8 @@
 """The baseline of a decision: its messages over plain py-libp2p, with no processing.
 
-As many processes as there are nodes, each a py-libp2p host linked to every other, exchange what a decision exchanges:
-as many messages, one after the other where one waits for another, an fsync before each, and no other work. There is
-no signature, no block and no line of zenmesh in it. So it is close to a lower bound for these messages on this
-machine; any time beyond it is zenmesh's.
+One py-libp2p host per node, each in its own process and linked to all others, sends the messages of a decision in the
+same order, with an fsync before each and no other work. There is no signature, no block and no line of zenmesh in it.
+So it is close to a lower bound for these messages on this machine; any time beyond it is zenmesh's.
 
     to all      proposal, ballots to the leader, block, PREPARE and COMMIT from everyone to everyone
     collected   the same, but votes go to the leader, who hands a certificate of each phase on

@@ -378,7 +378,9 @@ class Run:
     # the project's commands
 
     async def _set_up(self) -> None:
-        """A set-up that fails ends a new task. Later the agent may have broken it, and may mend it."""
+        """Run the set-up. A failure ends a new task, but not a later turn: the agent may have broken it, and can fix
+        it.
+        """
         commands, was_warm = self._project.commands, self._files.is_warm
         if self.order.repo and (news := self._files.news):
             self.tell_agent(news)

@@ -206,7 +206,7 @@ class OneObject:
 
 
 class StartScreen:
-    """Shows a node to whoever started it, for the length of a `with` block."""
+    """Shows a node's start-up to its user, for the length of a `with` block."""
 
     def __init__(self, home: Home, view: View | None, *, replaces_log: bool = False) -> None:
         self._home = home

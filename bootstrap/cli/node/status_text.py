@@ -38,7 +38,7 @@ class Activity:
 
 
 def activity_of(node: Client) -> Activity:
-    """Ask the node. One outside a federation has no activity, and an old one cannot list it."""
+    """Fetch the node's activity. A node outside a federation has none, and an old node cannot list it."""
 
     def tasks(state: str, limit: int) -> list[Result]:
         return list(node.call("task/list", {"state": state, "limit": limit, "results": False})["tasks"])

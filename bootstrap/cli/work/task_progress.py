@@ -56,7 +56,7 @@ class Bar:
             self._progress.console.print(Text("\n").join(map(styled_row, rows)))
 
     def transfer(self, done: int, total: int) -> None:
-        """Draw it for files on their way."""
+        """Draw the progress of a file transfer."""
         self.show(f"files: {done / 1e6:,.1f} MB", done, total or None)
 
     def close(self) -> None:

@@ -30,7 +30,7 @@ class Authority(Protocol):
         """Return True if this swarm may submit its new term now."""
 
     def submit(self, transaction: bytes, now: Instant, out: Outbox) -> None:
-        """Try once to have a step of our swarm ordered."""
+        """Submit one of our swarm's transactions for ordering, without retries."""
 
     def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
         """Another node wants a transaction ordered. Raises RemoteError."""

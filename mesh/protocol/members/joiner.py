@@ -101,7 +101,7 @@ class Joiner:
         return out.effects
 
     def tick(self, now: Instant) -> list[Effect]:
-        """Dial and ask whoever is due."""
+        """Send the dials and join requests that are due."""
         out = Outbox()
         self._use_relays(out)
         if self._intent is None or self._progress.state == "rejected":

@@ -417,8 +417,9 @@ class CallAnswer(Struct, frozen=True, array_like=True):
 
 
 class TaskMoved(Struct, frozen=True, array_like=True):
-    """The run of this permit, or the conversation whose last turn it was, has moved to the sender. The highest
-    `epoch` for a run counts. The source may be switched off by the time the borrower wakes."""
+    """Tells the borrower that a run, or the conversation whose last turn it was, has moved to the sender. The highest
+    `epoch` for a run counts. The source may be switched off by the time the borrower wakes.
+    """
 
     permit: SealedPermit
     epoch: Natural

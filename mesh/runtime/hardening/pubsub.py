@@ -164,7 +164,9 @@ class MeshGossipSub(GossipSub):
         return LAZY
 
     async def _emit_control_msgs(self, peers_to_graft: Any, peers_to_prune: Any, peers_to_gossip: Any) -> None:
-        """Graft peers one by one: the library sends each of them the control messages of all before it, too."""
+        """Graft peers one by one, because the library also sends each peer the control messages of all earlier
+        peers.
+        """
         for peer, topics in peers_to_graft.items():
             await super()._emit_control_msgs({peer: topics}, {}, {})
         await super()._emit_control_msgs({}, peers_to_prune, peers_to_gossip)
