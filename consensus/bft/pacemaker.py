@@ -4,6 +4,9 @@
 
 T0 is four times the slowest recent round, at most `slow` and at least `floor`. The upper bound stops a faulty leader
 from answering just in time to inflate the timeout, and then stalling the others for a minute.
+
+Both bounds grow with the validators (`scale`). A round takes longer among many, and a needless view change costs
+each of them a message to every other, which would make the next round slower still.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from wire.time import Instant, seconds
 _ROUNDS = 64  # recent round durations that are kept
 _SLOWEST = 4  # T0 as a multiple of the slowest round
 _MOST_DOUBLINGS = 16
+_VALIDATORS_PER_STEP = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,14 +37,19 @@ class Pacemaker:
     def __init__(self, pace: TimeoutBounds) -> None:
         self._pace = pace
         self._rounds: deque[int] = deque(maxlen=_ROUNDS)
+        self.scale = 1  # multiplies the bounds of T0 and the retransmission intervals
         self.failed = 0
         self.deadline: Instant | None = None
+
+    def resize(self, validators: int) -> None:
+        """Set `scale` for an epoch with this many validators."""
+        self.scale = 1 + validators // _VALIDATORS_PER_STEP
 
     @property
     def base(self) -> int:
         """T0: the timeout of a view when none has failed since the last decision."""
         slowest = max(self._rounds, default=0)
-        return max(self._pace.floor, min(self._pace.slow, _SLOWEST * slowest))
+        return max(self.scale * self._pace.floor, min(self.scale * self._pace.slow, _SLOWEST * slowest))
 
     @property
     def round(self) -> int:

@@ -105,6 +105,11 @@ class Replica:
         return self._state.pacemaker.base
 
     @property
+    def scale(self) -> int:
+        """The factor by which timeouts and retransmission intervals are longer among many validators."""
+        return self._state.pacemaker.scale
+
+    @property
     def pending(self) -> int:
         """The number of transactions that wait to be ordered."""
         return len(self._state.pool)
@@ -243,7 +248,7 @@ class Replica:
             self._repeat_at = None
         elif self._repeat_at is None:
             size = sum(len(signed.body) for signed in self._said())
-            self._repeat_at = now + state.config.pause(size)
+            self._repeat_at = now + state.pacemaker.scale * state.config.pause(size)
         return state.take()
 
     def _follow(self, now: Instant, wall_ms: int) -> None:

@@ -87,6 +87,7 @@ class ReplicaState:
         # another key means that another node now votes for this swarm
         self._seated = seat is not None and seat.key == self.rules.public
         self.rules.begin_epoch(self.validators.epoch)
+        self.pacemaker.resize(len(self.validators))
         self.votes = VoteBook(self.validators)
         self.held = Held()
         self.round = Round()

@@ -250,7 +250,8 @@ class ReplicaDriver(Service):
 
     def _urge(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
         """Send a transaction to its recipients, and schedule a retry to all validators."""
-        self._retry_at(submitted, now + self._context.links.stretched(self._context.config.submit_retry))
+        pause = self.replica.scale * self._context.config.submit_retry
+        self._retry_at(submitted, now + self._context.links.stretched(pause))
         if submitted.reach is Reach.ALL:
             swarms = self._voters()
         else:
