@@ -31,7 +31,8 @@ from wire.time import SECOND, Instant
 
 BOOK_FILE = "book"
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
-DIALS_PER_SECOND = 8  # in the long run, however many members are away
+DIALS_PER_SECOND = 2  # in the long run, however many members are away
+_FEW_MISSING = 6  # so many more are dialled at the profile's pace
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
 
 
@@ -301,7 +302,8 @@ class Dialer:
     def _rest(self, peer: PeerId, failures: int, now: Instant) -> None:
         """Delay the next dial according to the number of failures, or for longer while the link is carried."""
         contact = self._book[peer]
-        longest = max(self._config.profile.redial_cap, len(self._missing) * SECOND // DIALS_PER_SECOND)
+        many = len(self._missing) - _FEW_MISSING
+        longest = max(self._config.profile.redial_cap, many * SECOND // DIALS_PER_SECOND)
         if contact.refusal:
             longest = max(longest, self._config.refused_cap)
         pause = min(self._config.dial_base << min(failures, 16), longest)

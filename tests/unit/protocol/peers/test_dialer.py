@@ -250,7 +250,7 @@ def test_whom_nobody_wants_is_left_alone_for_longer_and_longer() -> None:
     assert list(machine.unwanted(100 * SECOND)) == [B]
 
 
-def test_many_missing_members_cost_eight_dials_a_second() -> None:
+def test_many_missing_members_cost_two_dials_a_second() -> None:
     machine, peers, late = dialer(), [PeerId(f"p{number}") for number in range(64)], 0
     machine.want(peers, 0)
     for peer in peers:
@@ -259,4 +259,4 @@ def test_many_missing_members_cost_eight_dials_a_second() -> None:
         for dial in dials(machine, now):
             machine.failed(dial.peer, "connection refused", now)
             late += now >= 20 * SECOND
-    assert 700 <= late <= 950
+    assert 180 <= late <= 260
