@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from wire.time import Instant
+from wire.time import SECOND, Instant
 
 PAUSE_S = 2.0  # a process that wakes this late was suspended, or got no CPU
 
@@ -18,6 +18,11 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 def now() -> Instant:
     """Microseconds since boot, sleep included."""
     return time.clock_gettime_ns(_BOOT_CLOCK) // 1_000
+
+
+def until_next_second() -> float:
+    """Seconds until `now` is a whole second. Periodic work waits for that, so an idle node wakes only once."""
+    return 1 - now() % SECOND / SECOND
 
 
 def wall_ms() -> int:

@@ -59,7 +59,6 @@ from wire.types import Channel
 
 EVENTS_PER_ROUND = 64
 MAX_COMMANDS = 256
-WALL_CLOCK_PERIOD_S = 1.0  # there is a round in each
 PAUSE = seconds(clock.PAUSE_S)
 READ_UP = seconds(1)  # after a pause: time enough to read, and for peers that waited for an answer to go on
 
@@ -202,9 +201,10 @@ class NodeLoop:
                 await self._drained.wait()
 
     async def _pump_clock(self) -> None:
+        """Tell the wall clock once a second. So a longer time between two rounds is a pause."""
         while True:
             self.post(WallClock(ms=clock.wall_ms()))
-            await trio.sleep(WALL_CLOCK_PERIOD_S)
+            await trio.sleep(clock.until_next_second())
 
     async def _wait(self, deadline: Instant | None) -> None:
         if self._inbox:

@@ -37,6 +37,7 @@ from mesh.protocol.events import (
     StreamOffence,
 )
 from mesh.protocol.peers.relaying import carrier_of
+from mesh.runtime import clock
 from mesh.runtime.dial_back import DialBack
 from mesh.runtime.dialling import (
     STAGGER_S,
@@ -67,7 +68,6 @@ HEAD_START_S = 2.0  # for the direct addresses, before carriers are tried
 YIELD_S = 1.0  # the higher peer id lets the lower one ask first
 FLUSH_S = 0.5  # for queued messages before a link is closed
 LINGER_S = 0.1  # for what was written to be read
-ADDRESS_POLL_S = 1.0
 REPLACE_S = 3.0  # on a second connection: a younger link crossed with this dial, an older one is dead
 MOVED_S = 0.5  # the same, if the peer comes from another address than before
 MAX_JOINS = 8  # join conversations at once
@@ -466,7 +466,7 @@ class Libp2pNetwork:
     async def watch_addresses(self) -> None:
         """Tell the node when this machine's addresses change."""
         while True:
-            await trio.sleep(ADDRESS_POLL_S)
+            await trio.sleep(clock.until_next_second())
             if await self._host.tcp.close_stranded():
                 self.stats["links_stranded"] += 1
             self._update_addresses()

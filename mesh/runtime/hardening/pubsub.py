@@ -30,6 +30,7 @@ from libp2p.pubsub.pb.rpc_pb2 import RPC
 from libp2p.pubsub.pubsub import Pubsub
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
+from mesh.runtime import clock
 from mesh.runtime.tokens import Tokens
 from mesh.runtime.trust import Trust
 from wire.ids import PeerId
@@ -154,6 +155,9 @@ class MeshGossipSub(GossipSub):
     def gossip_heartbeat(self) -> Any:
         self.recent_message_deliveries.clear()  # grows without bound when adaptive gossip is off
         self.equivocation_detection.clear()  # keeps whole messages; signed logs detect forks by themselves
+        self.heartbeat_interval = clock.until_next_second()  # the library sleeps that long after this heartbeat
+        if not any(self.mcache.window(topic) for topic in (*self.mesh, *self.fanout)):
+            return {}  # with nothing to announce, the library would still go through all peers
         return super().gossip_heartbeat()
 
     def send_rpc(self, peer_id: ID, rpc: Any, priority: bool = False) -> None:
