@@ -22,6 +22,7 @@ class Feature(StrEnum):
     CONVERSATIONS = "conversations"
     CALLS = "calls"  # of the task socket
     DEPENDENCIES = "dependencies"  # checks what a moving agent needs
+    COLLECTOR = "collector"  # forwards the accusations that confirm a failure
     REPORTS = "reports"  # answers REPORT_REQUEST
     RESTING_LINKS = "resting-links"  # needs no regular pings, and sends and heeds PROBE_ALARM
     EVENTS = "events"  # takes typed events in TASK_OUTPUT, not only lines

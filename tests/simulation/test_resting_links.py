@@ -171,3 +171,49 @@ def test_a_long_partition_is_not_probed_every_period() -> None:
     before = received(hosts, "probe_request")
     world.run(world.now + 16 * SECOND)
     assert 0 < received(hosts, "probe_request") - before <= 20 * 10
+
+
+def test_one_collector_forwards_the_accusations_that_confirm_a_failure() -> None:
+    world, (victim, *others) = at_rest()
+    world.crashed(victim, "killed")
+    assert within(world, 4, lambda: all(health(world, host, victim) is Health.FAILED for host in others))
+    world.run(world.now + 5 * SECOND)
+    assert sorted(received([host], "accuse") for host in others) == [7] * 12 + [12]
+
+
+def test_a_failure_is_confirmed_though_its_collector_withholds_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Detector, "_collect", lambda *_: None)
+    world, (victim, *others) = at_rest()
+    world.crashed(victim, "killed")
+    assert within(world, 7, lambda: all(health(world, host, victim) is Health.FAILED for host in others))
+
+
+def test_three_neighbours_that_lose_power_together_are_all_found() -> None:
+    world, hosts = at_rest()
+    for victim in hosts[:3]:
+        world.crashed(victim, "power cut", Left.POWER_CUT)
+    assert within(world, 7, lambda: {health(world, a, b) for a in hosts[3:] for b in hosts[:3]} == {Health.FAILED})
+
+
+def test_failed_voters_are_suspended_in_turn_and_only_the_next_two_are_accused_again() -> None:
+    world, hosts = at_rest()
+    dead, live = hosts[:4], hosts[4:]
+    for victim in dead:
+        world.crashed(victim, "killed")
+    world.run(world.now + 10 * SECOND)
+    before = received(live[:1], "accuse")
+    world.run(world.now + 30 * SECOND)
+    assert 0 < received(live[:1], "accuse") - before <= 2 * len(live)
+    assert within(world, 60, lambda: all(len(context(host).chain.validators()) == len(live) for host in live))
+
+
+def test_half_of_the_voters_submit_no_suspensions_and_settle_when_the_others_return() -> None:
+    world, hosts = at_rest(10)
+    for victim in hosts[:5]:
+        world.crashed(victim, "killed")
+    world.run(world.now + 80 * SECOND)
+    assert received(hosts[5:], "tx_submit") == 0
+    for victim in hosts[:5]:
+        world.start(victim)
+    assert within(world, 15, lambda: {health(world, a, b) for a in hosts for b in hosts} == {Health.ACTIVE})
+    assert {len(context(host).chain.validators()) for host in hosts} == {10}

@@ -17,6 +17,10 @@ A node accuses nobody if the peers that it hears could not confirm a failure tog
 this node is cut off or overloaded (as in Lifeguard). So a starved machine does not accuse all live members. Once it
 hears enough peers again, the others get the full timeout again, because links come back one by one.
 
+In a large federation, a failure that is confirmed is *pursued* only if something depends on it: the queen has a
+backup, or is among the next to be suspended. Only those are accused again. Each suspension starts an epoch, so k
+failures would otherwise cost k² accusations from every voter to every other.
+
 Only voters accuse and are accused, because a member without weight blocks nobody. Such a member is suspected by its
 link alone, and its own node relies on the voters' accusations. The detector is off while the creator governs.
 """
@@ -26,6 +30,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from enum import StrEnum
+from functools import partial
 from typing import NamedTuple
 
 from consensus.accusations import MAX_ACCUSATION, Accusation, confirmed, open_accusation, seal_accusation
@@ -37,13 +42,15 @@ from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import (
     HeartbeatReceived,
+    PingMissed,
     Refuted,
 )
-from mesh.protocol.core.reachability import is_large
+from mesh.protocol.core.reachability import is_large, quorate
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
+from mesh.protocol.failover.collectors import collector_of, first_told, uses_collectors
 from mesh.protocol.failover.failure_evidence import Case, FailureEvidence, proof
-from mesh.protocol.failover.probes import Probes
+from mesh.protocol.failover.probes import LOOKS, Probes
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
@@ -56,6 +63,7 @@ from wire.time import Instant
 from wire.types import Channel, ContentType, MessageType
 
 TIMER = "detector"
+MOST_PURSUED = 2  # failed voters without a backup
 MOST_FORGOTTEN = 1 << 20  # the most refutations that a damaged disk may have lost; limits forged incarnations
 
 
@@ -100,7 +108,15 @@ class Detector(Service):
         return {MessageType.ACCUSE: Gossip(self.verify, self.on_accusation)}
 
     def notices(self) -> Mapping[type, OnNotice]:
-        return {HeartbeatReceived: self._heartbeat_received}
+        return {HeartbeatReceived: self._heartbeat_received, PingMissed: lambda missed, now, out: self._wake(now)}
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._wake(now)
+
+    def _wake(self, now: Instant) -> None:
+        """Look now, since a large federation looks rarely while all voters answer."""
+        if self._epoch is not None and self._probes.next_look > now + self._context.config.profile.probe // LOOKS:
+            self._context.timers.set(TIMER, now, self.look)
 
     def _heartbeat_received(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
         beat = received.beat
@@ -185,20 +201,29 @@ class Detector(Service):
             for raw in early.values():
                 with suppress(RemoteError):
                     self.on_accusation(raw, now, out)
-        silent = self._probes.silent(now)
+        silent = frozenset(self._probes.silent(now))
         if not silent and not self._cases:
             return
+        waiting = self._waiting()
         heard = [self._context.me.swarm, *(swarm for swarm in others if swarm not in silent)]
         for swarm in others:
             if swarm in silent:
                 if not confirmed(swarm, heard, voters):
                     self._cut_off[swarm] = now
-                elif self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
+                elif swarm not in waiting and self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
                     self._accuse(swarm, voters, now, out)
             elif swarm in self._cases and self._probes.silence(swarm, now) == 0:
                 self._answered(swarm, out)
         for swarm, case in self._cases.items():
-            self._confirm(swarm, case, voters, now, out)
+            if swarm not in waiting:
+                self._confirm(swarm, case, voters, now, out)
+
+    def _waiting(self) -> frozenset[SwarmId]:
+        """Return the failed voters that are not pursued yet. All nodes choose by swarm id, so they agree."""
+        if not is_large(self._context):
+            return frozenset()
+        failed = (self._context.chain.member(swarm) for swarm, case in self._cases.items() if case.failed_at)
+        return frozenset(sorted(member.swarm for member in failed if member and not member.backups)[MOST_PURSUED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
         """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""
@@ -214,7 +239,7 @@ class Detector(Service):
         self._cases = {swarm: case for swarm, case in self._cases.items() if swarm in others}
         for case in self._cases.values():
             case.said.clear()
-            case.accused_at = case.handed_in_at = None
+            case.accused_at = case.forwarded_at = case.proven_at = case.handed_in_at = None
         return True
 
     def _answered(self, swarm: SwarmId, out: Outbox) -> None:
@@ -225,7 +250,7 @@ class Detector(Service):
         if case.accused_at is not None or case.failed_at is not None:
             out.trace(TraceKind.RECOVERED, swarm=self._context.name_of(swarm))
         case.said.pop(self._context.me.swarm, None)
-        case.accused_at = case.failed_at = case.handed_in_at = None
+        case.reopen()
 
     def _me(self) -> Validator | None:
         return self._context.chain.validators().validator(self._context.me.swarm)
@@ -234,9 +259,10 @@ class Detector(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Send this node's accusations on a new link. The peer may be a backup that needs them to take over."""
+        waiting = self._waiting()
         for swarm, case in self._cases.items():
             mine = case.said.get(self._context.me.swarm)
-            if mine is not None and not (link.swarm == swarm and link.queen):
+            if mine is not None and swarm not in waiting and not (link.swarm == swarm and link.queen):
                 out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, mine[1])
 
     def _accuse(self, swarm: SwarmId, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
@@ -249,7 +275,7 @@ class Detector(Service):
             return
         silent_ms = self._probes.silence(swarm, now) // 1_000
         out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
-        repeated, case.accused_at = case.accused_at is not None, now
+        case.accused_at = now
         accused = voters.validator(swarm)
         assert accused is not None, "only voters are looked at"
         head = context.replica.head(Author(swarm, accused.term))
@@ -266,22 +292,39 @@ class Detector(Service):
         )
         raw = seal_accusation(body, context.me.queen_key)
         case.said[me.swarm] = body, raw
-        self._spread(raw, swarm, out, repeated=repeated)
+        self._spread(raw, swarm, voters, now, out)
 
-    def _spread(self, raw: bytes, swarm: SwarmId, out: Outbox, *, repeated: bool) -> None:
-        """Broadcast an accusation. A large full mesh uses gossip only for repeats, because it costs six times as
-        much.
-        """
+    def _spread(self, raw: bytes, swarm: SwarmId, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
+        """Send this node's accusation to all members, or to its collector."""
         context = self._context
-        if is_large(context) and context.population() <= context.config.full_mesh and not repeated:
-            for link in context.links.members():
-                out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, raw)
+        if uses_collectors(context):
+            _send(first_told(context, swarm, voters), [raw], out)
+            context.timers.set((TIMER, swarm), now + self._probes.patience, partial(self._bypass_collector, swarm))
+            self._collect(swarm, now, out)
             return
         out.add(Publish(topic=state_topic(context.federation), message=pack(MessageType.ACCUSE, raw)))
         self._driver.tell(Channel.PRIORITY, MessageType.ACCUSE, raw, out)
-        for link in context.links.members():
-            if link.swarm == swarm and not link.queen:  # a backup has to know as soon as the others do
-                out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, raw)
+        backups = [link for link in context.links.members() if link.swarm == swarm and not link.queen]
+        _send(backups, [raw], out)  # a backup has to know as soon as the others do
+
+    def _collect(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
+        """Forward the accusations to all if this node is their collector and they confirm the failure."""
+        context, case = self._context, self._cases[swarm]
+        voters, wall_ms = context.chain.validators(), context.chain_ms(now)
+        lately = case.forwarded_at is not None and now < case.forwarded_at + context.config.accuse_again
+        if lately or collector_of(context, swarm, voters) != context.me.swarm or context.backup() is not None:
+            return
+        against = case.against(voters, wall_ms)
+        if confirmed(swarm, against, voters):
+            case.forwarded_at = now
+            _send(context.links.members(), [raw for _, raw in proof(swarm, against, voters, wall_ms).values()], out)
+
+    def _bypass_collector(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
+        """Send this node's accusation to all if it still stands and the failure is not confirmed."""
+        context, case = self._context, self._cases.get(swarm, Case())
+        voters, mine = context.chain.validators(), case.said.get(context.me.swarm)
+        if mine is not None and not confirmed(swarm, case.against(voters, context.chain_ms(now)), voters):
+            _send(context.links.members(), [mine[1]], out)
 
     def verify(self, raw: bytes) -> bool:
         """Return True if an accusation is authentic, False if this node cannot tell. Raises RemoteError if forged."""
@@ -302,6 +345,8 @@ class Detector(Service):
             return
         self._cases.setdefault(swarm, Case()).hear(body, raw)
         self._probes.heed(swarm, now)
+        if uses_collectors(self._context):
+            self._collect(swarm, now, out)
 
     def _opened(self, raw: bytes) -> Accusation | None:
         """The accusation in `raw`; None for one of another epoch, or while nobody votes."""
@@ -348,7 +393,10 @@ class Detector(Service):
         if case.failed_at is None:
             case.failed_at = now
             out.trace(TraceKind.FAILED, swarm=self._context.name_of(swarm), accusers=len(against))
-        if self._driver.abstaining or now < case.failed_at + self._turn(voters):
+        if self._driver.abstaining or now < self._turn(case, case.failed_at, voters, now):
+            return
+        if is_large(self._context) and not quorate(self._context, now):
+            case.proven_at = None  # the turns start when a suspension can be ordered
             return
         again = self._context.config.accuse_again
         if case.handed_in_at is None or now >= case.handed_in_at + again:
@@ -357,14 +405,17 @@ class Detector(Service):
                 certificate = tuple(raw for _, raw in proof(swarm, against, voters, wall_ms).values())
                 self._driver.submit(encode_tx(SuspendTx(certificate)), now, out)
 
-    def _turn(self, voters: ValidatorSet) -> int:
-        """Return this node's delay from a failure to its request for suspension. Healthy voters take turns, so that
-        only one certificate is ordered.
+    def _turn(self, case: Case, failed_at: Instant, voters: ValidatorSet, now: Instant) -> Instant:
+        """Return when this node requests a suspension. Healthy voters take turns, so that only one certificate is
+        ordered. In a large federation the turns start again with each epoch.
         """
         config = self._context.config
+        if case.proven_at is None:
+            case.proven_at = now if is_large(self._context) else failed_at
         able = [v.swarm for v in voters.validators if v.swarm not in self._cases]
         rank = able.index(self._context.me.swarm) if self._context.me.swarm in able else len(able)
-        return config.suspend_after + rank * 2 * config.submit_retry
+        first = max(failed_at + config.suspend_after, case.proven_at)
+        return first + rank * 2 * self._driver.replica.scale * config.submit_retry
 
     # refuting
 
@@ -389,7 +440,7 @@ class Detector(Service):
         case = self._cases.get(swarm)
         if case is not None:
             case.said = {who: said for who, said in case.said.items() if said[0].incarnation >= incarnation}
-            case.accused_at = case.failed_at = case.handed_in_at = None
+            case.reopen()
 
     def _incarnation(self, swarm: SwarmId, term: int) -> int:
         known = self._refutations.get(swarm)
@@ -400,3 +451,9 @@ class Detector(Service):
         link = self._context.links.of_swarm(accuser)
         if link is not None:
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, self._refutations[swarm].heartbeat)
+
+
+def _send(links: list[Link], accusations: list[bytes], out: Outbox) -> None:
+    for link in links:
+        for raw in accusations:
+            out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, raw)

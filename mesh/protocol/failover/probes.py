@@ -10,6 +10,9 @@ on a busy link. A member that is not a neighbour is watched only once it is accu
 
 A node whose own loop lags extends its timeouts by that lag (Lifeguard, Dadgar et al. 2017). So a node that was paused
 does not suspect all others.
+
+If many members are silent, as in a partition or while a large federation starts, indirect probes are rationed to
+about `ASKS_PER_PERIOD`. Otherwise a node that is slow to make its links would cause more work than a quick one.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import (
     Probed,
 )
+from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
@@ -28,8 +32,9 @@ from wire.ids import SwarmId
 from wire.time import Instant
 from wire.types import Channel, MessageType
 
-LOOKS = 4  # checks of all voters per probe period
-LONGEST_PAUSE = 16  # periods between two indirect probes of one member
+LOOKS = 4  # checks of all voters per probe period; a large federation makes one, unless a voter has just gone silent
+LONGEST_PAUSE = 16  # periods between two indirect probes of one member, unless the ration demands more
+ASKS_PER_PERIOD = 1
 MAX_ASKERS = 64  # the most peers that may wait for one member's answer
 
 
@@ -115,7 +120,6 @@ class Probes(Service):
     def look(self, swarms: Iterable[SwarmId], now: Instant, out: Outbox) -> None:
         """Update the silence of `swarms`, and stop watching all others."""
         self._allow_for(now - self._next)
-        self._next = now + self._context.config.profile.probe // LOOKS
         before, self._silent_since = self._silent_since, {}
         for swarm in swarms:
             since = self._since(swarm, before.get(swarm), now)
@@ -125,6 +129,12 @@ class Probes(Service):
         for swarm in silent:
             self._ask_others(swarm, now, out, many=len(silent) > self._context.config.probed_links)
         self._asked_at = {swarm: at for swarm, at in self._asked_at.items() if swarm in self._silent_since}
+        period = self._context.config.profile.probe
+        lately = now - 2 * self.patience
+        if is_large(self._context) and not any(lately <= since <= now for since in self._silent_since.values()):
+            self._next = (now // period + 1) * period  # the runtime wakes at whole seconds anyway
+        else:
+            self._next = now + period // LOOKS
 
     def heed(self, swarm: SwarmId, now: Instant) -> None:
         """Probe `swarm` now, because another node has accused it."""
@@ -132,7 +142,7 @@ class Probes(Service):
         if link is not None:
             self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
         else:
-            self._silent_since.setdefault(swarm, now)
+            self._silent_since[swarm] = min(now, self._silent_since.get(swarm, now))
 
     def _allow_for(self, late: int) -> None:
         """Subtract this node's own delay from the silence of others."""
@@ -160,13 +170,18 @@ class Probes(Service):
         """
         config, timeout = self._context.config, self._context.links.timeout
         asked = self._asked_at.get(swarm)
-        pause = min(self.silence(swarm, now) // 2, LONGEST_PAUSE * timeout) if many else 0
+        pause = min(self.silence(swarm, now) // 2, max(LONGEST_PAUSE * timeout, self._ration())) if many else 0
         if asked is not None and now < asked + max(timeout, pause):
             return
         self._asked_at[swarm] = now
         able = [link for link in self._context.links.members() if link.swarm != swarm and link.ping_sent is None]
         for link in self._context.rng.sample(able, 1 if many else config.indirect_probes):
             out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_REQUEST, ProbeRequest(swarm=swarm))
+
+    def _ration(self) -> int:
+        """Return the time in which all silent members can be probed once through others; 0 if they are few."""
+        silent, config = len(self._silent_since), self._context.config
+        return silent * config.profile.probe // ASKS_PER_PERIOD if silent > config.probed_links else 0
 
     def on_request(self, link: Link, request: ProbeRequest, now: Instant) -> None:
         """Ping a member on behalf of `link`, if we are linked to it, and remember to report the answer."""
@@ -190,10 +205,12 @@ class Probes(Service):
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
     def on_report(self, report: ProbeReport) -> None:
-        """Handle a successful indirect probe: the member's silence restarts at the time of our request."""
+        """Handle a successful indirect probe. The member's silence restarts at the time of our request, or at its
+        next turn if probes are rationed.
+        """
         swarm = SwarmId(report.swarm)
         since, asked = self._silent_since.get(swarm), self._asked_at.get(swarm)
         if since is not None and asked is not None:
-            self._silent_since[swarm] = max(since, asked)
+            self._silent_since[swarm] = max(since, asked + self._ration())
             if link := self._context.links.of_swarm(swarm):
                 link.missed_elsewhere = False

@@ -2,15 +2,16 @@
 
 All other links *rest*: they stay open, and carry no pings of this node. Every period a node probes
 
-- its `RING` neighbours on each side, in the order of peer ids. So a few others watch each member all the time;
+- its neighbour on each side, in the order of peer ids, and the next one too if that is silent. So two others watch
+  each member all the time;
 - the links on which something depends now (`_needed`).
 
 It also probes one resting link every other period, in shuffled rounds as SWIM does (Das et al. 2002). That finds a
 path which is broken between two members only.
 
 A watcher whose neighbour misses a ping sends PROBE_ALARM to all, and each probes that member itself. So no node
-suspects a member on another's report alone. Several silent links may mean a partition: then the node probes all
-links.
+suspects a member on another's report alone. Several silent links may mean a partition: then the node probes
+`SAMPLE` links for each of them. So a partition is found in a few rounds, and two failures cost only a few pings.
 
 Alarms are rationed, because on overloaded machines they would cause the delays that they report. Without an alarm,
 the others learn of a silent voter from indirect probes and accusations, a few periods later.
@@ -18,7 +19,7 @@ the others learn of a silent voter from indirect probes and accusations, a few p
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from consensus.clock import WINDOW_MS
 from mesh.protocol.core.context import Context
@@ -35,11 +36,11 @@ from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
 
 TIMER = "watchlist"
-RING = 2  # neighbours on each side
-PARTITION = RING + 1  # silent links; in any partition each side watches this many of the other, or all
+PARTITION = 2  # silent links; in any partition each side watches this many of the other, or all
+SAMPLE = 8
 SWEEP_PERIODS = 2
 CLOCK_JUMP_MS = 1_000
-ALARMS = 2 * RING  # in a burst
+ALARMS = 4  # in a burst
 ALARM_PERIODS = 30  # between two further alarms
 
 
@@ -74,9 +75,10 @@ class Watchlist(Service):
 
     def _arrange(self, now: Instant) -> None:
         context = self._context
-        peers = sorted((link.peer < context.me.peer, link.peer) for link in self._capable() if link.queen)
-        large = len(peers) > context.config.probed_links
-        self._ring = [peer for _, peer in peers[:RING] + peers[-RING:]] if large else []
+        queens = [link for link in self._capable() if link.queen]
+        queens.sort(key=lambda link: (link.peer < context.me.peer, link.peer))
+        large = len(queens) > context.config.probed_links
+        self._ring = [*_up_to_an_answer(queens), *_up_to_an_answer(reversed(queens))] if large else []
         self._wake_needed(now)
         if context.timers.when(TIMER) is None:
             self._set_timer(now)
@@ -102,15 +104,21 @@ class Watchlist(Service):
         return votes and (self._fenced or quorate(context, now))
 
     def _probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
+        if probed.pong and len(self._ring) > 2:
+            self._arrange(now)  # a silent neighbour may be back
         if probed.pong and not self._needed(probed.link, now):
             self._context.links.rest(probed.link, now)
 
     def _wake_needed(self, now: Instant) -> None:
         links = self._context.links
-        partition = sum(link.missed > 0 for link in links.members()) >= PARTITION
-        stale = now - self._context.config.profile.contact_window // 2
         for link in links.resting():
-            if self._needed(link, now) or (partition and link.last_heard < stale):
+            if self._needed(link, now):
+                links.ask(link.peer, now)
+        silent = sum(link.missed > 0 for link in links.members())
+        if silent >= PARTITION:
+            lately = now - self._context.config.profile.contact_window // 2
+            stale = [link for link in links.resting() if link.last_heard < lately]
+            for link in self._context.rng.sample(stale, max(0, SAMPLE * silent - (links.established - len(stale)))):
                 links.ask(link.peer, now)
 
     def _set_timer(self, now: Instant) -> None:
@@ -130,7 +138,7 @@ class Watchlist(Service):
 
     def _missed(self, missed: PingMissed, now: Instant, out: Outbox) -> None:
         context, silent = self._context, missed.link
-        self._wake_needed(now)
+        self._arrange(now)
         if silent.swarm is None or silent.peer not in self._ring or silent.alarmed or self._alarms.wait(now):
             return
         silent.alarmed = True
@@ -147,6 +155,14 @@ class Watchlist(Service):
         if silent.resting and now - silent.last_heard >= links.timeout:
             silent.missed_elsewhere = True
             links.ask(silent.peer, now)
+
+
+def _up_to_an_answer(links: Iterable[Link]) -> Iterator[PeerId]:
+    """Yield the peers up to the first that answers."""
+    for link in links:
+        yield link.peer
+        if not link.missed:
+            return
 
 
 def _clock_in_doubt(link: Link) -> bool:

@@ -1,0 +1,37 @@
+"""Chooses the links that get an accusation in a large full mesh.
+
+If every voter told every other, one failure would cost each node a message from each voter. So accusations go to one
+*collector*: the next voter after the accused that answers. It forwards them to all, in one frame, as soon as they
+confirm the failure. They are signed, so a collector can only withhold them. An accuser that sees no confirmation in
+time sends its accusation to all links itself.
+"""
+
+from __future__ import annotations
+
+from consensus.validators import ValidatorSet
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import is_large
+from mesh.protocol.features import Feature
+from mesh.protocol.peers.links import Link
+from wire.ids import SwarmId
+
+
+def uses_collectors(context: Context) -> bool:
+    """Return True if the federation is large, and every member has a link to every other."""
+    return is_large(context) and context.population() <= context.config.full_mesh
+
+
+def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> SwarmId | None:
+    """Return the voter that collects the accusations against `accused`. It may be this node's swarm."""
+    place, swarms = voters.position(accused) or 0, [voter.swarm for voter in voters.validators]
+    for swarm in swarms[place + 1 :] + swarms[:place]:
+        link = context.links.of_swarm(swarm)
+        if swarm == context.me.swarm or (link is not None and not link.missed and Feature.COLLECTOR in link.features):
+            return swarm
+    return None
+
+
+def first_told(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
+    """Return the links to the collector, to the accused and its backups, and to nodes that know no collectors."""
+    named = accused, collector_of(context, accused, voters)
+    return [link for link in context.links.members() if link.swarm in named or Feature.COLLECTOR not in link.features]
