@@ -22,6 +22,7 @@ MODULES = (
     "under_attack",
     "detection",
     "idle",
+    "growth",
     "ended_tasks",
     "consensus",
     "lending",
