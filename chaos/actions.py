@@ -176,8 +176,8 @@ class Lie(Action, frozen=True, kw_only=True, tag="lie"):
     for_ms: Millis
 
 
-class Deceit(StrEnum):
-    """The kinds of Byzantine fault of a queen (see `chaos.deceits`)."""
+class ByzantineFault(StrEnum):
+    """The kinds of Byzantine fault of a queen (see `chaos.byzantine`)."""
 
     TWO_BLOCKS = "two-blocks"
     TWO_VOTES = "two-votes"
@@ -203,7 +203,7 @@ class Deceive(Action, frozen=True, kw_only=True, tag="deceive"):
     """A queen sends false but validly signed messages of one kind. `rate` applies to each recipient separately."""
 
     host: str
-    lie: Deceit
+    lie: ByzantineFault
     for_ms: Millis
     rate: Probability = 1.0
 

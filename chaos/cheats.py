@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from chaos.actions import Cheat, Trick
 from chaos.coding import CODER
 from chaos.host import Host
+from chaos.link_faults import MILLISECOND
 from chaos.listening import question_of
-from chaos.ways import MILLISECOND
 from chaos.workers import ONCE, POOL
 from chaos.world import World
 from mesh.protocol.agent_io import Reply

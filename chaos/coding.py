@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from chaos.shelf import Shelf
+from chaos.chunk_store import SimulatedChunks
 from mesh.protocol.agent_io import Mode, Pool, RunEnded, RunTask
 from wire.errors import ZenmeshError
 
@@ -49,21 +49,21 @@ class Workspaces:
     last: dict[str, Work] = field(default_factory=dict)  # by agent
     packed: dict[bytes, Lines] = field(default_factory=dict)  # by root, for checkers: they must not use a disk
 
-    def open(self, order: RunTask, shelf: Shelf) -> Work:
-        """Begin with the directories that the order names. Raises as `Shelf.unpack` does."""
+    def open(self, order: RunTask, shelf: SimulatedChunks) -> Work:
+        """Begin with the directories that the order names. Raises as `SimulatedChunks.unpack` does."""
         roots = filter(None, (order.changes, order.state, order.checkpoint))
         files = {name: data for root in roots for name, data in shelf.unpack(root).items()}
         work = self.last[order.agent] = Work.of(order.run, files)
         return work
 
-    def pack(self, work: Work, shelf: Shelf) -> tuple[bytes, bytes]:
+    def pack(self, work: Work, shelf: SimulatedChunks) -> tuple[bytes, bytes]:
         """Return the roots of its edits and of its history. Raises StoreError."""
         files = work.files()
         edits, history = (shelf.pack({name: files[name]}) for name in (EDITS, HISTORY))
         self.packed |= {edits: work.edits, history: work.history}
         return edits, history
 
-    def close(self, work: Work, ended: RunEnded, shelf: Shelf) -> RunEnded:
+    def close(self, work: Work, ended: RunEnded, shelf: SimulatedChunks) -> RunEnded:
         """Add the work to the run's final report, unless the report already names its directories."""
         try:
             edits, history = self.pack(work, shelf)

@@ -12,7 +12,7 @@ import msgspec
 from chaos.actions import Action, Cancel, MoveConversations, Say, Turn
 from chaos.coding import CODER
 from chaos.host import Host
-from chaos.ways import MILLISECOND
+from chaos.link_faults import MILLISECOND
 from chaos.world import World
 from mesh.protocol.archive_io import Search
 from mesh.protocol.work.borrower.store import TaskStore

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from chaos.actions import AnyAction, Crash, Cut, Deceit, Deceive, Left, Pause, Propose, Start, Write
+from chaos.actions import AnyAction, ByzantineFault, Crash, Cut, Deceive, Left, Pause, Propose, Start, Write
 from chaos.scenario import spares_of
 from wire.rng import Rng
 
 MEAN_PAUSE_MS = 4_000  # between two lies of one queen
 LONGEST_MS = 40_000
 RATES = (0.1, 0.5, 1.0)
-RARE = {Deceit.ACCUSES: 0.2}  # an accusation with every ping would hide all other faults
+RARE = {ByzantineFault.ACCUSES: 0.2}  # an accusation with every ping would hide all other faults
 NAMED = 0.5  # the share of eligible governed seeds that have backups
 MOST_BACKED = 2  # queens
 FAILS_MS = (12_000, 30_000)  # a queen's downtime: the minimum, and the most added to it
@@ -29,7 +29,7 @@ def lies(rng: Rng, liars: list[str], faults_s: int) -> list[AnyAction]:
     actions: list[AnyAction] = []
     for liar in liars:
         chance = rng.split(liar)
-        kinds = chance.sample(list(Deceit), 1 + chance.randbelow(len(Deceit)))
+        kinds = chance.sample(list(ByzantineFault), 1 + chance.randbelow(len(ByzantineFault)))
         at = 0
         while (at := at + chance.randbelow(2 * MEAN_PAUSE_MS)) < faults_s * 1_000:
             lie, rate = chance.choice(kinds), chance.choice(RATES)

@@ -31,14 +31,14 @@ from chaos.actions import (
     Task,
     Write,
 )
-from chaos.affairs import AFFAIRS
 from chaos.conversing import CONVERSING
 from chaos.disk import SimulatedDisk
+from chaos.governance_actions import GOVERNANCE_ACTIONS
 from chaos.host import Host
 from chaos.hostility import HOSTILITY
+from chaos.link_faults import LINK_FAULTS, MILLISECOND, restore, sides
 from chaos.scenario import hosts_of
 from chaos.trace import Kind
-from chaos.ways import MILLISECOND, WAYS, restore, sides
 from chaos.workers import POOL
 from chaos.world import World
 from mesh.protocol.commands import MemoryPut, MemoryRemove
@@ -46,7 +46,7 @@ from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSub
 from mesh.protocol.work.migration.source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
-_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *AFFAIRS)
+_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *GOVERNANCE_ACTIONS)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # while an operator waits for an agent to start work
 
 
@@ -255,7 +255,7 @@ DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
     Stop: _stop,
     Pause: _pause,
     Lag: _lag,
-    **WAYS,
+    **LINK_FAULTS,
     Disk: _disk,
     Clock: _clock,
     **HOSTILITY,
@@ -265,5 +265,5 @@ DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
     Batch: _batch,
     Move: _move,
     **CONVERSING,
-    **AFFAIRS,
+    **GOVERNANCE_ACTIONS,
 }

@@ -44,7 +44,7 @@ from chaos.actions import (
     Write,
 )
 from chaos.fault_schedule import lies, moments, restarts, successions
-from chaos.motions import Way, motions, way_of
+from chaos.governance_schedule import GovernanceFields, governance_fields, motions
 from chaos.scenario import COST, Scenario, spares_of
 from consensus.governance.actions import Priority
 from consensus.quorum import SMALL_FEDERATION
@@ -98,12 +98,12 @@ def generate(
     hosts = [f"s{number}" for number in range(1, swarms + 1)]
     kinds = [kind for kind in KINDS if rng.random() < 0.5] or [rng.choice(list(KINDS))]
     weighted = [kind for kind in kinds for _ in range(1 + rng.randbelow(4))]
-    council = rng.split("council")
-    governed = council.random() < GOVERNED if govern is None else govern
-    way = way_of(council.split("way"), hosts) if governed else Way()
+    governance = rng.split("council")
+    governed = governance.random() < GOVERNED if govern is None else govern
+    fields = governance_fields(governance.split("way"), hosts) if governed else GovernanceFields()
     if backups is not None:
-        way = {**way, "handover": False, "backups": backups}
-    late, backed = way.get("late", ()), way.get("backups", ())
+        fields = {**fields, "handover": False, "backups": backups}
+    late, backed = fields.get("late", ()), fields.get("backups", ())
     everyone = [*hosts, *(spare for spares in spares_of(backed).values() for spare in spares)]
     groups = {
         "hostile": rng.sample(hosts, rng.randbelow((swarms - 1) // _HOSTILE_SHARE + 1)),
@@ -111,7 +111,7 @@ def generate(
     }
     groups["robbed"] = groups["frail"]
     if governed:
-        groups = few(council.split("groups"), hosts, swarms - len(late))
+        groups = few(governance.split("groups"), hosts, swarms - len(late))
     actions: list[AnyAction] = []
     at = 0
     while (at := at + rng.randbelow(2 * MEAN_PAUSE_MS)) < faults_s * 1_000:
@@ -122,12 +122,12 @@ def generate(
     faults = list(actions)
     actions += users(rng.split("users"), hosts, faults_s)
     if governed:
-        failures = moments(council.split("moments"), backed, faults_s)
-        actions += motions(council.split("motions"), hosts, late, faults_s, [at for _, at in failures])
-        actions += lies(council.split("lies"), groups["hostile"], faults_s)
+        failures = moments(governance.split("moments"), backed, faults_s)
+        actions += motions(governance.split("motions"), hosts, late, faults_s, [at for _, at in failures])
+        actions += lies(governance.split("lies"), groups["hostile"], faults_s)
         if "crash" in kinds or "storm" in kinds:
-            actions += restarts(council.split("restarts"), hosts, faults_s)
-        actions += successions(council.split("successions"), hosts, backed, failures, faults_s)
+            actions += restarts(governance.split("restarts"), hosts, faults_s)
+        actions += successions(governance.split("successions"), hosts, backed, failures, faults_s)
     lending = Rng(seed).split("agents")
     lenders: tuple[str, ...] = ()
     costly: tuple[str, ...] = ()
@@ -169,7 +169,7 @@ def generate(
         private=tuple(host for host in coders if talking.random() < PRIVATE),
         closed=closed,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
-        **way,
+        **fields,
     )
 
 

@@ -10,11 +10,11 @@ from copy import copy
 from typing import Any
 
 from chaos.actions import Action, Cheat, Cut, Deceive, Lie, Silence, Twin
+from chaos.byzantine import ByzantineQueen
 from chaos.cheats import cheat
-from chaos.deceits import Deceiver
 from chaos.disk import SimulatedDisk
 from chaos.host import Host
-from chaos.ways import MILLISECOND, cut
+from chaos.link_faults import MILLISECOND, cut
 from chaos.world import World
 from consensus.chain import Chain
 
@@ -66,8 +66,8 @@ def _deceive(world: World, action: Deceive) -> None:
     world.later(action.for_ms * MILLISECOND, repent)
 
 
-def _deceiver(world: World, host: Host) -> Deceiver:
-    """Return a `Deceiver` with the keys, chain and clock of `host`."""
+def _deceiver(world: World, host: Host) -> ByzantineQueen:
+    """Return a `ByzantineQueen` with the keys, chain and clock of `host`."""
 
     def chain() -> Chain | None:
         return None if host.process is None else host.process.node.context.chain
@@ -75,7 +75,7 @@ def _deceiver(world: World, host: Host) -> Deceiver:
     def wall_ms() -> int:
         return host.clocks.wall_ms(world.now)
 
-    return Deceiver(host.home.swarm, host.home.queen, world.colony.federation, chain, wall_ms)
+    return ByzantineQueen(host.home.swarm, host.home.queen, world.colony.federation, chain, wall_ms)
 
 
 HOSTILITY: dict[type[Action], Callable[[World, Any], None]] = {

@@ -18,7 +18,7 @@ import msgspec
 
 from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Twin
 from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users
-from chaos.motions import questions
+from chaos.governance_schedule import questions
 from chaos.scenario import MAX_SWARMS, Policy, Scenario
 from consensus.quorum import SMALL_FEDERATION
 from wire.errors import UsageError

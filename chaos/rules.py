@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, Protocol
 
-from chaos.deceits import Deceiver
+from chaos.byzantine import ByzantineQueen
 from chaos.host import Running
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit, commits
@@ -58,7 +58,7 @@ class Rules:
         self._chances = Chances(rng)
         self._kept: dict[str, deque[bytes]] = {}  # per host, the messages that it may replay
         self.lies: dict[str, float] = {}  # per host, the rate at which it lies
-        self.deceivers: dict[str, Deceiver] = {}  # the Byzantine queens, by host
+        self.deceivers: dict[str, ByzantineQueen] = {}  # the Byzantine queens, by host
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:
         """Group effects into commits, so that records are durable before later effects are released."""

@@ -23,7 +23,7 @@ from chaos.checkers import ALL, Broken, Checker, Panel, Violation
 from chaos.checkers.convergence import converged, forked
 from chaos.checkers.lending import unfinished
 from chaos.checkers.moves import moving
-from chaos.checkers.prompt import calm
+from chaos.checkers.progress import calm
 from chaos.checkers.statements import promised
 from chaos.checkers.succession import awaited
 from chaos.faults import heal, perform

@@ -22,10 +22,10 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from chaos.actions import Turn
+from chaos.chunk_store import SimulatedChunks
 from chaos.coding import Work, Workspaces, step_at
 from chaos.disk import SimulatedDisk
 from chaos.listening import Listener, heard_in
-from chaos.shelf import Shelf
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
@@ -176,9 +176,9 @@ class Workers:
         self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
 
     @cached_property
-    def shelf(self) -> Shelf:
+    def shelf(self) -> SimulatedChunks:
         """The directories of this host; most scenarios have none."""
-        return Shelf(self._site.disk)
+        return SimulatedChunks(self._site.disk)
 
     def take(self, order: msgspec.Struct) -> None:
         """Carry out an order of the node."""

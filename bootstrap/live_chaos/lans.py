@@ -18,8 +18,8 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from bootstrap.live_chaos import rules
+from bootstrap.live_chaos.conditions import LinkConditions
 from bootstrap.live_chaos.netns import FIRST_SUBNET, Lan, command
-from bootstrap.live_chaos.ways import Way
 
 # Duplicate address detection would keep the router from asking for IPv6 neighbours for a second.
 _SETTINGS = {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1, "ipv6/conf/default/accept_dad": 0}
@@ -84,7 +84,7 @@ class Lans:
             lan.partition(*([self._places[node][1] for node in group if self._at(node, site)] for group in groups))
         self._route(rules.table("inet", "cut", rules.cut(groups, self._hops)))
 
-    def worsen(self, nodes: Collection[int], way: Way) -> None:
+    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
         """Apply `way` to all links of these nodes, replacing any earlier degradation."""
         pairs = [pair for pair in itertools.combinations(self._places, 2) if set(pair) & set(nodes)]
         for site, lan in enumerate(self._lans):

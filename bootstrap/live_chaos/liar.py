@@ -39,7 +39,7 @@ class _Speaker:
 _MYSELF = _Speaker("liar")
 
 
-class CrookedTongue:
+class CorruptingNetwork:
     """Wraps a network and corrupts outgoing messages at `rate`. Incoming events are unchanged."""
 
     def __init__(self, network: Network, rng: Rng, rate: float = RATE) -> None:
@@ -94,7 +94,7 @@ def main(arguments: Sequence[str]) -> None:
     from bootstrap.daemon.daemon import run_daemon
 
     rng = Rng(os.urandom(32))
-    run_daemon(Home.open(told.home), options, between=lambda network: CrookedTongue(network, rng))
+    run_daemon(Home.open(told.home), options, between=lambda network: CorruptingNetwork(network, rng))
 
 
 if __name__ == "__main__":

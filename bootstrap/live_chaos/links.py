@@ -19,7 +19,7 @@ import threading
 import time
 from random import Random
 
-from bootstrap.live_chaos.ways import CLEAR, Line, Network, Way, segments
+from bootstrap.live_chaos.conditions import CLEAR, Line, LinkConditions, Network, segments
 
 CHUNK = 1 << 14
 MOST_CHUNKS = 128  # queued per direction; beyond that the sender gets backpressure
@@ -53,13 +53,13 @@ class Board:
             self._is_closed = True
             self._changed.notify_all()
 
-    def wait_open(self, one: int, other: int) -> Way:
+    def wait_open(self, one: int, other: int) -> LinkConditions:
         """Wait until the link between two nodes is open, and return its conditions."""
         with self._changed:
             self._changed.wait_for(lambda: self._is_closed or self._network.between(one, other).is_open)
             return CLEAR if self._is_closed else self._network.between(one, other)
 
-    def hold(self, one: int, other: int, way: Way, seconds: float) -> None:
+    def hold(self, one: int, other: int, way: LinkConditions, seconds: float) -> None:
         """Wait for `seconds`, or until the link's conditions differ from `way`."""
         with self._changed:
             self._changed.wait_for(

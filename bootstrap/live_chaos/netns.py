@@ -28,7 +28,7 @@ from types import TracebackType
 from typing import Any
 
 from bootstrap.live_chaos import rules
-from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.conditions import LinkConditions
 
 _SERIAL = itertools.count()
 _STOP_S = 3.0
@@ -169,7 +169,7 @@ class Lan:
         """Cut the LAN into `groups`, replacing any earlier partition. A node in no group still reaches all."""
         self._nft(rules.table("bridge", "cut", rules.cut(groups, rules.ports)))
 
-    def worsen(self, pairs: Iterable[tuple[int, int]], way: Way) -> None:
+    def worsen(self, pairs: Iterable[tuple[int, int]], way: LinkConditions) -> None:
         """Apply `way` to the links between these pairs of nodes, replacing any earlier degradation."""
         self._nft(rules.table("bridge", "worse", rules.worse(pairs, way, rules.ports)))
 

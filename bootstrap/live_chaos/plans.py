@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
 
-from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.conditions import LinkConditions
 
 
-class Trouble(StrEnum):
+class FaultKind(StrEnum):
     """The kinds of temporary fault."""
 
     PAUSE = "hangs"
@@ -25,9 +25,9 @@ class Trouble(StrEnum):
 
 
 WORSE = {
-    Trouble.FAR: Way(delay_ms=200, jitter_ms=100),
-    Trouble.LOSS: Way(loss=0.1),
-    Trouble.NARROW: Way(bytes_per_s=4_000),
+    FaultKind.FAR: LinkConditions(delay_ms=200, jitter_ms=100),
+    FaultKind.LOSS: LinkConditions(loss=0.1),
+    FaultKind.NARROW: LinkConditions(bytes_per_s=4_000),
 }
 LAN_SIZE = 2  # swarms, at least
 
@@ -36,7 +36,7 @@ LAN_SIZE = 2  # swarms, at least
 class Fault:
     """One fault of some swarms, by number. `quiet_s` is the pause before it."""
 
-    trouble: Trouble
+    trouble: FaultKind
     swarms: tuple[int, ...]
     quiet_s: float
     for_s: float
@@ -69,7 +69,7 @@ def one_after_another(random: Random, count: int, seconds: float) -> tuple[Fault
     """Draw faults of one swarm at a time, for about `seconds`."""
     faults: list[Fault] = []
     while sum(fault.quiet_s + fault.for_s for fault in faults) < seconds:
-        trouble = random.choice(list(Trouble))
+        trouble = random.choice(list(FaultKind))
         quiet_s, for_s = round(random.uniform(0.2, 2.0), 1), round(random.uniform(0.5, 8.0), 1)
         faults.append(Fault(trouble=trouble, swarms=(random.randrange(count),), quiet_s=quiet_s, for_s=for_s))
     return tuple(faults)

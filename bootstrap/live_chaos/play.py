@@ -17,12 +17,12 @@ from pathlib import Path
 from types import FrameType
 
 from bootstrap.live_chaos.checks import Broken, Evidence, judge
-from bootstrap.live_chaos.grounds import make_ground
-from bootstrap.live_chaos.keeper import kept_clean
+from bootstrap.live_chaos.cluster import LiveCluster, Stuck, Tell
+from bootstrap.live_chaos.networks import make_network
 from bootstrap.live_chaos.plans import Plan
-from bootstrap.live_chaos.stage import Stage, Stuck, Tell
 from bootstrap.live_chaos.stories import STORIES
-from bootstrap.live_chaos.timeline import Deed
+from bootstrap.live_chaos.timeline import StoryStep
+from bootstrap.live_chaos.watchdog import kept_clean
 
 TERMINATED = 143  # as shells count it: 128 + SIGTERM
 _ENDING = (signal.SIGINT, signal.SIGTERM)
@@ -34,7 +34,7 @@ class Verdict:
 
     ground: str
     evidence: Evidence
-    deeds: list[Deed]
+    deeds: list[StoryStep]
     broken: list[Broken]
     directory: Path | None
 
@@ -52,23 +52,23 @@ def play(plan: Plan, *, root: bool | None, keep: bool, tell: Tell) -> Verdict:
         kept = [keep]
         stack.callback(lambda: None if kept[0] else shutil.rmtree(directory, ignore_errors=True))
         stack.enter_context(kept_clean(directory, keep=keep))
-        ground = make_ground(len(plan.names), root=root, lans=plan.lans)
+        ground = make_network(len(plan.names), root=root, lans=plan.lans)
         stack.callback(ground.close)
-        stage = Stage(plan.names, ground, directory, tell)
-        stack.callback(stage.end_all)
+        cluster = LiveCluster(plan.names, ground, directory, tell)
+        stack.callback(cluster.end_all)
         stack.callback(_hold_signals)
         stuck = None
         try:
-            STORIES[plan.name].play(stage, plan)
+            STORIES[plan.name].play(cluster, plan)
         except Stuck as error:
             stuck = str(error)
-        evidence = stage.close(stuck)
+        evidence = cluster.close(stuck)
         broken = judge(evidence)
         kept[0] = keep or bool(broken)
         return Verdict(
             ground=ground.name,
             evidence=evidence,
-            deeds=stage.deeds,
+            deeds=cluster.deeds,
             broken=broken,
             directory=directory if kept[0] else None,
         )

@@ -19,8 +19,8 @@ from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 
+from bootstrap.live_chaos.conditions import LinkConditions, Network
 from bootstrap.live_chaos.links import Board, Link
-from bootstrap.live_chaos.ways import Network, Way
 
 RELAY_HOST = "127.0.0.1"
 NODE_HOST = "127.0.0.2"  # dialers use ports on RELAY_HOST, so none can take a stopped node's port
@@ -51,7 +51,7 @@ class Relays:
         """Cut the nodes into `groups`, replacing any earlier partition. A node in no group still reaches all."""
         self._board.show(replace(self._board.network, sides=tuple(map(frozenset, groups))))
 
-    def worsen(self, nodes: Collection[int], way: Way) -> None:
+    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
         """Apply `way` to all links of these nodes, replacing any earlier degradation."""
         self._board.show(replace(self._board.network, worse=frozenset(nodes), way=way))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.conditions import LinkConditions
 
 BURST = 1 << 14  # the burst of a limited link, in bytes; TCP adapts to it
 _MILLION = 1_000_000
@@ -40,7 +40,7 @@ def cut(groups: Sequence[Sequence[int]], match: Match) -> Iterator[str]:
             yield from (f"{frames} drop" for frames in match(one, other))
 
 
-def worse(pairs: Iterable[tuple[int, int]], way: Way, match: Match) -> Iterator[str]:
+def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -> Iterator[str]:
     """Yield the rules that apply `way` between the pairs, in both directions."""
     for one, other in pairs:
         for frames in [*match(one, other), *match(other, one)]:

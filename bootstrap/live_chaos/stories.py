@@ -1,4 +1,4 @@
-"""The named scenarios (stories) of live runs. Each is a sequence of calls to `Stage`.
+"""The named scenarios (stories) of live runs. Each is a sequence of calls to `LiveCluster`.
 
 The seed chooses which swarms are cut off or Byzantine. The plan is made before anything starts, so that bad arguments
 fail at once. The seed does not determine the timing of real processes.
@@ -10,18 +10,18 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
+from bootstrap.live_chaos.cluster import LiveCluster
 from bootstrap.live_chaos.plans import (
     WORSE,
     Fault,
+    FaultKind,
     Plan,
-    Trouble,
     all_ways_worse,
     no_faults,
     one_after_another,
     split,
     spread,
 )
-from bootstrap.live_chaos.stage import Stage
 from wire.errors import UsageError
 
 MIN_SWARMS, MAX_SWARMS = 2, 16
@@ -40,100 +40,100 @@ class Story:
     swarms: int
     least: int = MIN_SWARMS
     what: str
-    play: Callable[[Stage, Plan], None]
+    play: Callable[[LiveCluster, Plan], None]
     faults: Callable[[Random, int, float], tuple[Fault, ...]] = no_faults
     is_spread: bool = False
 
 
-def _happy_path(stage: Stage, plan: Plan) -> None:
-    stage.form(AGENTS)
-    stage.write(60 / WRITES_PER_MINUTE)
-    stage.work(60 / TASKS_PER_MINUTE)
-    stage.last(plan.seconds)
-    stage.finish_working()
-    stage.finish_writing()
-    stage.agree()
+def _happy_path(cluster: LiveCluster, plan: Plan) -> None:
+    cluster.form(AGENTS)
+    cluster.write(60 / WRITES_PER_MINUTE)
+    cluster.work(60 / TASKS_PER_MINUTE)
+    cluster.last(plan.seconds)
+    cluster.finish_working()
+    cluster.finish_writing()
+    cluster.agree()
 
 
-def _partition(stage: Stage, plan: Plan) -> None:
-    stage.form()
-    stage.write(60 / WRITES_PER_MINUTE)
-    stage.partition(*plan.sides)
-    stage.last(plan.seconds)
-    stage.wait_for_writes(1)
-    stage.heal()
-    stage.finish_writing()
-    stage.agree()
+def _partition(cluster: LiveCluster, plan: Plan) -> None:
+    cluster.form()
+    cluster.write(60 / WRITES_PER_MINUTE)
+    cluster.partition(*plan.sides)
+    cluster.last(plan.seconds)
+    cluster.wait_for_writes(1)
+    cluster.heal()
+    cluster.finish_writing()
+    cluster.agree()
 
 
-def _recovery(stage: Stage, plan: Plan) -> None:
-    stage.form(AGENTS)
-    stage.write(60 / KILLED_WRITES_PER_MINUTE)
-    stage.work(60 / TASKS_PER_MINUTE)
-    stage.last(plan.seconds / 2)
-    stage.wait_for_writes(1)
-    stage.kill_all()
-    stage.start_all()
-    stage.wait_for_writes(1)
-    stage.last(plan.seconds / 2)
-    stage.finish_working()
-    stage.finish_writing()
-    stage.agree()
+def _recovery(cluster: LiveCluster, plan: Plan) -> None:
+    cluster.form(AGENTS)
+    cluster.write(60 / KILLED_WRITES_PER_MINUTE)
+    cluster.work(60 / TASKS_PER_MINUTE)
+    cluster.last(plan.seconds / 2)
+    cluster.wait_for_writes(1)
+    cluster.kill_all()
+    cluster.start_all()
+    cluster.wait_for_writes(1)
+    cluster.last(plan.seconds / 2)
+    cluster.finish_working()
+    cluster.finish_writing()
+    cluster.agree()
 
 
-def _high_load(stage: Stage, plan: Plan) -> None:
-    stage.form(BUSY_AGENTS)
-    stage.write(60 * len(plan.names) / BUSY_WRITES_PER_MINUTE)
-    stage.work(60 * len(plan.names[::2]) / BUSY_TASKS_PER_MINUTE)
-    stage.last(plan.seconds)
-    stage.finish_working()
-    stage.finish_writing()
-    stage.agree()
+def _high_load(cluster: LiveCluster, plan: Plan) -> None:
+    cluster.form(BUSY_AGENTS)
+    cluster.write(60 * len(plan.names) / BUSY_WRITES_PER_MINUTE)
+    cluster.work(60 * len(plan.names[::2]) / BUSY_TASKS_PER_MINUTE)
+    cluster.last(plan.seconds)
+    cluster.finish_working()
+    cluster.finish_writing()
+    cluster.agree()
 
 
-def _byzantine(stage: Stage, plan: Plan) -> None:
-    stage.form(AGENTS)
-    stage.write(60 / WRITES_PER_MINUTE)
-    stage.work(60 / TASKS_PER_MINUTE)
-    stage.corrupt(plan.liar)
-    stage.last(plan.seconds)
-    stage.wait_for_writes(1)
-    stage.wait_for_blame()
-    stage.finish_working()
-    stage.finish_writing()
-    stage.agree()
+def _byzantine(cluster: LiveCluster, plan: Plan) -> None:
+    cluster.form(AGENTS)
+    cluster.write(60 / WRITES_PER_MINUTE)
+    cluster.work(60 / TASKS_PER_MINUTE)
+    cluster.corrupt(plan.liar)
+    cluster.last(plan.seconds)
+    cluster.wait_for_writes(1)
+    cluster.wait_for_blame()
+    cluster.finish_working()
+    cluster.finish_writing()
+    cluster.agree()
 
 
-def _troubles(stage: Stage, plan: Plan) -> None:
-    lacking = {fault: stage.lacks(WORSE[fault.trouble]) for fault in plan.faults if fault.trouble in WORSE}
+def _faults(cluster: LiveCluster, plan: Plan) -> None:
+    lacking = {fault: cluster.lacks(WORSE[fault.trouble]) for fault in plan.faults if fault.trouble in WORSE}
     faults = [fault for fault in plan.faults if not lacking.get(fault)]
-    stage.say("the seed's plan: " + (", ".join(map(plan.told, faults)) or "nothing"))
-    stage.leave_out({plan.told(fault): why for fault, why in lacking.items() if why})
-    stage.form()
-    stage.write(60 / WRITES_PER_MINUTE)
+    cluster.say("the seed's plan: " + (", ".join(map(plan.told, faults)) or "nothing"))
+    cluster.leave_out({plan.told(fault): why for fault, why in lacking.items() if why})
+    cluster.form()
+    cluster.write(60 / WRITES_PER_MINUTE)
     for fault in faults:
-        stage.last(fault.quiet_s)
+        cluster.last(fault.quiet_s)
         if way := WORSE.get(fault.trouble):
-            stage.worsen(fault.swarms, way, fault.for_s, plan.told(fault))
+            cluster.worsen(fault.swarms, way, fault.for_s, plan.told(fault))
         else:
-            strike = {Trouble.PAUSE: stage.pause, Trouble.KILL: stage.kill, Trouble.CUT: stage.isolate}
+            strike = {FaultKind.PAUSE: cluster.pause, FaultKind.KILL: cluster.kill, FaultKind.CUT: cluster.isolate}
             strike[fault.trouble](fault.swarms[0], fault.for_s)
-    stage.wait_for_writes(1)
-    stage.finish_writing()
-    stage.agree()
+    cluster.wait_for_writes(1)
+    cluster.finish_writing()
+    cluster.agree()
 
 
-def _lans(stage: Stage, plan: Plan) -> None:
-    stage.form()
-    stage.find_neighbours(plan.lans)
-    stage.write(60 / WRITES_PER_MINUTE)
-    stage.say(f"the uplink of LAN {plan.lans.index(plan.sides[1]) + 1} fails")
-    stage.partition(*plan.sides)
-    stage.last(plan.seconds)
-    stage.wait_for_writes(1)
-    stage.heal()
-    stage.finish_writing()
-    stage.agree()
+def _lans(cluster: LiveCluster, plan: Plan) -> None:
+    cluster.form()
+    cluster.find_neighbours(plan.lans)
+    cluster.write(60 / WRITES_PER_MINUTE)
+    cluster.say(f"the uplink of LAN {plan.lans.index(plan.sides[1]) + 1} fails")
+    cluster.partition(*plan.sides)
+    cluster.last(plan.seconds)
+    cluster.wait_for_writes(1)
+    cluster.heal()
+    cluster.finish_writing()
+    cluster.agree()
 
 
 STORIES: dict[str, Story] = {
@@ -144,11 +144,11 @@ STORIES: dict[str, Story] = {
     "random": Story(
         swarms=4,
         what="one after another hangs, is killed, cut off, far, or on bad ways, as the seed says",
-        play=_troubles,
+        play=_faults,
         faults=one_after_another,
     ),
     "degraded": Story(
-        swarms=4, what="all ways are far, lossy, narrow, one after another", play=_troubles, faults=all_ways_worse
+        swarms=4, what="all ways are far, lossy, narrow, one after another", play=_faults, faults=all_ways_worse
     ),
     "lans": Story(
         swarms=6,

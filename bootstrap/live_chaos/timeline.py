@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from bootstrap.live_chaos.conditions import CLEAR, LinkConditions
 from bootstrap.live_chaos.liar import RATE
-from bootstrap.live_chaos.ways import CLEAR, Way
 from chaos.actions import Cut, Lie, Link
 from chaos.checkers import Violation
 from chaos.scenario import Scenario
@@ -26,7 +26,7 @@ Line = Mapping[str, Any]  # of a node's trace file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Deed:
+class StoryStep:
     """One step that the story applied to the federation.
 
     `cut` has the sides of a partition, and `worse` the swarms whose links `way` degrades. Both last until `healed`.
@@ -36,7 +36,7 @@ class Deed:
     text: str
     cut: tuple[tuple[str, ...], ...] = ()
     worse: tuple[str, ...] = ()
-    way: Way = CLEAR
+    way: LinkConditions = CLEAR
     healed: bool = False
     lies: str = ""  # the swarm that lies from now on
     killed: tuple[str, ...] = ()
@@ -50,7 +50,7 @@ def live_page(
     seed: int,
     swarms: int,
     *,
-    deeds: Sequence[Deed],
+    deeds: Sequence[StoryStep],
     traced: Mapping[str, Sequence[Line]],
     peers: Mapping[str, str],
     violations: Sequence[tuple[str, str, str]],
@@ -69,7 +69,7 @@ def live_page(
     return page(trace, scenario, title=title, violations=broken, command=command, ground=ground)
 
 
-def _deeds(deeds: Sequence[Deed], begin: int) -> Iterator[Record]:
+def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
     for deed in deeds:
         at = (deed.wall_ms - begin) * MILLISECOND
         if not deed.started:  # the mark on its lane says so
@@ -81,7 +81,7 @@ def _deeds(deeds: Sequence[Deed], begin: int) -> Iterator[Record]:
         yield from (Record(at, swarm, Kind.STATE, ("resumed", None)) for swarm in deed.resumed)
 
 
-def _faults(deeds: Sequence[Deed], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:
+def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:
     """Yield a scenario action for each partition, degraded link and Byzantine swarm, so that the page draws
     its span.
     """

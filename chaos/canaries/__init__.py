@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from chaos.actions import (
     AnyAction,
+    ByzantineFault,
     Cheat,
     Crash,
     Cut,
-    Deceit,
     Deceive,
     Lie,
     Link,
@@ -29,26 +29,38 @@ from chaos.actions import (
     Twin,
     Write,
 )
-from chaos.canaries.durability import Overtaking, Scribbling, Trusting
-from chaos.canaries.lending import Amnesic, Backdating, Careless, Faithful, Generous
-from chaos.canaries.liveness import Sleeping
-from chaos.canaries.memory import Hoarding
-from chaos.canaries.moving import Ancient, Eager, Mixing, Rash
-from chaos.canaries.network import Attaching, Loyal, Mingling, Queueing, Shortsighted
+from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
+from chaos.canaries.lending import (
+    AgentLentTwice,
+    GrantedAgain,
+    LateCheckpointWins,
+    RunningTasksLost,
+    WaitsForDeadLender,
+)
+from chaos.canaries.liveness import LostWakeUp
+from chaos.canaries.memory import UnboundedBuffer
+from chaos.canaries.moving import HandoffBeforeFsync, OldEpochAccepted, StaleChunk, StartedBeforeHandoff
+from chaos.canaries.network import (
+    CarrierNeverReplaced,
+    DirectVotesOnly,
+    KeepsDeadLink,
+    OneStagingArea,
+    ProbesBehindData,
+)
 from chaos.canaries.parties import AnySender, AnySteerer, NoPermit, OpenPermit
-from chaos.canaries.reliance import Meek, Sure
-from chaos.canaries.state import Forgetful, Repeating
-from chaos.canaries.succession import Shy, Undead
-from chaos.canaries.tallying import Gullible, Unpunctual
-from chaos.canaries.trust import Credulous, Numb, Timeless
+from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
+from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
+from chaos.canaries.succession import NoSuccessor, OldTermAfterFailover
+from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
+from chaos.canaries.trust import ClockFromTheFuture, SignatureNotChecked, VectorIgnoresHash
 from chaos.canaries.voting import (
-    Belated,
-    Clinging,
-    Dragging,
-    Hasty,
-    Oblivious,
-    Splitting,
-    Undercounting,
+    CertificateOfAnotherEpoch,
+    CommitAfterLeaving,
+    NewViewIgnoresPrepared,
+    QuorumLessOne,
+    QuorumOfTheReachable,
+    TimerNeverResets,
+    VoteBeforeFsync,
 )
 from chaos.generator import generate
 from chaos.rules import Rules
@@ -64,7 +76,7 @@ REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, keeps writing, is rep
     *(Write(at_ms=8_500 + 500 * number, host="s1", key=f"late{number}") for number in range(4)),
 )
 BOASTED: tuple[AnyAction, ...] = (  # s4 claims too much of every log; s1 restarts, and is then needed
-    Deceive(at_ms=0, host="s4", lie=Deceit.LONG_LOG, for_ms=60_000),
+    Deceive(at_ms=0, host="s4", lie=ByzantineFault.LONG_LOG, for_ms=60_000),
     Write(at_ms=40_000, host="s1", key="known"),
     Crash(at_ms=50_000, host="s1"),
     Cut(at_ms=50_500, sources=("s1",), targets=("s3",), for_ms=9_000),
@@ -72,7 +84,7 @@ BOASTED: tuple[AnyAction, ...] = (  # s4 claims too much of every log; s1 restar
     Crash(at_ms=59_000, host="s4"),
 )
 TWO_FACED: tuple[AnyAction, ...] = (  # s4 repeatedly submits two proposals with one id
-    Deceive(at_ms=0, host="s4", lie=Deceit.TWO_PROPOSALS, for_ms=60_000, rate=0.5),
+    Deceive(at_ms=0, host="s4", lie=ByzantineFault.TWO_PROPOSALS, for_ms=60_000, rate=0.5),
     *(
         Propose(
             at_ms=2_000 * number,
@@ -146,71 +158,84 @@ def cheating(trick: Trick) -> tuple[AnyAction, ...]:
 CANARIES: dict[str, Canary] = {
     canary.name: canary
     for canary in (
-        Canary(name="send-before-persist", what="messages overtake the records that they rest on", rules=Overtaking),
-        Canary(name="unwritten-records", what="records are said to be durable, and are not", rules=Scribbling),
-        Canary(name="torn-tail-accepted", what="where a journal is damaged it is said to end", rules=Trusting),
-        Canary(name="lost-wake-up", what="what a node missed it never asks for", rules=Sleeping),
-        Canary(name="merge-forgets-remove", what="what a batch removes stays", rules=Forgetful),
-        Canary(name="dedupe-missing", what="what comes again counts again", rules=Repeating),
-        Canary(name="unbounded-buffer", what="old samples of a link's clock are kept", rules=Hoarding),
-        Canary(name="clock-from-the-future", what="a stamp far ahead is taken for now", rules=Timeless),
+        Canary(
+            name="send-before-persist",
+            what="messages overtake the records that they rest on",
+            rules=SendBeforePersist,
+        ),
+        Canary(name="unwritten-records", what="records are said to be durable, and are not", rules=UnwrittenRecords),
+        Canary(
+            name="torn-tail-accepted", what="where a journal is damaged it is said to end", rules=TornTailAccepted
+        ),
+        Canary(name="lost-wake-up", what="what a node missed it never asks for", rules=LostWakeUp),
+        Canary(name="merge-forgets-remove", what="what a batch removes stays", rules=MergeForgetsRemove),
+        Canary(name="dedupe-missing", what="what comes again counts again", rules=DedupeMissing),
+        Canary(name="unbounded-buffer", what="old samples of a link's clock are kept", rules=UnboundedBuffer),
+        Canary(name="clock-from-the-future", what="a stamp far ahead is taken for now", rules=ClockFromTheFuture),
         Canary(
             name="version-vector-ignores-hash",
             what="logs of one length are taken for one log",
-            rules=Numb,
+            rules=VectorIgnoresHash,
             swarms=WITH_A_LIAR,
         ),
         Canary(
             name="signature-not-checked",
             what="whatever is signed at all is believed",
-            rules=Credulous,
+            rules=SignatureNotChecked,
             swarms=WITH_MUCH_TO_SAY,
         ),
-        Canary(name="vote-before-fsync", what="votes overtake their records", rules=Hasty, govern=True),
+        Canary(name="vote-before-fsync", what="votes overtake their records", rules=VoteBeforeFsync, govern=True),
         Canary(
             name="new-view-ignores-prepared",
             what="a new view forgets what may have been decided",
-            rules=Oblivious,
+            rules=NewViewIgnoresPrepared,
             swarms=WITH_A_FORK,
             govern=True,
         ),
         Canary(
-            name="quorum-less-one", what="one weight less than a quorum decides", rules=Undercounting, govern=True
+            name="quorum-less-one", what="one weight less than a quorum decides", rules=QuorumLessOne, govern=True
         ),
         Canary(
             name="commit-after-leaving",
             what="COMMIT is said in a view that was left",
-            rules=Clinging,
+            rules=CommitAfterLeaving,
             swarms=WITH_A_LIAR,
             govern=True,
         ),
-        Canary(name="certificate-of-another-epoch", what="who voted before decides now", rules=Belated, govern=True),
+        Canary(
+            name="certificate-of-another-epoch",
+            what="who voted before decides now",
+            rules=CertificateOfAnotherEpoch,
+            govern=True,
+        ),
         Canary(
             name="quorum-of-the-reachable",
             what="who is out of reach does not count",
-            rules=Splitting,
+            rules=QuorumOfTheReachable,
             swarms=WITH_A_LIAR,
             govern=True,
         ),
         Canary(
             name="ballot-after-the-deadline",
             what="late ballots count",
-            rules=Unpunctual,
+            rules=BallotAfterDeadline,
             swarms=WITH_A_FORK,
             govern=True,
         ),
-        Canary(name="weight-from-the-message", what="ballots weigh what they say", rules=Gullible, govern=True),
+        Canary(
+            name="weight-from-the-message", what="ballots weigh what they say", rules=WeightFromMessage, govern=True
+        ),
         Canary(
             name="timer-never-resets",
             what="views that failed make all later ones longer",
-            rules=Dragging,
+            rules=TimerNeverResets,
             swarms=WITH_A_LIAR,
             govern=True,
         ),
         Canary(
             name="old-term-after-failover",
             what="who was replaced is believed all the same",
-            rules=Undead,
+            rules=OldTermAfterFailover,
             swarms=WITH_A_LIAR,
             govern=True,
             plot=REPLACED,
@@ -218,7 +243,7 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="successor-never-comes",
             what="a backup never takes over",
-            rules=Shy,
+            rules=NoSuccessor,
             govern=True,
             plot=KILLED,
             core=("s2", "s3", "s1b"),
@@ -269,12 +294,14 @@ CANARIES: dict[str, Canary] = {
             plot=MOVED,
             plain=True,
         ),
-        Canary(name="agent-lent-twice", what="a lender forgets who has an agent", rules=Generous, agents=True),
-        Canary(name="granted-again", what="what was granted is forgotten by a restart", rules=Amnesic, agents=True),
+        Canary(name="agent-lent-twice", what="a lender forgets who has an agent", rules=AgentLentTwice, agents=True),
+        Canary(
+            name="granted-again", what="what was granted is forgotten by a restart", rules=GrantedAgain, agents=True
+        ),
         Canary(
             name="handoff-before-fsync",
             what="an agent is given away before that is written",
-            rules=Rash,
+            rules=HandoffBeforeFsync,
             agents=True,
             plot=MOVED,
             plain=True,
@@ -282,7 +309,7 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="started-before-handoff",
             what="an agent is started where it may not come",
-            rules=Eager,
+            rules=StartedBeforeHandoff,
             agents=True,
             plot=MOVED,
             plain=True,
@@ -290,7 +317,7 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="late-checkpoint-wins",
             what="the checkpoint of a lender that was given up replaces a newer one",
-            rules=Backdating,
+            rules=LateCheckpointWins,
             govern=True,
             agents=False,
             coders=("s2", "s3"),
@@ -300,7 +327,7 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="stale-chunk",
             what="a copy that goes on keeps a chunk of the one before",
-            rules=Mixing,
+            rules=StaleChunk,
             agents=True,
             plot=MOVED,
             plain=True,
@@ -308,17 +335,24 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="old-epoch-accepted",
             what="a restart brings agents back that had gone on",
-            rules=Ancient,
+            rules=OldEpochAccepted,
             agents=True,
             plot=MOVED,
             plain=True,
         ),
-        Canary(name="tasks-under-way-lost", what="a restart forgets tasks that run", rules=Careless, agents=True),
-        Canary(name="waits-for-the-dead", what="a lender that is gone is waited for", rules=Faithful, agents=True),
+        Canary(
+            name="tasks-under-way-lost", what="a restart forgets tasks that run", rules=RunningTasksLost, agents=True
+        ),
+        Canary(
+            name="waits-for-the-dead",
+            what="a lender that is gone is waited for",
+            rules=WaitsForDeadLender,
+            agents=True,
+        ),
         Canary(
             name="claims-bind-for-ever",
             what="who is said to have forgotten something never signs again",
-            rules=Meek,
+            rules=ClaimsBindForever,
             swarms=WITH_A_LIAR,
             govern=True,
             plot=BOASTED,
@@ -328,7 +362,7 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="blame-by-what-is-known",
             what="ballots on what a node was not shown are offences",
-            rules=Sure,
+            rules=BlamesUnknownBallot,
             swarms=WITH_A_LIAR,
             govern=True,
             plot=TWO_FACED,
@@ -337,7 +371,7 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="votes-over-direct-links",
             what="queens that need a carrier do not hear each other's votes",
-            rules=Shortsighted,
+            rules=DirectVotesOnly,
             swarms=WITH_A_FORK,
             govern=True,
             scattered=True,
@@ -345,28 +379,28 @@ CANARIES: dict[str, Canary] = {
         Canary(
             name="connection-to-a-dead-link",
             what="who connects anew is answered on the connection that is lost",
-            rules=Attaching,
+            rules=KeepsDeadLink,
             swarms=WITH_A_LIAR,
             scattered=True,
         ),
         Canary(
             name="carrier-never-replaced",
             what="a carrier that is gone is asked for ever",
-            rules=Loyal,
+            rules=CarrierNeverReplaced,
             swarms=WITH_A_FORK,
             scattered=True,
         ),
         Canary(
             name="probes-behind-bulk-data",
             what="on a busy line probes come too late",
-            rules=Queueing,
+            rules=ProbesBehindData,
             plot=BUSY,
             plain=True,
         ),
         Canary(
             name="one-staging-area",
             what="what several peers send of a log is taken for one peer's",
-            rules=Mingling,
+            rules=OneStagingArea,
             plot=AWAY,
             plain=True,
         ),

@@ -11,7 +11,7 @@ from mesh.protocol.group_commit import Commit
 from mesh.storage.store import Doubt, Recovered
 
 
-class Overtaking(Rules):
+class SendBeforePersist(Rules):
     """Every effect is released before the records of its commit are written."""
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:
@@ -20,7 +20,7 @@ class Overtaking(Rules):
             yield Commit(compact=commit.compact, records=commit.records, rest=())
 
 
-class Scribbling(Rules):
+class UnwrittenRecords(Rules):
     """Records are never written."""
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:
@@ -28,7 +28,7 @@ class Scribbling(Rules):
             yield Commit(compact=commit.compact, records=(), rest=commit.rest)
 
 
-class Trusting(Rules):
+class TornTailAccepted(Rules):
     """A damaged journal is treated as complete, so peers are not asked for the lost part."""
 
     def opened(self, found: Recovered) -> Recovered:

@@ -18,7 +18,7 @@ from mesh.protocol.work.messages import TaskResult
 from wire.time import Instant
 
 
-class Generous(Rules):
+class AgentLentTwice(Rules):
     """A lender forgets that an agent is lent, and lends it to the next one."""
 
     def booted(self, process: Running) -> None:
@@ -33,14 +33,14 @@ class Generous(Rules):
         _replace(process, lending, ask, forgetful)
 
 
-class Amnesic(Rules):
+class GrantedAgain(Rules):
     """A restart forgets which effects were granted."""
 
     def booted(self, process: Running) -> None:
         process.node.services.find(TaskStore)._effects.clear()
 
 
-class Careless(Rules):
+class RunningTasksLost(Rules):
     """A restart forgets the running tasks."""
 
     def booted(self, process: Running) -> None:
@@ -49,7 +49,7 @@ class Careless(Rules):
             del tasks._tasks[task.id]
 
 
-class Faithful(Rules):
+class WaitsForDeadLender(Rules):
     """A borrower waits forever for a lost lender."""
 
     def booted(self, process: Running) -> None:
@@ -57,7 +57,7 @@ class Faithful(Rules):
         borrowing._lose = lambda *lost: None
 
 
-class Backdating(Rules):
+class LateCheckpointWins(Rules):
     """The checkpoint that arrives last wins, even from a lender that was given up."""
 
     def booted(self, process: Running) -> None:

@@ -8,7 +8,7 @@ from chaos.rules import Rules
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 
 
-class Sleeping(Rules):
+class LostWakeUp(Rules):
     """A node never starts an anti-entropy session, so it misses whatever gossip does not deliver."""
 
     def booted(self, process: Running) -> None:

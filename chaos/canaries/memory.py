@@ -10,7 +10,7 @@ from mesh.protocol.peers.links import Link
 from wire.time import Instant
 
 
-class Hoarding(Rules):
+class UnboundedBuffer(Rules):
     """A link keeps every sample of the other side's clock."""
 
     def booted(self, process: Running) -> None:

@@ -9,10 +9,10 @@ from typing import Any
 
 from msgspec import structs
 
-from chaos.canaries.voting import Hasty
+from chaos.canaries.voting import VoteBeforeFsync
+from chaos.chunk_store import SimulatedChunks
 from chaos.host import Running
 from chaos.rules import Rules
-from chaos.shelf import Shelf
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.work.migration.target import Arrivals
 from mesh.storage.chunks import MissingChunk
@@ -20,13 +20,13 @@ from mesh.storage.store import Recovered
 from wire.manifest import Entry
 
 
-class Rash(Hasty):
+class HandoffBeforeFsync(VoteBeforeFsync):
     """HANDOFF leaves before it is written."""
 
     kinds = (RecordKind.MOVE,)
 
 
-class Eager(Rules):
+class StartedBeforeHandoff(Rules):
     """The destination starts an agent as soon as the last copy arrives, without waiting for HANDOFF."""
 
     def booted(self, process: Running) -> None:
@@ -43,7 +43,7 @@ class Eager(Rules):
         arrivals._ask_later = start
 
 
-class _Stale(Shelf):
+class _Stale(SimulatedChunks):
     """Does not fetch the last missing file, and uses the previous version of that file instead."""
 
     _before: Mapping[bytes, Entry] = {}
@@ -65,14 +65,14 @@ class _Stale(Shelf):
             return super().content(self._before[entry.path])
 
 
-class Mixing(Rules):
+class StaleChunk(Rules):
     """An incremental copy keeps a stale chunk of the previous copy."""
 
     def booted(self, process: Running) -> None:
         process.workers.shelf = _Stale(process.host.disk)
 
 
-class Ancient(Rules):
+class OldEpochAccepted(Rules):
     """A restart forgets the node's handoffs, and resumes the moved agents without asking anybody."""
 
     def opened(self, found: Recovered) -> Recovered:

@@ -30,20 +30,20 @@ def _direct(
     ReplicaDriver._send(driver, near, channel, kind, body, out)
 
 
-class Shortsighted(Rules):
+class DirectVotesOnly(Rules):
     """Consensus messages are not sent over relayed links."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(ReplicaDriver)._send, _direct)
 
 
-class Attaching(Rules):
+class KeepsDeadLink(Rules):
     """A new connection does not replace a stale one, so messages go to the dead connection."""
 
     replacing = False
 
 
-class Queueing(Rules):
+class ProbesBehindData(Rules):
     """On a slow link, a probe waits behind all earlier data."""
 
     overtaking = False
@@ -63,7 +63,7 @@ def _unshared(shares: Shares, author: Author, session: object = None) -> bool:
     return True
 
 
-class Mingling(Rules):
+class OneStagingArea(Rules):
     """Entries that several peers send for one log are staged as if they came from one peer."""
 
     def booted(self, process: Running) -> None:
@@ -76,7 +76,7 @@ def _loyal(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
     return (through(contact.carrier),) if contact.carrier else Dialer._ways(dialer, peer, contact)
 
 
-class Loyal(Rules):
+class CarrierNeverReplaced(Rules):
     """A relayed link never changes its carrier."""
 
     def booted(self, process: Running) -> None:

@@ -18,7 +18,7 @@ def _meek(check: OwnLogCheck, now: Instant) -> None:
     """Never forget an unproven claim."""
 
 
-class Meek(Rules):
+class ClaimsBindForever(Rules):
     """An unproven claim about a queen's log keeps that queen from signing until it restarts."""
 
     def booted(self, process: Running) -> None:
@@ -35,7 +35,7 @@ def _sure(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
     return ReplicaDriver.on_transaction(driver, tx, now, out)
 
 
-class Sure(Rules):
+class BlamesUnknownBallot(Rules):
     """A node blames the voter for a ballot on a proposal that the node has not seen."""
 
     def booted(self, process: Running) -> None:

@@ -19,7 +19,7 @@ def _hoard(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:
     return OwnerLog._change(log, [op for op in ops if effect_of(op)[1]], seq, hlc)
 
 
-class Forgetful(Rules):
+class MergeForgetsRemove(Rules):
     """Every node ignores the removals in a batch."""
 
     def booted(self, process: Running) -> None:
@@ -36,7 +36,7 @@ class Forgetful(Rules):
             plant(log._change, _hoard)
 
 
-class Repeating(Rules):
+class DedupeMissing(Rules):
     """A duplicate batch is treated as new."""
 
     def booted(self, process: Running) -> None:

@@ -8,7 +8,7 @@ from chaos.rules import Rules
 from mesh.protocol.failover.backup import BackupQueen
 
 
-class Undead(Rules):
+class OldTermAfterFailover(Rules):
     """An old queen's writes are still accepted after a takeover."""
 
     def booted(self, process: Running) -> None:
@@ -16,7 +16,7 @@ class Undead(Rules):
         plant(chain.close_of, lambda _, swarm, term: None)
 
 
-class Shy(Rules):
+class NoSuccessor(Rules):
     """A backup never takes over."""
 
     def booted(self, process: Running) -> None:

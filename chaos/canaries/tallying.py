@@ -44,7 +44,7 @@ def _step_by(chain: Chain, kind: type[Step]) -> None:
     plant(chain._judge, judged)
 
 
-class _Patient(Step):
+class _LateDeadlineStep(Step):
     """Checks deadlines only after it has counted the block's ballots."""
 
     def expire(self) -> None:
@@ -55,14 +55,14 @@ class _Patient(Step):
         super().expire()
 
 
-class Unpunctual(Rules):
+class BallotAfterDeadline(Rules):
     """A ballot counts after the deadline of its proposal."""
 
     def booted(self, process: Running) -> None:
-        _step_by(process.node.context.chain, _Patient)
+        _step_by(process.node.context.chain, _LateDeadlineStep)
 
 
-class _Believing(Step):
+class _ClaimedWeightStep(Step):
     """Counts each ballot with the weight that it claims."""
 
     def transact(self, raw: bytes) -> None:
@@ -92,11 +92,11 @@ class _Believing(Step):
 _CLAIMS: dict[tuple[bytes, SwarmId], int] = {}  # claimed weights, shared by all nodes
 
 
-class Gullible(Rules):
+class WeightFromMessage(Rules):
     """Ballots count with the weight that they claim, and one queen claims far too much."""
 
     def booted(self, process: Running) -> None:
-        _step_by(process.node.context.chain, _Believing)
+        _step_by(process.node.context.chain, _ClaimedWeightStep)
         if process.host.name == _BOASTER:
             voting: Any = process.node.services.find(Voting)
             deciding = voting._driver

@@ -20,14 +20,14 @@ from wire.time import Instant
 Said = TypeVar("Said", VectorRow, Want)
 
 
-class Credulous(Rules):
+class SignatureNotChecked(Rules):
     """Every signature is accepted."""
 
     def booted(self, process: Running) -> None:
         process.node.context.replica.verify = lambda public, message, signature: True
 
 
-class Timeless(Rules):
+class ClockFromTheFuture(Rules):
     """A node's clock follows the timestamp of every batch, however far ahead it is."""
 
     def booted(self, process: Running) -> None:
@@ -60,7 +60,7 @@ def _taken(session: SyncSession, said: Said) -> Said:
     return said if mine is None else structs.replace(said, hash=mine.hash)
 
 
-class Numb(Rules):
+class VectorIgnoresHash(Rules):
     """Version vectors are compared by sequence number only, not by hash."""
 
     def booted(self, process: Running) -> None:

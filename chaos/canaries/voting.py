@@ -29,7 +29,7 @@ from wire.ids import Digest, SwarmId
 from wire.time import Instant
 
 
-class Hasty(Rules):
+class VoteBeforeFsync(Rules):
     """Votes leave before they are written; everything else is written first."""
 
     kinds: ClassVar[tuple[RecordKind, ...]] = (RecordKind.VOTE, RecordKind.BALLOT)
@@ -53,7 +53,7 @@ def _heedless(views: Views) -> None:
     plant(views._elections.plan, _careless)
 
 
-class Oblivious(Rules):
+class NewViewIgnoresPrepared(Rules):
     """The leader and the voters of a new view ignore the block that may have been decided before."""
 
     def booted(self, process: Running) -> None:
@@ -79,7 +79,7 @@ def _stubborn(normal_case: NormalCase, now: Instant) -> None:
     NormalCase.count(normal_case, now)
 
 
-class Clinging(Rules):
+class CommitAfterLeaving(Rules):
     """COMMIT is said in a view that was left."""
 
     def booted(self, process: Running) -> None:
@@ -95,7 +95,7 @@ def _tired(pacemaker: Pacemaker, took: int | None) -> None:
     pacemaker.failed = failed
 
 
-class Dragging(Rules):
+class TimerNeverResets(Rules):
     """The view timeout is never reset after a decision."""
 
     def booted(self, process: Running) -> None:
@@ -118,7 +118,7 @@ def _lenient(chain: Chain) -> ValidatorSet:
     return replace(found, rule=_OneLess(found.rule.setting, found.rule.members))
 
 
-class Undercounting(Rules):
+class QuorumLessOne(Rules):
     """One weight less than a quorum decides."""
 
     def booted(self, process: Running) -> None:
@@ -137,7 +137,7 @@ class _Near(ValidatorSet):
         return max(1, sum(voter.weight for voter in self.validators if voter.swarm in near))
 
 
-class Splitting(Rules):
+class QuorumOfTheReachable(Rules):
     """A quorum is computed from the reachable members only."""
 
     def booted(self, process: Running) -> None:
@@ -165,7 +165,7 @@ def _any_epoch(chain: Chain, at: Reader, block: Block, digest: Digest, certifica
     validators.open(certificate, content, chain.federation_id, chain._verify)
 
 
-class Belated(Rules):
+class CertificateOfAnotherEpoch(Rules):
     """A certificate from the previous epoch's voters is accepted."""
 
     def booted(self, process: Running) -> None:

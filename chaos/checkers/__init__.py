@@ -29,47 +29,47 @@ and liveness properties (`L`) hold in the end:
 from __future__ import annotations
 
 from chaos.checkers.agreement import Agreement
-from chaos.checkers.alone import Alone
 from chaos.checkers.authenticity import Authentic
 from chaos.checkers.base import Checker, Violation
-from chaos.checkers.bound import Bound
 from chaos.checkers.bounds import Bounds
 from chaos.checkers.certified import Certified
+from chaos.checkers.clock_isolation import ClockIsolation
 from chaos.checkers.convergence import Convergence, converged
 from chaos.checkers.conversations import Continued
 from chaos.checkers.convicted import Convicted
 from chaos.checkers.decided import Decided
 from chaos.checkers.demands import Demands
 from chaos.checkers.durability import Acknowledged, DurableFirst
+from chaos.checkers.durable_acks import DurableAcks
+from chaos.checkers.durable_reads import DurableReads
 from chaos.checkers.fenced import Fenced
-from chaos.checkers.footing import Footing
-from chaos.checkers.holding import Holding
-from chaos.checkers.honour import Honour
 from chaos.checkers.lending import Finished, Lent
 from chaos.checkers.membership import OneChain
+from chaos.checkers.minority import MinorityRefuses
 from chaos.checkers.monotone import Monotone
+from chaos.checkers.monotonic_views import MonotonicViews
 from chaos.checkers.moves import Moved
+from chaos.checkers.no_false_blame import NoFalseBlame
 from chaos.checkers.once import Once
 from chaos.checkers.one_vote import OneVote
-from chaos.checkers.onward import Onward
 from chaos.checkers.panel import OWN_INVARIANTS, Broken, Panel
 from chaos.checkers.parties import Authorized
-from chaos.checkers.prompt import Prompt
-from chaos.checkers.punctual import Punctual
+from chaos.checkers.progress import Progress
 from chaos.checkers.steering import Heard
 from chaos.checkers.succession import Succession
 from chaos.checkers.tallied import Tallied
+from chaos.checkers.view_change import ViewChangeSafety
 from chaos.checkers.vote_first import VoteFirst
 
 ALL: tuple[type[Checker], ...] = (
-    Footing,
+    DurableReads,
     Agreement,
     Authentic,
     Monotone,
     Once,
-    Punctual,
+    ClockIsolation,
     DurableFirst,
-    Holding,
+    DurableAcks,
     Certified,
     Decided,
     Tallied,
@@ -77,11 +77,11 @@ ALL: tuple[type[Checker], ...] = (
     OneVote,
     Fenced,
     VoteFirst,
-    Onward,
-    Bound,
+    MonotonicViews,
+    ViewChangeSafety,
     Convicted,
-    Alone,
-    Honour,
+    MinorityRefuses,
+    NoFalseBlame,
     Bounds,
     Acknowledged,
     Lent,
@@ -91,7 +91,7 @@ ALL: tuple[type[Checker], ...] = (
     Continued,
     Heard,
     Finished,
-    Prompt,
+    Progress,
     Succession,
     Convergence,
 )

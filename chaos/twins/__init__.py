@@ -19,8 +19,8 @@ Whole nodes, disk faults and wrong clocks are not modelled here. `chaos.world` s
 
 from __future__ import annotations
 
-from chaos.twins.council import QUEENS
 from chaos.twins.exploring import Found, Grain, Plan, explore
 from chaos.twins.judging import Broken
+from chaos.twins.queens import QUEENS
 
 __all__ = ["QUEENS", "Broken", "Found", "Grain", "Plan", "explore"]

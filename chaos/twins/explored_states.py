@@ -1,4 +1,4 @@
-"""Caches every state that a replica reaches. Each state (a `Mind`) is stored once and has a number.
+"""Caches every state that a replica reaches. Each state (a `ProcessState`) is stored once and has a number.
 
     minds = ExploredStates(council)
     mind, letters = minds.react(process, mind, inputs, now)
@@ -17,8 +17,8 @@ import pickle
 from dataclasses import dataclass
 from typing import Any
 
-from chaos.twins.council import Council
 from chaos.twins.judging import Judge
+from chaos.twins.queens import TwinQueens
 from consensus.bft.effects import Decided, Effect, Fetch, Say, Serve, Store
 from consensus.bft.replica import Replica
 from consensus.chain import Chain
@@ -75,7 +75,7 @@ Input = tuple[int, int]  # from which process, content by number
 
 
 @dataclass(frozen=True, slots=True)
-class Mind:
+class ProcessState:
     """One state of one process."""
 
     process: int
@@ -113,10 +113,10 @@ class _Loader(pickle.Unpickler):
 class ExploredStates:
     """All states that the processes have reached, and the transitions between them."""
 
-    def __init__(self, council: Council) -> None:
+    def __init__(self, council: TwinQueens) -> None:
         self.council = council
         self.judge = Judge(council)
-        self.known: list[Mind] = []
+        self.known: list[ProcessState] = []
         self.reactions = 0
         self._numbers: dict[tuple[int, bytes, Digest], int] = {}
         self._contents: list[Content] = []
@@ -142,7 +142,9 @@ class ExploredStates:
             known = self._memo[key] = self._work_out(self.known[mind], inputs, now)
         return known
 
-    def _work_out(self, mind: Mind, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
+    def _work_out(
+        self, mind: ProcessState, inputs: tuple[Input, ...], now: Instant
+    ) -> tuple[int, tuple[Letter, ...]]:
         self.reactions += 1
         chain = self.council.copy_of(mind.chain)
         replica = self._load(mind, chain)
@@ -217,10 +219,10 @@ class ExploredStates:
         key = process, file.getvalue(), chain.head_hash
         number = self._numbers.setdefault(key, len(self.known))
         if number == len(self.known):
-            self.known.append(Mind(process, key[1], chain, said))
+            self.known.append(ProcessState(process, key[1], chain, said))
         return number
 
-    def _load(self, mind: Mind, chain: Chain) -> Replica:
+    def _load(self, mind: ProcessState, chain: Chain) -> Replica:
         replica, _ = _Loader(mind.raw, self._shared(mind.process, chain)).load()
         assert isinstance(replica, Replica), "a mind is a replica, and what it said"
         return replica

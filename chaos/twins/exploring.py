@@ -4,8 +4,8 @@
     found.schedules, found.states, found.violation
 
 A view is three exchanges of messages (PRE_PREPARE, PREPARE, COMMIT), with a VIEW_CHANGE exchange first in every view
-but the first. Each exchange delivers the messages of the one before, according to a delivery pattern from `WAYS`. A
-pattern lasts for one or more exchanges (`Grain`). Undelivered messages are lost, or stay in flight. After each view
+but the first. Each exchange delivers the messages of the one before, according to a delivery pattern from `PATTERNS`.
+A pattern lasts for one or more exchanges (`Grain`). Undelivered messages are lost, or stay in flight. After each view
 all timers expire. In the end the network is whole, and the replicas must decide.
 
 Schedules that reach the same global state, including the messages in flight, are merged. The search is breadth first,
@@ -20,10 +20,10 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from chaos.rules import Rules
-from chaos.twins.council import PROCESSES, Council
 from chaos.twins.explored_states import ExploredStates, Input, Letter, Meet, Submit, Tick
 from chaos.twins.judging import Broken
-from chaos.twins.ways import CUTS, OPEN, WAYS, Way, spelled
+from chaos.twins.patterns import CUTS, OPEN, PATTERNS, DeliveryPattern, spelled
+from chaos.twins.queens import PROCESSES, TwinQueens
 from wire.rng import Rng
 from wire.time import MILLISECOND, seconds
 
@@ -40,7 +40,7 @@ class Step(NamedTuple):
 
     up: bool
     exchanges: int
-    ways: tuple[Way, ...]
+    ways: tuple[DeliveryPattern, ...]
 
 
 class Grain(StrEnum):
@@ -52,15 +52,15 @@ class Grain(StrEnum):
     PHASE = "phase"
     EXCHANGE = "exchange"
 
-    def steps(self, exchanges: int) -> list[tuple[int, tuple[Way, ...]]]:
+    def steps(self, exchanges: int) -> list[tuple[int, tuple[DeliveryPattern, ...]]]:
         """Split a view's exchanges into groups. Return each group's length and its possible patterns."""
         match self:
             case Grain.VIEW:
-                return [(exchanges, WAYS)]
+                return [(exchanges, PATTERNS)]
             case Grain.PHASE:
-                return [(exchanges - 1, CUTS), (1, WAYS)]
+                return [(exchanges - 1, CUTS), (1, PATTERNS)]
             case Grain.EXCHANGE:
-                return [(1, WAYS)] * exchanges
+                return [(1, PATTERNS)] * exchanges
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +70,7 @@ class Plan:
     views: int
     grain: Grain
     doubled: int
-    among: tuple[Way, ...] = WAYS  # limits the search to these patterns
+    among: tuple[DeliveryPattern, ...] = PATTERNS  # limits the search to these patterns
     late: bool = False  # undelivered messages stay in flight instead of being lost
 
     @property
@@ -103,7 +103,7 @@ class _Trail:
 
     count: int
     parent: State | None
-    way: Way
+    way: DeliveryPattern
 
 
 class _Exploration:
@@ -111,9 +111,9 @@ class _Exploration:
 
     def __init__(self, plan: Plan, rules: Callable[[Rng], Rules], told: Callable[[int, int], None]) -> None:
         self._plan = plan
-        self._council = Council(plan.doubled, rules)
-        self._minds = ExploredStates(self._council)
-        self._honest = [process for process in range(PROCESSES) if self._council.honest(process)]
+        self._queens = TwinQueens(plan.doubled, rules)
+        self._states = ExploredStates(self._queens)
+        self._honest = [process for process in range(PROCESSES) if self._queens.honest(process)]
         self._told = told
         self._now = 0
         self._layers: list[dict[State, _Trail]] = []
@@ -133,17 +133,17 @@ class _Exploration:
             plan=self._plan,
             schedules=sum(trail.count for trail in self._layers[-1].values()),
             states=sum(map(len, self._layers)),
-            minds=len(self._minds.known),
-            reactions=self._minds.reactions,
+            minds=len(self._states.known),
+            reactions=self._states.reactions,
             violation=violation,
             path=path,
         )
 
     def _begin(self) -> None:
         """Submit a transaction at every process."""
-        minds: State = tuple(map(self._minds.begin, range(PROCESSES))), ()
-        wishes = [self._minds.content(Submit(self._council.wish(process))) for process in range(PROCESSES)]
-        self._layers = [{self._all_told(minds, wishes): _Trail(1, None, OPEN)}]
+        states: State = tuple(map(self._states.begin, range(PROCESSES))), ()
+        wishes = [self._states.content(Submit(self._queens.wish(process))) for process in range(PROCESSES)]
+        self._layers = [{self._all_told(states, wishes): _Trail(1, None, OPEN)}]
 
     def _step(self, step: Step) -> None:
         """Compute the next layer of states."""
@@ -165,7 +165,7 @@ class _Exploration:
 
     def _end(self) -> None:
         """Check liveness: reconnect all processes in each final state, and run views until they decide."""
-        meet = self._minds.content(Meet())
+        meet = self._states.content(Meet())
         states = {self._all_told(state, [meet] * PROCESSES): state for state in self._layers[-1]}
         for _ in range(_MOST_VIEWS):
             following: dict[State, State] = {}
@@ -186,16 +186,16 @@ class _Exploration:
 
     # one state
 
-    def _go(self, state: State, way: Way, exchanges: int) -> State:
+    def _go(self, state: State, way: DeliveryPattern, exchanges: int) -> State:
         for _ in range(exchanges):
             state = self._exchange(state, way)
         return state
 
-    def _exchange(self, state: State, way: Way) -> State:
+    def _exchange(self, state: State, way: DeliveryPattern) -> State:
         """Deliver the messages in flight that `way` allows. The replies are then in flight."""
-        minds, letters = state
+        states, letters = state
         self._now += MILLISECOND
-        heard: list[list[Input]] = [[] for _ in minds]
+        heard: list[list[Input]] = [[] for _ in states]
         missed: list[Letter] = []
         for letter in letters:
             source, target, content = letter
@@ -203,29 +203,29 @@ class _Exploration:
                 heard[target].append((source, content))
             elif self._plan.late:
                 missed.append(letter)
-        return self._react(minds, heard, missed)
+        return self._react(states, heard, missed)
 
     def _up(self, state: State) -> State:
         """Expire the timers of all processes."""
-        return self._all_told(state, [self._minds.content(Tick())] * PROCESSES)
+        return self._all_told(state, [self._states.content(Tick())] * PROCESSES)
 
     def _all_told(self, state: State, contents: list[int]) -> State:
         """Give each process a local input: a transaction, a tick or a reconnect."""
-        minds, letters = state
-        return self._react(minds, [[(process, content)] for process, content in enumerate(contents)], [*letters])
+        states, letters = state
+        return self._react(states, [[(process, content)] for process, content in enumerate(contents)], [*letters])
 
-    def _react(self, minds: tuple[int, ...], heard: list[list[Input]], under_way: list[Letter]) -> State:
+    def _react(self, states: tuple[int, ...], heard: list[list[Input]], under_way: list[Letter]) -> State:
         after: list[int] = []
-        for mind, inputs in zip(minds, heard, strict=True):
-            became, letters = self._minds.react(mind, tuple(inputs), self._now) if inputs else (mind, ())
+        for mind, inputs in zip(states, heard, strict=True):
+            became, letters = self._states.react(mind, tuple(inputs), self._now) if inputs else (mind, ())
             after.append(became)
             under_way += letters
-        self._minds.judge.agree(self._minds.known[after[process]].chain for process in self._honest)
+        self._states.judge.agree(self._states.known[after[process]].chain for process in self._honest)
         return tuple(after), tuple(dict.fromkeys(under_way))
 
     def _all_decided(self, state: State) -> bool:
-        chains = [self._minds.known[state[0][process]].chain for process in self._honest]
-        return min(chain.height for chain in chains) > self._council.founded.height
+        chains = [self._states.known[state[0][process]].chain for process in self._honest]
+        return min(chain.height for chain in chains) > self._queens.founded.height
 
     def _path(self, at: _BrokenAt) -> tuple[str, ...]:
         """Return the patterns that led to the violation, including that of the failing step."""
@@ -242,7 +242,7 @@ class _Exploration:
 class _BrokenAt(Exception):
     """An invariant broke in the step from this state."""
 
-    def __init__(self, broken: Broken, state: State, way: Way) -> None:
+    def __init__(self, broken: Broken, state: State, way: DeliveryPattern) -> None:
         super().__init__(str(broken))
         self.broken = broken
         self.state = state

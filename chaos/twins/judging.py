@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from chaos.checkers.statements import core_in, read
 from chaos.ledger import quorum
-from chaos.twins.council import Council
+from chaos.twins.queens import TwinQueens
 from consensus.bft.effects import Blame, Convict, Effect
 from consensus.bft.messages import CONTENT, Phase
 from consensus.bft.safety import MAX_RECORD, Record
@@ -38,8 +38,8 @@ class Broken(Exception):
 class Judge:
     """Checks what the honest processes send, persist and decide."""
 
-    def __init__(self, council: Council) -> None:
-        self._council = council
+    def __init__(self, council: TwinQueens) -> None:
+        self._queens = council
         self._voters = council.founded.validators()
         self._keys = [voter.key for voter in self._voters.validators]
         self._least = quorum(self._voters)
@@ -47,10 +47,10 @@ class Judge:
     def said(self, process: int, kind: MessageType, body: bytes, said: dict[object, bytes]) -> None:
         """Check a sent message. `said` holds the process's earlier messages, by slot."""
         statement = read(kind, body)
-        me = self._council.homes[process]
+        me = self._queens.homes[process]
         if statement.voter not in (None, me.swarm) or statement.key not in (None, me.queen.public):
             return
-        if said.setdefault(statement.slot, body) != body and self._council.honest(process):
+        if said.setdefault(statement.slot, body) != body and self._queens.honest(process):
             where = f"{kind.name} in view {statement.view}"
             raise Broken("one-vote", f"{self._name(process)} says two things as {where}")
 
@@ -66,8 +66,8 @@ class Judge:
 
     def noted(self, process: int, effect: Effect) -> None:
         """Check that no other effect blames an honest process."""
-        if self._council.honest(process) and isinstance(effect, Blame | Convict):
-            accused = self._council.processes_of(effect.swarm)
+        if self._queens.honest(process) and isinstance(effect, Blame | Convict):
+            accused = self._queens.processes_of(effect.swarm)
             if len(accused) == 1:
                 why = effect.error.detail if isinstance(effect, Blame) else "it contradicted itself"
                 raise Broken("honour", f"{self._name(process)} blames {self._name(accused[0])}: {why}")
@@ -83,11 +83,11 @@ class Judge:
             longest = max(blocks, longest, key=len)
 
     def _certified(self, process: int, certificate: bytes, phase: Phase) -> None:
-        if not self._council.honest(process):
+        if not self._queens.honest(process):
             return
         try:
             _, signers = open_certificate(
-                certificate, self._keys, self._council.federation, self._council.verify, CONTENT[phase]
+                certificate, self._keys, self._queens.federation, self._queens.verify, CONTENT[phase]
             )
         except RemoteError as error:
             raise Broken("certified", f"{self._name(process)} believes {phase.name}: {error.detail}") from None

@@ -51,12 +51,12 @@ def test_every_old_attribute_can_be_read(tmp_path):
     objects = [node, node.context, chain, chain.checkpoints, EpochEnds(), *node.services]
     sent = send_repository(repository(tmp_path, {"file": ""}), store := MemoryChunks(), pytest.fail)
     objects.append(Patch(sent, None, store, Report(pytest.fail)))
-    by_class = {type(one).__name__: one for one in objects}
+    by_class = {type(one): one for one in objects}
     for module, names in ATTRIBUTES.items():
         for owner, attribute in (name.split(".") for name in names):
             cls = getattr(import_module(module), owner)
             members = SimpleNamespace(**dict.fromkeys(public_names.members(cls) - {attribute}, True))
-            assert getattr(cls, attribute).fget(by_class.get(owner, members)) is not None
+            assert getattr(cls, attribute).fget(by_class.get(cls, members)) is not None
 
 
 def test_the_old_ways_to_ask_a_node_agree_with_its_status():

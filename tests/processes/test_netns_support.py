@@ -7,8 +7,8 @@ import subprocess
 import pytest
 
 from bootstrap.live_chaos import netns
+from bootstrap.live_chaos.conditions import Way
 from bootstrap.live_chaos.lans import Lans
-from bootstrap.live_chaos.ways import Way
 from tests.support.processes import patiently
 
 pytestmark = pytest.mark.netns

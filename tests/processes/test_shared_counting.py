@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.grounds import make_ground
-from bootstrap.live_chaos.stage import Stage
+from bootstrap.live_chaos.cluster import LiveCluster
+from bootstrap.live_chaos.networks import make_network
 from bootstrap.live_chaos.swarm import Swarm
 from tests.support.processes import patiently
 from wire.errors import ZenmeshError
@@ -48,13 +48,13 @@ class Agent(threading.Thread):
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Iterator[Stage]:
-    ground = make_ground(len(NAMES), root=False)
-    stage = Stage(NAMES, ground, tmp_path, print)
+def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
+    ground = make_network(len(NAMES), root=False)
+    cluster = LiveCluster(NAMES, ground, tmp_path, print)
     try:
-        yield stage
+        yield cluster
     finally:
-        stage.end_all()
+        cluster.end_all()
         ground.close()
 
 
@@ -65,10 +65,10 @@ def wait_for(holds: Callable[[], bool], what: str) -> None:
     raise AssertionError(f"not within {PATIENCE_S:.0f} s: {what}")
 
 
-def test_every_addition_counts_once(stage: Stage) -> None:
-    stage.form()
+def test_every_addition_counts_once(cluster: LiveCluster) -> None:
+    cluster.form()
     over = threading.Event()
-    agents = [Agent(swarm, number, over) for swarm in stage.swarms for number in range(AGENTS)]
+    agents = [Agent(swarm, number, over) for swarm in cluster.swarms for number in range(AGENTS)]
 
     def counted(more: int) -> None:
         wanted = sum(agent.counted for agent in agents) + more
@@ -77,19 +77,19 @@ def test_every_addition_counts_once(stage: Stage) -> None:
     for agent in agents:
         agent.start()
     counted(100)
-    stage.partition([0, 1], [2, 3])
+    cluster.partition([0, 1], [2, 3])
     counted(200)
-    stage.kill(1, 0.5)
+    cluster.kill(1, 0.5)
     counted(100)
-    stage.heal()
+    cluster.heal()
     counted(100)
-    stage.kill(2, 0.5)
+    cluster.kill(2, 0.5)
     counted(100)
     over.set()
     for agent in agents:
         agent.join(PATIENCE_S)
     total = sum(agent.counted for agent in agents)
     assert sum(agent.repeated for agent in agents) > 0, "nobody was interrupted"
-    stage.agree()
-    shown = {swarm.name: swarm.ask("shared/get", key="done").get("value") for swarm in stage.swarms}
+    cluster.agree()
+    shown = {swarm.name: swarm.ask("shared/get", key="done").get("value") for swarm in cluster.swarms}
     assert shown == dict.fromkeys(NAMES, total)

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 import pytest
 
-from chaos.actions import AnyAction, Cut, Deceit, Deceive, Left, Propose, Start, Write
+from chaos.actions import AnyAction, ByzantineFault, Cut, Deceive, Left, Propose, Start, Write
 from chaos.disk import Crash
 from chaos.process import Process
 from chaos.rules import Rules
@@ -75,7 +75,7 @@ def story(false_accusations: bool) -> Scenario:
         Cut(at_ms=52_500, sources=("s1",), targets=("s2",), for_ms=6_000)
     )  # both hear what is said of them
     if false_accusations:
-        actions.append(Deceive(at_ms=52_000, host="s4", lie=Deceit.ACCUSES, for_ms=3_000))
+        actions.append(Deceive(at_ms=52_000, host="s4", lie=ByzantineFault.ACCUSES, for_ms=3_000))
     ordered = tuple(sorted(actions, key=lambda action: action.at_ms))
     return Scenario(name="crash-points", seed=1, swarms=4, govern=True, core=HOSTS, settle_s=120, actions=ordered)
 

@@ -13,14 +13,15 @@ import pytest
 
 from chaos.canaries import CANARIES
 from chaos.twins import QUEENS, Found, Grain, Plan, explore
-from chaos.twins.council import PROCESSES, Council
 from chaos.twins.explored_states import ExploredStates, Submit, Tick
-from chaos.twins.ways import CUTS, OPEN, WAYS, Way, spelled
+from chaos.twins.patterns import CUTS, OPEN, PATTERNS, DeliveryPattern, spelled
+from chaos.twins.queens import PROCESSES, TwinQueens
 from tests.support.explored import FULL, SAMPLE
 
 _ALL = (1 << PROCESSES) - 1
-ALONE: Way = tuple(_ALL if process == 2 else 0 for process in range(PROCESSES))  # queen 2 alone hears anyone
-APART: Way = tuple(1 << 2 if process == 2 else _ALL - (1 << 2) for process in range(PROCESSES))
+# Only queen 2 hears anyone.
+ALONE: DeliveryPattern = tuple(_ALL if process == 2 else 0 for process in range(PROCESSES))
+APART: DeliveryPattern = tuple(1 << 2 if process == 2 else _ALL - (1 << 2) for process in range(PROCESSES))
 
 
 def all_of(views: int, grain: Grain, late: bool) -> list[tuple[int, int]]:
@@ -43,7 +44,7 @@ def test_nothing_breaks_in_all_that_can_happen(views: int, grain: Grain, late: b
 
 def test_there_is_no_other_way() -> None:
     """Sixteen cuts in two, and thirty-two kinds of deafness, of which one is neither."""
-    assert (len(CUTS), len(WAYS), len(set(WAYS))) == (16, 47, 47)
+    assert (len(CUTS), len(PATTERNS), len(set(PATTERNS))) == (16, 47, 47)
     assert all(way[process] >> process & 1 for way in CUTS for process in range(PROCESSES))
     assert spelled(APART) == "0<0134 1<0134 2<2 3<0134 4<0134"
 
@@ -68,17 +69,17 @@ def test_a_vote_that_is_bound_by_no_lock_splits_the_council() -> None:
 
 
 def test_equal_states_are_one_and_others_are_not() -> None:
-    minds = ExploredStates(Council(0))
-    begun = minds.begin(1)
-    assert begun == minds.begin(1) != minds.begin(2)
-    wish, tick = minds.content(Submit(minds.council.wish(1))), minds.content(Tick())
-    assert (wish, tick) == (minds.content(Submit(minds.council.wish(1))), minds.content(Tick()))
-    asked, _ = minds.react(begun, ((1, wish),), 0)
+    states = ExploredStates(TwinQueens(0))
+    begun = states.begin(1)
+    assert begun == states.begin(1) != states.begin(2)
+    wish, tick = states.content(Submit(states.council.wish(1))), states.content(Tick())
+    assert (wish, tick) == (states.content(Submit(states.council.wish(1))), states.content(Tick()))
+    asked, _ = states.react(begun, ((1, wish),), 0)
     assert asked != begun
-    ticked, _ = minds.react(begun, ((1, tick),), 0)
-    assert minds.react(ticked, ((1, tick),), 0) == (ticked, ())
-    assert minds.react(begun, ((1, wish),), 0)[0] == asked
-    assert minds.reactions == 3
+    ticked, _ = states.react(begun, ((1, tick),), 0)
+    assert states.react(ticked, ((1, tick),), 0) == (ticked, ())
+    assert states.react(begun, ((1, wish),), 0)[0] == asked
+    assert states.reactions == 3
 
 
 def test_it_is_the_same_whatever_hashes_are() -> None:

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import queen, read_key
-from bootstrap.live_chaos.liar import CrookedTongue
-from chaos.deceits import changed_ballot, heavy, opposite
+from bootstrap.live_chaos.liar import CorruptingNetwork
+from chaos.byzantine import changed_ballot, heavy, opposite
 from consensus.bft.messages import CONTENT, Phase, PrePrepare
 from consensus.blocks import Block, Core, block_hash, sign_core
 from consensus.governance.proposals import BallotBody
@@ -85,7 +85,7 @@ def _packed(kind: MessageType, body: PrePrepare) -> bytes:
     return pack_message(kind, cbor.encode_struct(body))
 
 
-class ForkedTongue(CrookedTongue):
+class EquivocatingNetwork(CorruptingNetwork):
     """Changes outgoing messages deterministically; gossip has no votes."""
 
     def __init__(self, network: Network, lie: Lie, key: SigningKey) -> None:
@@ -100,7 +100,7 @@ class ForkedTongue(CrookedTongue):
 def change(lie: str, home: Home) -> Between:
     """Wrap the node's network so that it sends the lie, signed by its queen key."""
     key = read_key(home.keys, queen(term=1))
-    return lambda network: ForkedTongue(network, LIES[lie], key)
+    return lambda network: EquivocatingNetwork(network, LIES[lie], key)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Fixtures for Byzantine faults: four queens, one of them faulty, and their honest messages.
 
 council = Council()
-council.says(Deceit.FALSE_LOCK, council.change(council.rules(), locked=True))
+council.says(ByzantineFault.FALSE_LOCK, council.change(council.rules(), locked=True))
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from chaos.actions import Deceit
-from chaos.deceits import Deceiver
+from chaos.actions import ByzantineFault
+from chaos.byzantine import ByzantineQueen
 from chaos.scenario import Scenario
 from chaos.world import World
 from consensus.bft.messages import CONTENT, Phase, PrePrepare, ViewChange, Vote
@@ -40,7 +40,7 @@ class Council:
         self.home = self.homes[lead.swarm]
         self.block = self.chain.draft([], self.chain.time_ms + 5).block
         self.fed = self.chain.federation_id
-        self.liar = Deceiver(self.home.swarm, self.home.queen, self.fed, lambda: self.chain, lambda: 1_000)
+        self.liar = ByzantineQueen(self.home.swarm, self.home.queen, self.fed, lambda: self.chain, lambda: 1_000)
 
     def core(self, view: int) -> Core:
         return self.chain.core(block_hash(self.block), view)
@@ -74,7 +74,9 @@ class Council:
         body = BallotBody(self.fed, bytes(16), bytes(32), self.home.swarm, 1, choice, 1, "")
         return pack_message(MessageType.TX_SUBMIT, encode_tx(BallotTx(seal_ballot(body, self.home.queen))))
 
-    def says(self, lie: Deceit, message: bytes, rate: float = 1.0, times: int = 40) -> list[tuple[bytes, ...]]:
+    def says(
+        self, lie: ByzantineFault, message: bytes, rate: float = 1.0, times: int = 40
+    ) -> list[tuple[bytes, ...]]:
         """Return the faulty output for `times` tries."""
         self.liar.lies = {lie: rate}
         return [tuple(self.liar.told(message, Rng(number).split)) for number in range(times)]

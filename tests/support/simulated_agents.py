@@ -15,9 +15,9 @@ from collections.abc import Callable
 
 import msgspec
 
+from chaos.chunk_store import SimulatedChunks
 from chaos.coding import Workspaces
 from chaos.disk import SimulatedDisk
-from chaos.shelf import Shelf
 from chaos.workers import Run, Site, Workers
 from mesh.protocol.agent_io import Pool, RunEnded, RunTask
 from mesh.protocol.chunk_io import MissingFound
@@ -30,7 +30,7 @@ from wire.time import SECOND
 NOWHERE = b"nowhere".ljust(32)
 
 
-class _SharedShelf(Shelf):
+class _SharedChunks(SimulatedChunks):
     size = 0  # that each directory seems to have
 
     def missing(self, root: bytes) -> list[bytes]:
@@ -59,7 +59,7 @@ class SimulatedAgents:
         self.effects: tuple[str, ...] = ()  # each run asks for these before it ends
         self.workspaces: dict[str, Workspaces] = defaultdict(Workspaces)  # by host
         self._disk = SimulatedDisk(rng=Rng(0))
-        self.shelf = _SharedShelf(self._disk)
+        self.shelf = _SharedChunks(self._disk)
         self._workers: dict[object, Workers] = {}  # by machine
         town.world.instruct = self.take
 

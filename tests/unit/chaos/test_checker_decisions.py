@@ -9,11 +9,11 @@ from dataclasses import dataclass
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.alone import Alone
 from chaos.checkers.certified import Certified
 from chaos.checkers.convicted import Convicted
 from chaos.checkers.decided import Decided
-from chaos.checkers.prompt import Prompt
+from chaos.checkers.minority import MinorityRefuses
+from chaos.checkers.progress import Progress
 from chaos.checkers.tallied import Tallied
 from consensus.bft.messages import CertificateNews, Phase
 from consensus.blocks import Block, ProposalTx, decode_tx
@@ -262,19 +262,19 @@ def answered(outcome: Success | Failure) -> Happening:
 
 ALONE = {
     "yes is said in reach of a quorum": Rule(
-        checker=Alone,
+        checker=MinorityRefuses,
         good=(Hears("s1", "s2", 1), Hears("s1", "s3", 2), Asks("s1", 1, PROPOSAL), answered(DONE)),
         bad=(Hears("s1", "s2", 1), Asks("s1", 1, PROPOSAL), answered(DONE)),
         said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
     ),
     "of those who were heard lately": Rule(
-        checker=Alone,
+        checker=MinorityRefuses,
         good=(Hears("s1", "s2", 1), Hears("s1", "s3", 5.9), Asks("s1", 1, PROPOSAL), answered(DONE)),
         bad=(Hears("s1", "s2", 1), Hears("s1", "s3", 6.1), Asks("s1", 1, PROPOSAL), answered(DONE)),
         said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
     ),
     "of a moment between question and answer": Rule(
-        checker=Alone,
+        checker=MinorityRefuses,
         good=(
             Hears("s1", "s2", 1), Hears("s1", "s3", 1), Asks("s1", 1, PROPOSAL), Hears("s1", "s2", 9), answered(DONE),
         ),
@@ -284,7 +284,7 @@ ALONE = {
         said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
     ),
     "who is alone says no, and writes": Rule(
-        checker=Alone,
+        checker=MinorityRefuses,
         good=(
             Asks("s1", 1, PROPOSAL), answered(REFUSED), Asks("s1", 1, MemoryPut(key="k", value=b"1")), answered(DONE),
         ),
@@ -302,19 +302,19 @@ def gives_up(host: str, patience_us: int) -> Happening:
 CHANGE = Keeps("s1", mind("s1").view_change(1, CHAIN.height, CHAIN.head_hash))
 PROMPT = {
     "what was submitted is decided": Rule(
-        checker=Prompt,
+        checker=Progress,
         good=(Steps("s1", {"submitted": 1}), Ends("s1", "s2")),
         bad=(Steps("s1", {"submitted": 1}), Ends("s1", "s2", "s3")),
         said=("s1 waits for 1 transactions of its own, though a quorum is connected",),
     ),
     "what was proposed is closed": Rule(
-        checker=Prompt,
+        checker=Progress,
         good=(Is("s4", rotten=True), Steps("s1", {}, still_open()), Ends("s1", "s2", "s4")),
         bad=(Steps("s1", {}, still_open()), Ends("s1", "s2", "s4")),
         said=(f"s1 waits for {NAME} (set_priority), though a quorum is connected",),
     ),
     "a view gets twice as long as the one before it": Rule(
-        checker=Prompt,
+        checker=Progress,
         good=(CHANGE, gives_up("s1", 2_000_000), CHANGE, gives_up("s1", 4_000_000)),
         bad=(CHANGE, gives_up("s1", 4_000_000)),
         said=("it gives the next view 4 s, though 1 failed since the last decision",),

@@ -6,10 +6,10 @@ import pytest
 
 from chaos.checkers.agreement import Agreement
 from chaos.checkers.authenticity import Authentic
+from chaos.checkers.clock_isolation import ClockIsolation
 from chaos.checkers.membership import OneChain
 from chaos.checkers.monotone import Monotone
 from chaos.checkers.once import Once
-from chaos.checkers.punctual import Punctual
 from crdt.owner_log import Flag
 from mesh.protocol.effects import RecordKind
 from tests.support.hand_made import Holds, Is, Persists, Restarts, Rule, Stage, Steps, batch_of, row, served
@@ -252,13 +252,13 @@ ONCE = {
 }
 PUNCTUAL = {
     "nobody stamps by another clock than its own": Rule(
-        checker=Punctual,
+        checker=ClockIsolation,
         good=(Steps("s2", {"wall_ms": 1_000_001}), Persists("s2", EARLY), Persists("s1", EARLY)),
         bad=(Persists("s2", EARLY),),
         said=("it stamps its batch 1 6001 ms ahead of its clock",),
     ),
     "a log stays where a clock that was ahead has led it": Rule(
-        checker=Punctual,
+        checker=ClockIsolation,
         good=(Steps("s2", {"wall_ms": 1_006_001}), Persists("s2", EARLY), Steps("s2", {"wall_ms": 1}), LATER),
         bad=(Steps("s2", {"wall_ms": 1}), LATER),
         said=("it stamps its batch 2 6001 ms ahead of its clock",),

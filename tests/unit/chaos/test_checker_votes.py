@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.bound import Bound
+from chaos.checkers.monotonic_views import MonotonicViews
 from chaos.checkers.one_vote import OneVote
-from chaos.checkers.onward import Onward
+from chaos.checkers.view_change import ViewChangeSafety
 from chaos.checkers.vote_first import VoteFirst
 from consensus.bft.messages import Phase, ViewChange
 from consensus.bft.safety import Record, Signed
@@ -196,19 +196,19 @@ VOTE_FIRST = {
 
 ONWARD = {
     "a view that was left is over": Rule(
-        checker=Onward,
+        checker=MonotonicViews,
         good=(Keeps("s1", changed(1)), Keeps("s1", prepared(A, view=1)), Keeps("s1", changed(3))),
         bad=(Keeps("s1", changed(2)), Keeps("s1", prepared(A, view=1))),
         said=("it signs PREPARE in view 1 of epoch 7, and has left for view 2 of epoch 7",),
     ),
     "for who left it": Rule(
-        checker=Onward,
+        checker=MonotonicViews,
         good=(Keeps("s2", changed(2, "s2")), Keeps("s1", prepared(A))),
         bad=(Keeps("s1", changed(2)), Keeps("s1", committed(A))),
         said=("it signs COMMIT in view 0 of epoch 7, and has left for view 2 of epoch 7",),
     ),
     "nobody votes far ahead of its chain": Rule(
-        checker=Onward,
+        checker=MonotonicViews,
         good=(Keeps("s1", prepared(A)),),
         bad=(Steps("s1", {}, {"pages": CHAIN.all_blocks()[:-2]}), Keeps("s1", prepared(A))),
         said=("it signs PREPARE in view 0 of epoch 7 for height 8, and the next one is 6",),
@@ -219,19 +219,19 @@ FREE = [changed(1, who) for who in ("s1", "s2", "s3")]
 TIED = [changed(1, "s1", locked=A), *FREE[1:]]
 BOUND = {
     "what may be decided is proposed again": Rule(
-        checker=Bound,
+        checker=ViewChangeSafety,
         good=(Says("s2", begun(1, "s2", *TIED, locked=A)), Keeps("s1", prepared(A, view=1))),
         bad=(Says("s2", begun(1, "s2", *TIED, locked=A)), Keeps("s1", prepared(B, view=1))),
         said=("it votes in view 1 of epoch 7 for another block at height 8 than the view is bound to",),
     ),
     "whoever began the view freely is free": Rule(
-        checker=Bound,
+        checker=ViewChangeSafety,
         good=(Says("s2", begun(1, "s2", *FREE)), Keeps("s1", prepared(B, view=1)), Keeps("s3", prepared(A, 1, "s3"))),
         bad=(Says("s2", begun(1, "s2", *FREE[:2])), Keeps("s1", prepared(B, view=1))),
         said=("it votes in view 1 of epoch 7, which nobody began",),
     ),
     "a view has to be begun": Rule(
-        checker=Bound,
+        checker=ViewChangeSafety,
         good=(Keeps("s1", prepared(A)), Keeps("s2", prepared(B, who="s2"))),
         bad=(
             Says("s2", begun(2, "s2", *(changed(2, who) for who in ("s1", "s2", "s3")))),
@@ -240,7 +240,7 @@ BOUND = {
         said=("it votes in view 1 of epoch 7, which nobody began",),
     ),
     "what a liar began before one alone counts there": Rule(
-        checker=Bound,
+        checker=ViewChangeSafety,
         good=(
             Says("s2", begun(1, "s2", *TIED, locked=A)),
             Steps("s1", {"opening": begun(1, "s2", *FREE).body}),
@@ -250,7 +250,7 @@ BOUND = {
         said=("it votes in view 1 of epoch 7 for another block at height 8 than the view is bound to",),
     ),
     "a twin may begin a view in two ways": Rule(
-        checker=Bound,
+        checker=ViewChangeSafety,
         good=(
             Says("s2", begun(1, "s2", *TIED, locked=A)),
             Says("s2", begun(1, "s2", *FREE)),

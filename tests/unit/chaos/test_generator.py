@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from chaos.actions import (
     AnyAction,
     Batch,
+    ByzantineFault,
     Cancel,
     Cheat,
     Clock,
     Clog,
     Crash,
     Cut,
-    Deceit,
     Deceive,
     Disk,
     DiskFault,
@@ -43,7 +43,7 @@ from chaos.actions import (
 )
 from chaos.fault_schedule import successions
 from chaos.generator import AMONG, KINDS, MEMOLESS, few, generate
-from chaos.motions import MOTIONS, motions
+from chaos.governance_schedule import MOTIONS, motions
 from chaos.runner import core_of
 from chaos.scenario import Policy, Scenario, dump, hosts_of, load, spares_of
 from chaos.world import World
@@ -284,7 +284,7 @@ def test_one_swarm_at_most_goes() -> None:
 
 def test_every_lie_of_a_queen_is_drawn_and_hostile_ones_alone_tell_them() -> None:
     told = [(one, action) for one in councils() for action in one.actions if isinstance(action, Deceive)]
-    assert {action.lie for _, action in told} == set(Deceit)
+    assert {action.lie for _, action in told} == set(ByzantineFault)
     assert len({action.rate for _, action in told}) > 2
     honest = [one for one in councils() if not holds(one, Deceive)]
     assert len(councils()) // 5 < len(honest) < len(councils()) * 4 // 5

@@ -142,7 +142,7 @@ HOSTILE: dict[str, tuple[Callable[[Story], Record], str]] = {
         lambda s: Record(pair(s, 16)[0], pair(s, 17)[1], snapshot.encode(s.states[15], whole=True)),
         "a certificate of another block",
     ),
-    "a later epoch": (lambda s: s.sync_to(40), "into another epoch"),
+    "a later epoch": (lambda s: s.sync_to(40), "of another epoch"),
 }
 
 
@@ -223,7 +223,7 @@ def test_no_leap_passes_over_the_anchor(at: int) -> None:
     anchor = Anchor(0, at, story_hash(story, at))
     chain = standing_at(story, 9, anchor)
     if 9 < at < 15:
-        with pytest.raises(ProtocolViolation, match="over the block that our ticket names"):
+        with pytest.raises(ProtocolViolation, match="skips the block that our ticket names"):
             chain.append(*story.sync_to(16))
     else:
         assert chain.append(*story.sync_to(16))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from bootstrap.live_chaos.liar import CrookedTongue
+from bootstrap.live_chaos.liar import CorruptingNetwork
 from mesh.protocol.events import NetworkEvent, PeerDown
 from wire.ids import PeerId
 from wire.rng import Rng
@@ -49,7 +49,7 @@ class Wire:
 
 def said(rate: float) -> Wire:
     wire = Wire()
-    tongue = CrookedTongue(wire, Rng(1), rate)
+    tongue = CorruptingNetwork(wire, Rng(1), rate)
     for message in MESSAGES:
         tongue.send(PEER, Channel.MESH, message)
         tongue.publish("topic", message)
@@ -70,7 +70,7 @@ def test_a_rate_of_nothing_is_the_truth() -> None:
 
 def test_all_else_passes_as_it_is() -> None:
     wire = Wire()
-    tongue = CrookedTongue(wire, Rng(1))
+    tongue = CorruptingNetwork(wire, Rng(1))
     tongue.subscribe("topic")
     tongue.dial(PEER, ("here",))
     tongue.disconnect(PEER, "bye")

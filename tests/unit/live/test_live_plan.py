@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.live_chaos import grounds
-from bootstrap.live_chaos.grounds import LanGround, LoopbackGround, make_ground
-from bootstrap.live_chaos.plans import WORSE, Plan, Trouble
+from bootstrap.live_chaos import networks
+from bootstrap.live_chaos.networks import LanNetwork, LoopbackNetwork, make_network
+from bootstrap.live_chaos.plans import WORSE, FaultKind, Plan
 from bootstrap.live_chaos.stories import STORIES, make_plan
 from bootstrap.live_chaos.writers import Pace
 from tests.support.commands import command
@@ -37,7 +37,7 @@ def test_the_seed_decides_all_faults_and_they_fill_the_time() -> None:
     plans = [make_plan("random", seed=seed, swarms=3, seconds=30.0).faults for seed in range(20)]
     assert plans == [make_plan("random", seed=seed, swarms=3, seconds=30.0).faults for seed in range(20)]
     assert len(set(plans)) == len(plans)
-    assert {fault.trouble for faults in plans for fault in faults} == set(Trouble)
+    assert {fault.trouble for faults in plans for fault in faults} == set(FaultKind)
     assert {fault.swarms for faults in plans for fault in faults} == {(0,), (1,), (2,)}
     assert all(30 <= sum(fault.quiet_s + fault.for_s for fault in faults) < 41 for faults in plans)
 
@@ -73,17 +73,17 @@ def test_a_fault_in_words() -> None:
 
 
 def test_a_ground_says_what_it_cannot_do() -> None:
-    lacking = {trouble for trouble, way in WORSE.items() if LanGround.lacks(LanGround.__new__(LanGround), way)}
-    assert lacking == {Trouble.FAR}
-    assert not any(LoopbackGround.lacks(LoopbackGround.__new__(LoopbackGround), way) for way in WORSE.values())
+    lacking = {trouble for trouble, way in WORSE.items() if LanNetwork.lacks(LanNetwork.__new__(LanNetwork), way)}
+    assert lacking == {FaultKind.FAR}
+    assert not any(LoopbackNetwork.lacks(LoopbackNetwork.__new__(LoopbackNetwork), way) for way in WORSE.values())
 
 
 def test_several_lans_are_not_to_be_had_on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(UsageError, match="--no-root"):
-        make_ground(4, root=False, lans=((0, 1), (2, 3)))
-    monkeypatch.setattr(grounds, "missing", lambda: "the command 'nft' is not installed")
+        make_network(4, root=False, lans=((0, 1), (2, 3)))
+    monkeypatch.setattr(networks, "missing", lambda: "the command 'nft' is not installed")
     with pytest.raises(UsageError, match="nft"):
-        make_ground(4, root=None, lans=((0, 1), (2, 3)))
+        make_network(4, root=None, lans=((0, 1), (2, 3)))
 
 
 def test_what_is_late_does_not_put_off_what_follows() -> None:

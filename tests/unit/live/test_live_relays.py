@@ -9,14 +9,14 @@ from collections.abc import Iterator
 
 import pytest
 
+from bootstrap.live_chaos.conditions import LinkConditions
 from bootstrap.live_chaos.relays import NODE_HOST, RELAY_HOST, Relays
-from bootstrap.live_chaos.ways import Way
 
 QUIET_S = 0.3  # nothing comes in this while; were it too short, a broken relay could pass, never a right one fail
 PATIENCE_S = 20.0
 TARGET = 1
-FAR = Way(delay_ms=3_600_000)
-NARROW = Way(bytes_per_s=1)
+FAR = LinkConditions(delay_ms=3_600_000)
+NARROW = LinkConditions(bytes_per_s=1)
 LETTER = b"letter" * 1_000
 
 
@@ -119,7 +119,7 @@ def test_who_is_on_one_side_or_none_still_meets(groups: tuple[list[int], ...]) -
 
 @pytest.mark.parametrize("way", [FAR, NARROW], ids=["far", "narrow"])
 @pytest.mark.parametrize("forth", [True, False], ids=["forth", "back"])
-def test_what_is_under_way_on_a_bad_way_arrives_whole_once_it_is_good(forth: bool, way: Way) -> None:
+def test_what_is_under_way_on_a_bad_way_arrives_whole_once_it_is_good(forth: bool, way: LinkConditions) -> None:
     with relays() as (one, server), linked(one, server) as ends:
         source, sink = ends if forth else reversed(ends)
         one.worsen([1], way)
@@ -131,14 +131,14 @@ def test_what_is_under_way_on_a_bad_way_arrives_whole_once_it_is_good(forth: boo
 
 def test_what_is_bad_for_a_moment_only_comes_in_order() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
-        one.worsen([0], Way(delay_ms=1, jitter_ms=5, bytes_per_s=10_000_000, loss=0.01))
+        one.worsen([0], LinkConditions(delay_ms=1, jitter_ms=5, bytes_per_s=10_000_000, loss=0.01))
         near.sendall(LETTER)
         assert received(far, len(LETTER)) == LETTER
 
 
 def test_a_way_that_loses_everything_resets_the_connection() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
-        one.worsen([0], Way(loss=1.0))
+        one.worsen([0], LinkConditions(loss=1.0))
         near.sendall(b"x")
         for end in (near, far):
             with pytest.raises(ConnectionResetError):
@@ -155,7 +155,7 @@ def test_the_ways_of_others_stay_as_they_are() -> None:
 def test_a_cut_of_a_bad_way_outlasts_its_time() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.partition([0], [1])
-        one.worsen([0], Way(delay_ms=1))
+        one.worsen([0], LinkConditions(delay_ms=1))
         near.sendall(b"x")
         assert is_silent(far)
         one.heal()

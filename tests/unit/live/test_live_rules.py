@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bootstrap.live_chaos import rules
-from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.conditions import LinkConditions
 
 HERE = 'iifname "p0" oifname "p2"'
 BACK = 'iifname "p2" oifname "p0"'
@@ -28,17 +28,17 @@ def test_what_is_not_divided_is_not_cut(groups: list[list[int]]) -> None:
 @pytest.mark.parametrize(
     ("way", "verdict"),
     [
-        (Way(loss=0.05), "numgen random mod 1000000 <= 49999 drop"),
-        (Way(bytes_per_s=20_000), f"limit rate over 20000 bytes/second burst {rules.BURST} bytes drop"),
+        (LinkConditions(loss=0.05), "numgen random mod 1000000 <= 49999 drop"),
+        (LinkConditions(bytes_per_s=20_000), f"limit rate over 20000 bytes/second burst {rules.BURST} bytes drop"),
     ],
     ids=["lossy", "narrow"],
 )
-def test_a_way_is_worse_in_both_directions(way: Way, verdict: str) -> None:
+def test_a_way_is_worse_in_both_directions(way: LinkConditions, verdict: str) -> None:
     assert list(rules.worse([(0, 2)], way, rules.ports)) == [f"{HERE} {verdict}", f"{BACK} {verdict}"]
 
 
 def test_a_clear_way_has_no_rules() -> None:
-    assert list(rules.worse([(0, 2)], Way(), rules.ports)) == []
+    assert list(rules.worse([(0, 2)], LinkConditions(), rules.ports)) == []
 
 
 def test_a_table_replaces_the_one_before() -> None:

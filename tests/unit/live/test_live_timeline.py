@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from bootstrap.live_chaos.timeline import Deed, live_page
-from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.conditions import LinkConditions
+from bootstrap.live_chaos.timeline import StoryStep, live_page
 from chaos.timeline import KINDS
 from chaos.timeline.arrows import Fate
 from chaos.trace import Kind
@@ -22,13 +22,13 @@ def line(at_ms: int, kind: str, **fields: Any) -> dict[str, Any]:
 
 
 def data_of(
-    *deeds: Deed, violations: tuple[tuple[str, str, str], ...] = (), **traced: list[dict[str, Any]]
+    *deeds: StoryStep, violations: tuple[tuple[str, str, str], ...] = (), **traced: list[dict[str, Any]]
 ) -> dict[str, Any]:
     text = live_page(
         "partition",
         3,
         2,
-        deeds=deeds or [Deed(wall_ms=BEGIN, text="begin")],
+        deeds=deeds or [StoryStep(wall_ms=BEGIN, text="begin")],
         traced=traced,
         peers={"12D3s2": "s2"},
         violations=violations,
@@ -70,31 +70,31 @@ def test_a_batch_is_an_arrow_from_writer_to_reader(late: int) -> None:
 
 
 def test_a_partition_lasts_until_it_is_healed_and_has_two_sides() -> None:
-    cut = Deed(wall_ms=BEGIN + 10, text="cut: s1 | s2", cut=(("s1",), ("s2",)))
-    data = data_of(cut, Deed(wall_ms=BEGIN + 60, text="healed", healed=True), s1=[line(0, "member")])
+    cut = StoryStep(wall_ms=BEGIN + 10, text="cut: s1 | s2", cut=(("s1",), ("s2",)))
+    data = data_of(cut, StoryStep(wall_ms=BEGIN + 60, text="healed", healed=True), s1=[line(0, "member")])
     (span,) = data["spans"]
     assert (span["from"], span["until"], span["sides"]) == (10_000, 60_000, [[0], [1]])
 
 
 def test_bad_ways_last_until_they_are_healed() -> None:
-    bad = Deed(wall_ms=BEGIN + 10, text="s1 is on lossy ways", worse=("s1",), way=Way(loss=0.1))
-    data = data_of(bad, Deed(wall_ms=BEGIN + 60, text="healed", healed=True), s1=[line(0, "member")], s2=[])
+    bad = StoryStep(wall_ms=BEGIN + 10, text="s1 is on lossy ways", worse=("s1",), way=LinkConditions(loss=0.1))
+    data = data_of(bad, StoryStep(wall_ms=BEGIN + 60, text="healed", healed=True), s1=[line(0, "member")], s2=[])
     (span,) = data["spans"]
     assert (span["from"], span["until"], span["sides"]) == (10_000, 60_000, [[0], [1]])
     assert (span["name"], span["detail"]) == ("link", "s1 is on lossy ways")
 
 
 def test_a_partition_that_nobody_heals_lasts_to_the_end() -> None:
-    cut = Deed(wall_ms=BEGIN, text="cut: s1 | s2", cut=(("s1",), ("s2",)))
+    cut = StoryStep(wall_ms=BEGIN, text="cut: s1 | s2", cut=(("s1",), ("s2",)))
     data = data_of(cut, s1=[line(70, "member")])
     assert [span["until"] for span in data["spans"]] == [70_000]
 
 
 def test_a_killed_process_is_down_until_it_starts() -> None:
     data = data_of(
-        Deed(wall_ms=BEGIN, text="start", started=("s1", "s2")),
-        Deed(wall_ms=BEGIN + 10, text="killed", killed=("s1",)),
-        Deed(wall_ms=BEGIN + 30, text="start again", started=("s1",)),
+        StoryStep(wall_ms=BEGIN, text="start", started=("s1", "s2")),
+        StoryStep(wall_ms=BEGIN + 10, text="killed", killed=("s1",)),
+        StoryStep(wall_ms=BEGIN + 30, text="start again", started=("s1",)),
         s1=[line(2, "lifecycle", state="OPERATIONAL", reason="alone"), line(40, "member")],
     )
     states = [(begin, end, state) for begin, end, state, _ in data["lanes"][0]]
@@ -113,9 +113,9 @@ def test_peers_have_the_names_of_their_swarms() -> None:
 
 def test_a_process_that_hangs_is_paused_until_it_goes_on() -> None:
     data = data_of(
-        Deed(wall_ms=BEGIN, text="start", started=("s1",)),
-        Deed(wall_ms=BEGIN + 10, text="hangs", paused=("s1",)),
-        Deed(wall_ms=BEGIN + 30, text="goes on", resumed=("s1",)),
+        StoryStep(wall_ms=BEGIN, text="start", started=("s1",)),
+        StoryStep(wall_ms=BEGIN + 10, text="hangs", paused=("s1",)),
+        StoryStep(wall_ms=BEGIN + 30, text="goes on", resumed=("s1",)),
         s1=[line(40, "member")],
     )
     assert [stretch[:3] for stretch in data["lanes"][0]] == [
@@ -126,7 +126,9 @@ def test_a_process_that_hangs_is_paused_until_it_goes_on() -> None:
 
 
 def test_a_liar_lies_to_the_end() -> None:
-    data = data_of(Deed(wall_ms=BEGIN + 10, text="s1 lies", lies="s1"), s1=[line(0, "member"), line(70, "member")])
+    data = data_of(
+        StoryStep(wall_ms=BEGIN + 10, text="s1 lies", lies="s1"), s1=[line(0, "member"), line(70, "member")]
+    )
     assert [(span["from"], span["until"], span["sides"]) for span in data["spans"]] == [(10_000, 70_000, [[0], []])]
 
 

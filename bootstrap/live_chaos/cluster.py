@@ -16,11 +16,11 @@ from typing import Any
 
 from bootstrap.live_chaos import worker
 from bootstrap.live_chaos.checks import Evidence, Finding, Sighting, Status, caught
-from bootstrap.live_chaos.grounds import Ground
+from bootstrap.live_chaos.conditions import LinkConditions
+from bootstrap.live_chaos.networks import FaultyNetwork
 from bootstrap.live_chaos.submitters import Submitter
 from bootstrap.live_chaos.swarm import INVITES, LIAR, Swarm
-from bootstrap.live_chaos.timeline import Deed
-from bootstrap.live_chaos.ways import Way
+from bootstrap.live_chaos.timeline import StoryStep
 from bootstrap.live_chaos.writers import Writer
 from wire.errors import ZenmeshError
 
@@ -34,35 +34,35 @@ class Stuck(ZenmeshError):
     """A wait of the story failed."""
 
 
-class Stage:
+class LiveCluster:
     """Swarms in processes. `tell` gets a sentence for each step."""
 
-    def __init__(self, names: Sequence[str], ground: Ground, directory: Path, tell: Tell) -> None:
+    def __init__(self, names: Sequence[str], ground: FaultyNetwork, directory: Path, tell: Tell) -> None:
         self.swarms = [Swarm(name, directory / name) for name in names]
         self.writers: list[Writer] = []
         self.evidence = Evidence(swarms=names)
-        self._ground = ground
+        self._network = ground
         self._directory = directory
         self._tell = tell
         self._hanging: Swarm | None = None
         self.submitters: list[Submitter] = []
         self._began_writing: float | None = None
         self._began_working: float | None = None
-        self.deeds: list[Deed] = []
+        self.deeds: list[StoryStep] = []
 
     # the steps of a story
 
     def form(self, agents: int = 0) -> None:
         """Create the homes and the federation, and wait until all swarms agree. Each swarm lends `agents` agents."""
-        self.say(f"{len(self.swarms)} swarms make their homes and meet on {self._ground.name}")
+        self.say(f"{len(self.swarms)} swarms make their homes and meet on {self._network.name}")
         first, *others = self.swarms
         for number, swarm in enumerate(self.swarms):
             swarm.zenmesh("init", "--swarm", swarm.name, "--project", "chaos")
             if agents:
                 swarm.lend(worker.TYPE, (sys.executable, "-I", "-S", worker.__file__), agents)
-            self._ground.settle(number, swarm)
+            self._network.settle(number, swarm)
             swarm.arguments += ("--trace", str(self.trace_file(swarm.name)))
-            swarm.launch = self._ground.launch(number)
+            swarm.launch = self._network.launch(number)
         first.zenmesh("federation", "create", "--name", "chaos", *INVITES)
         self._start(first)
         self.until(lambda looks: all(map(_operational, looks.values())), f"{first.name} runs", [first])
@@ -114,14 +114,14 @@ class Stage:
         """Cut the swarms into groups of their numbers, and wait until nobody has a link across."""
         cut = tuple(tuple(self.swarms[number].name for number in group) for group in groups)
         self.say(f"cut: {' | '.join(map(' '.join, cut))}", cut=cut)
-        self._ground.partition(*groups)
+        self._network.partition(*groups)
         sides = {self.swarms[number].name: side for side, group in enumerate(groups) for number in group}
         self.until(lambda looks: not any(_across(name, sides, looks[name]) for name in looks), "the cut is noticed")
 
     def heal(self) -> None:
         """End the partition."""
         self.say("healed", healed=True)
-        self._ground.heal()
+        self._network.heal()
 
     def kill_all(self) -> None:
         """End every process at once, as a power cut would."""
@@ -158,24 +158,24 @@ class Stage:
         sides = ([number], others)
         cut = tuple(tuple(self.swarms[member].name for member in side) for side in sides)
         self.say(f"{cut[0][0]} is cut off for {seconds:.1f} s", cut=cut)
-        self._ground.partition(*sides)
+        self._network.partition(*sides)
         self.last(seconds)
         self.heal()
 
-    def lacks(self, way: Way) -> str:
+    def lacks(self, way: LinkConditions) -> str:
         """Return why this network cannot provide these conditions, or "" if it can."""
-        return self._ground.lacks(way)
+        return self._network.lacks(way)
 
     def leave_out(self, deeds: Mapping[str, str]) -> None:
         """Report the faults of the plan that are skipped, and why."""
         self.evidence.left_out = [f"{deed}: {why}" for deed, why in deeds.items()]
         for text in self.evidence.left_out:
-            self.say(f"left out on {self._ground.name}: {text}")
+            self.say(f"left out on {self._network.name}: {text}")
 
-    def worsen(self, numbers: Sequence[int], way: Way, seconds: float, text: str) -> None:
+    def worsen(self, numbers: Sequence[int], way: LinkConditions, seconds: float, text: str) -> None:
         """Apply `way` to all links of some swarms for `seconds`."""
         self.say(text, worse=tuple(self.swarms[number].name for number in numbers), way=way)
-        self._ground.worsen(numbers, way)
+        self._network.worsen(numbers, way)
         self.last(seconds)
         self.heal()
 
@@ -235,12 +235,12 @@ class Stage:
     # observing
 
     def say(self, text: str, **deed: Any) -> None:
-        """Record and print one step. `deed` holds fields of `Deed`."""
+        """Record and print one step. `deed` holds fields of `StoryStep`."""
         self._did(text, **deed)
         self._tell(text)
 
     def _did(self, text: str, **deed: Any) -> None:
-        self.deeds.append(Deed(wall_ms=time.time_ns() // 1_000_000, text=text, **deed))
+        self.deeds.append(StoryStep(wall_ms=time.time_ns() // 1_000_000, text=text, **deed))
 
     def _start(self, swarm: Swarm) -> None:
         self._did(f"{swarm.name} starts", started=(swarm.name,))

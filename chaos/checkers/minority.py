@@ -23,7 +23,7 @@ from wire.ids import PeerId
 _PROMISES = (Propose, Vote, Leave)
 
 
-class Alone(Checker):
+class MinorityRefuses(Checker):
     """Records the requests of each process, and when it last heard from each peer by its own clock."""
 
     name = "alone"

@@ -36,7 +36,7 @@ MOTIONS: dict[str, tuple[bool, Draw]] = {
 }
 
 
-class Way(TypedDict, total=False):
+class GovernanceFields(TypedDict, total=False):
     """The governance fields of a scenario."""
 
     govern: bool
@@ -49,7 +49,7 @@ class Way(TypedDict, total=False):
     checkpoint_every: int
 
 
-def way_of(rng: Rng, hosts: list[str]) -> Way:
+def governance_fields(rng: Rng, hosts: list[str]) -> GovernanceFields:
     """Draw the governance settings of a seed."""
     late = hosts[-1:] if len(hosts) >= LEAST_TO_SPARE and rng.random() < 0.25 else []
     handover = not late and rng.random() < 0.2

@@ -26,7 +26,7 @@ class _Place:
     view: int = 0
 
 
-class Onward(Checker):
+class MonotonicViews(Checker):
     """Judges each vote as it becomes durable for the first time."""
 
     name = "onward"

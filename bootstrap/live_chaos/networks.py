@@ -2,8 +2,8 @@
 
 | ground | cuts, loss and bandwidth limits | delay | how nodes find each other | needs |
 |---|---|---|---|---|
-| `LanGround` | nftables drops the frames | none | tickets, mDNS, announcements | root, `ip`, `nft` |
-| `LoopbackGround` | relays hold the bytes, or reset connections | relays | tickets, announcements | nothing |
+| `LanNetwork` | nftables drops the frames | none | tickets, mDNS, announcements | root, `ip`, `nft` |
+| `LoopbackNetwork` | relays hold the bytes, or reset connections | relays | tickets, announcements | nothing |
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ import subprocess
 from collections.abc import Collection, Sequence
 from typing import Any, Protocol
 
+from bootstrap.live_chaos.conditions import LinkConditions
 from bootstrap.live_chaos.lans import Lans
 from bootstrap.live_chaos.netns import missing, sweep
 from bootstrap.live_chaos.relays import Relays
 from bootstrap.live_chaos.swarm import Launch, Swarm
-from bootstrap.live_chaos.ways import Way
 from wire.errors import Unavailable, UsageError
 
 
-class Ground(Protocol):
+class FaultyNetwork(Protocol):
     """A network that can be partitioned and degraded. Swarms are identified by number."""
 
     name: str
 
-    def lacks(self, way: Way) -> str:
+    def lacks(self, way: LinkConditions) -> str:
         """Return why this network cannot provide these conditions, or "" if it can."""
 
     def settle(self, number: int, swarm: Swarm) -> None:
@@ -38,7 +38,7 @@ class Ground(Protocol):
     def partition(self, *groups: Sequence[int]) -> None:
         """Partition the network into groups."""
 
-    def worsen(self, nodes: Collection[int], way: Way) -> None:
+    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
         """Apply `way` to all links of these swarms, replacing any earlier degradation."""
 
     def heal(self) -> None:
@@ -48,7 +48,7 @@ class Ground(Protocol):
         """Release all resources."""
 
 
-def make_ground(count: int, *, root: bool | None, lans: Sequence[Sequence[int]] = ()) -> Ground:
+def make_network(count: int, *, root: bool | None, lans: Sequence[Sequence[int]] = ()) -> FaultyNetwork:
     """Use namespaces if they are available, else loopback. `root=True` requires namespaces; False forces loopback.
 
     Raises:
@@ -64,12 +64,12 @@ def make_ground(count: int, *, root: bool | None, lans: Sequence[Sequence[int]] 
     if root and reason is not None:
         raise Unavailable(f"no network namespaces: {reason}")
     if reason is not None:
-        return LoopbackGround(count)
+        return LoopbackNetwork(count)
     sweep()
-    return LanGround(lans or [range(count)])
+    return LanNetwork(lans or [range(count)])
 
 
-class LanGround:
+class LanNetwork:
     """A namespace per swarm, on one LAN or on several that a router joins."""
 
     name = "network namespaces"
@@ -80,7 +80,7 @@ class LanGround:
         self.partition, self.worsen, self.heal = self._lans.partition, self._lans.worsen, self._lans.heal
         self.close = self._lans.close
 
-    def lacks(self, way: Way) -> str:
+    def lacks(self, way: LinkConditions) -> str:
         """nftables can drop frames, but cannot delay them."""
         return "nothing there delays frames (use --no-root)" if way.delay_ms or way.jitter_ms else ""
 
@@ -93,7 +93,7 @@ class LanGround:
         return functools.partial(self._lans.exec, number)
 
 
-class LoopbackGround:
+class LoopbackNetwork:
     """All nodes on loopback, each behind its own relay."""
 
     name = "loopback relays"
@@ -103,7 +103,7 @@ class LoopbackGround:
         self.partition, self.worsen, self.heal = self._relays.partition, self._relays.worsen, self._relays.heal
         self.close = self._relays.close
 
-    def lacks(self, way: Way) -> str:
+    def lacks(self, way: LinkConditions) -> str:
         """Relays support all conditions."""
         return ""
 

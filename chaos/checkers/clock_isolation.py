@@ -21,7 +21,7 @@ from wire.time import hlc_wall_ms
 MOST_MS = FUTURE_MS + 1_000  # a node may misjudge the clocks of others by so much
 
 
-class Punctual(Checker):
+class ClockIsolation(Checker):
     """Judges each batch as its owner writes it."""
 
     name = "punctual"

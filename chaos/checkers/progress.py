@@ -44,7 +44,7 @@ def _left(host: Host) -> list[str]:
     )
 
 
-class Prompt(Checker):
+class Progress(Checker):
     """Counts the views that failed, and remembers when somebody in the core last waited for a decision."""
 
     name = "prompt"

@@ -38,7 +38,7 @@ class _Beginning(NamedTuple):
         return self.forced in (None, block) or height != self.base + 1
 
 
-class Bound(Checker):
+class ViewChangeSafety(Checker):
     """Records every NEW_VIEW from any sender, and checks votes as they become durable."""
 
     name = "bound"

@@ -61,4 +61,4 @@ def _hex(host: Host) -> str:
     return host.home.swarm.hex()
 
 
-AFFAIRS: dict[type[Action], Callable[[World, Any], None]] = {Propose: _propose, Vote: _vote, Leave: _leave}
+GOVERNANCE_ACTIONS: dict[type[Action], Callable[[World, Any], None]] = {Propose: _propose, Vote: _vote, Leave: _leave}

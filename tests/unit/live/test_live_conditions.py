@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from bootstrap.live_chaos.ways import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, Network, Way, segments
+from bootstrap.live_chaos.conditions import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, LinkConditions, Network, segments
 
-BAD = Way(loss=0.1)
+BAD = LinkConditions(loss=0.1)
 
 
 class Dice(Random):
@@ -28,12 +28,12 @@ def test_a_clear_way_takes_no_time() -> None:
 
 def test_a_far_way_delays_all_alike_however_close_they_come() -> None:
     line = Line(Dice())
-    assert [line.due(1, at, Way(delay_ms=300)) for at in (1.0, 1.0, 1.25)] == [1.3, 1.3, 1.55]
+    assert [line.due(1, at, LinkConditions(delay_ms=300)) for at in (1.0, 1.0, 1.25)] == [1.3, 1.3, 1.55]
 
 
 def test_a_narrow_way_takes_one_after_another() -> None:
     line = Line(Dice())
-    assert [line.due(500, at, Way(bytes_per_s=1_000)) for at in (0.0, 0.0, 5.0)] == [0.5, 1.0, 5.5]
+    assert [line.due(500, at, LinkConditions(bytes_per_s=1_000)) for at in (0.0, 0.0, 5.0)] == [0.5, 1.0, 5.5]
 
 
 @pytest.mark.parametrize(("lost", "stall"), [(1, RETRANSMIT_S), (2, 3 * RETRANSMIT_S), (3, 7 * RETRANSMIT_S)])
@@ -45,12 +45,16 @@ def test_what_is_lost_comes_later_and_what_is_behind_it_waits(lost: int, stall: 
 
 
 def test_what_is_lost_too_often_is_the_end() -> None:
-    assert Line(Dice()).due(1, 1.0, Way(loss=1.1)) is None
+    assert Line(Dice()).due(1, 1.0, LinkConditions(loss=1.1)) is None
 
 
 def test_order_is_kept_whatever_the_conditions_are() -> None:
     line, random = Line(Random(1)), Random(2)
-    ways = [Way(delay_ms=50, jitter_ms=200, bytes_per_s=20_000, loss=0.2), Way(jitter_ms=100), CLEAR]
+    ways = [
+        LinkConditions(delay_ms=50, jitter_ms=200, bytes_per_s=20_000, loss=0.2),
+        LinkConditions(jitter_ms=100),
+        CLEAR,
+    ]
     dues = [line.due(random.randrange(SEGMENT), at / 100, random.choice(ways)) for at in range(300)]
     came = [due for due in dues if due is not None]
     assert came == sorted(came)

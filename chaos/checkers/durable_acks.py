@@ -48,7 +48,7 @@ _WORDS: dict[int, Callable[[bytes], Iterable[HeldRow]]] = {
 }
 
 
-class Holding(Checker):
+class DurableAcks(Checker):
     """Remembers how far each host holds each log: found at its start, written as batches, or as a snapshot."""
 
     name = "holding"

@@ -26,7 +26,7 @@ GIVE_UP = 5  # times that a segment is lost before the connection is reset
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Way:
+class LinkConditions:
     """The conditions of a link, in each direction. `loss` is the probability per segment or frame."""
 
     is_open: bool = True
@@ -36,8 +36,8 @@ class Way:
     loss: float = 0.0
 
 
-CLEAR = Way()
-CUT = Way(is_open=False)
+CLEAR = LinkConditions()
+CUT = LinkConditions(is_open=False)
 
 
 class Line:
@@ -48,7 +48,7 @@ class Line:
         self._free = 0.0  # when the link can take the next byte
         self._last = 0.0  # when the previous segment is delivered
 
-    def due(self, size: int, arrived: float, way: Way) -> float | None:
+    def due(self, size: int, arrived: float, way: LinkConditions) -> float | None:
         """Return when to deliver a segment that came in at `arrived`, or None if the connection must be reset."""
         lost = 0
         while self._random.random() < way.loss:
@@ -62,7 +62,7 @@ class Line:
         return self._last
 
 
-def segments(data: bytes, way: Way) -> list[bytes]:
+def segments(data: bytes, way: LinkConditions) -> list[bytes]:
     """Split data into segments. On a clear link it stays in one piece."""
     if way == CLEAR:
         return [data]
@@ -78,9 +78,9 @@ class Network:
 
     sides: tuple[frozenset[int], ...] = ()
     worse: frozenset[int] = frozenset()
-    way: Way = CLEAR
+    way: LinkConditions = CLEAR
 
-    def between(self, one: int, other: int) -> Way:
+    def between(self, one: int, other: int) -> LinkConditions:
         """Return the conditions between two nodes."""
         found = [side for side, group in enumerate(self.sides) for node in (one, other) if node in group]
         if len(set(found)) > 1:

@@ -1,7 +1,7 @@
 """Byzantine faults of a queen: false consensus and governance messages, signed with its own key.
 
     liar = Deceiver(swarm, key, federation, chain, wall_ms)
-    liar.lies[Deceit.TWO_BLOCKS] = 0.5              # applies to half of the affected messages
+    liar.lies[ByzantineFault.TWO_BLOCKS] = 0.5        # applies to half of the affected messages
     list(liar.told(message, chance))                # the messages sent instead: none, one or several
 
 The queen's node runs the real, honest code. Its messages are altered on the way out, separately for each recipient,
@@ -19,7 +19,7 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from chaos.actions import Deceit
+from chaos.actions import ByzantineFault
 from consensus.accusations import Accusation, seal_accusation
 from consensus.bft.messages import (
     CONTENT,
@@ -66,7 +66,7 @@ _PHASES = {MessageType.PREPARE: Phase.PREPARE, MessageType.COMMIT: Phase.COMMIT}
 
 
 @dataclass(eq=False)
-class Deceiver:
+class ByzantineQueen:
     """A Byzantine queen: its key, its node's state, and its active faults with their rates."""
 
     swarm: SwarmId
@@ -74,7 +74,7 @@ class Deceiver:
     federation: FederationId
     chain: Callable[[], Chain | None] = lambda: None  # its node's chain; None while the node is down
     wall_ms: Callable[[], int] = lambda: 0
-    lies: dict[Deceit, float] = field(default_factory=dict)
+    lies: dict[ByzantineFault, float] = field(default_factory=dict)
     begun: deque[bytes] = field(default_factory=lambda: deque(maxlen=_KEPT))  # the bodies of NEW_VIEWs that it sent
 
     late: deque[bytes] = field(default_factory=lambda: deque(maxlen=_KEPT))  # messages that it delays
@@ -88,7 +88,7 @@ class Deceiver:
             self.begun.append(unpack_message(message)[1])
         yield from said
 
-    def _twisted(self, lie: Deceit, rate: float, message: bytes, rng: Rng) -> Iterator[bytes]:
+    def _twisted(self, lie: ByzantineFault, rate: float, message: bytes, rng: Rng) -> Iterator[bytes]:
         about, tell = LIES[lie]
         code = code_of(message)
         if code in about and rng.random() < rate:
@@ -118,7 +118,7 @@ class Deceiver:
 # blocks and votes
 
 
-def another_block(liar: Deceiver, message: bytes) -> bytes:
+def another_block(liar: ByzantineQueen, message: bytes) -> bytes:
     """Return a PRE_PREPARE for a different block in the same slot."""
     said = cbor.decode_as(unpack_message(message)[1], PrePrepare, _LIMIT)
     block = cbor.decode_as(said.block, Block, _LIMIT)
@@ -126,12 +126,12 @@ def another_block(liar: Deceiver, message: bytes) -> bytes:
     return liar.proposal(replace(cbor.decode_as(said.core, Core), block_hash=block_hash(other)), other)
 
 
-def _two_blocks(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _two_blocks(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     other = another_block(liar, message)
     yield from rng.choice(((message, other), (other, message), (other,), (message,)))
 
 
-def _two_votes(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _two_votes(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     said = cbor.decode_as(unpack_message(message)[1], Vote)
     core = cbor.decode_as(said.core, Core)
     other = replace(core, block_hash=sha256(core.block_hash))
@@ -158,20 +158,20 @@ def heavy(body: BallotBody) -> BallotBody:
     return replace(body, weight=BOAST)
 
 
-def _two_ballots(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _two_ballots(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     other = changed_ballot(message, liar.key, opposite)
     yield from (message,) if other is None else rng.choice(((message, other), (other, message), (other,)))
 
 
-def _heavy_ballots(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _heavy_ballots(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     yield changed_ballot(message, liar.key, heavy) or message
 
 
-def _nothing(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _nothing(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     yield from ()
 
 
-def _no_bodies(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _no_bodies(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Drop a PRE_PREPARE. Strip the block and the prepare certificate from a VIEW_CHANGE or NEW_VIEW."""
     raw = unpack_message(message)[1]
     match kind:
@@ -191,7 +191,7 @@ def _opened(message: bytes) -> tuple[ViewChange, ViewChangeHeader]:
     return change, cbor.decode_as(cose.parse(change.header).payload, ViewChangeHeader)
 
 
-def _held(liar: Deceiver, height: int | None = None) -> tuple[bytes, bytes] | None:
+def _held(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, bytes] | None:
     """Return the block at `height` (default: the last) and its certificate, or None if the node lacks it."""
     chain = liar.chain()
     if chain is None:
@@ -200,7 +200,7 @@ def _held(liar: Deceiver, height: int | None = None) -> tuple[bytes, bytes] | No
     return next(iter(chain.blocks(at, max_bytes=1)), None) if at else None
 
 
-def _false_lock(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim a lock on a block that nobody prepared, with whatever certificate is at hand."""
     change, header = _opened(message)
     block, certificate = _held(liar) or (None, None)
@@ -210,12 +210,12 @@ def _false_lock(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> 
     yield liar.change(false, *proof)
 
 
-def _denied_lock(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _denied_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim to hold no lock."""
     yield liar.change(_free(_opened(message)[1]), None, None)
 
 
-def _false_base(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _false_base(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim a committed height that is too low or too high."""
     change, header = _opened(message)
     off = rng.randbelow(2 * _FAR) - _FAR
@@ -227,7 +227,7 @@ def _false_base(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> 
     )
 
 
-def _old_view(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _old_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Replay an old NEW_VIEW, either unchanged or with a later view number."""
     yield message
     if liar.begun:
@@ -237,7 +237,7 @@ def _old_view(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> It
         yield _packed(MessageType.NEW_VIEW, old) if rng.random() < 0.5 else liar.beginning(old, later)
 
 
-def _unbound_view(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _unbound_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """As leader, start a view without the lock that binds it, and propose a different block."""
     raw = unpack_message(message)[1]
     if kind is MessageType.PRE_PREPARE:
@@ -254,7 +254,7 @@ def _unbound_view(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -
     yield liar.beginning(replace(view, changes=changes, certificate=None, block=None), header)
 
 
-def _unlocked(liar: Deceiver, raw: bytes) -> bytes:
+def _unlocked(liar: ByzantineQueen, raw: bytes) -> bytes:
     """Remove the lock from the queen's own view change. Return other queens' view changes unchanged."""
     envelope = cose.parse(raw)
     if envelope.kid != liar.key.public:
@@ -270,7 +270,7 @@ def _free(header: ViewChangeHeader) -> ViewChangeHeader:
 # accusations
 
 
-def _accuses(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _accuses(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Accuse a random other voter of having failed."""
     yield message
     chain = liar.chain()
@@ -296,20 +296,20 @@ def _accuses(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Ite
 # abuses that the protocol cannot rule out
 
 
-def _long_chain(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _long_chain(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim a longer chain than the node has, by a few blocks or by a huge number."""
     said = cbor.decode_as(unpack_message(message)[1], _SHOWS[kind])
     yield _packed(kind, replace(said, height=said.height + rng.choice((1, _FAR, 1 << 40))))
 
 
-def _long_log(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _long_log(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim to hold more of the recipient's log than the recipient wrote."""
     said = cbor.decode_as(unpack_message(message)[1], Hello)
     held = said.yours
     yield message if held is None else _packed(kind, replace(said, yours=replace(held, seq=held.seq + 100)))
 
 
-def _large_blocks(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _large_blocks(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Propose a block with as many proposals as allowed, each as large as allowed."""
     said = cbor.decode_as(unpack_message(message)[1], PrePrepare, _LIMIT)
     block = cbor.decode_as(said.block, Block, _LIMIT)
@@ -332,7 +332,7 @@ def _large_blocks(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -
     yield liar.proposal(replace(cbor.decode_as(said.core, Core), block_hash=block_hash(other)), other)
 
 
-def _just_in_time(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _just_in_time(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Delay consensus messages until the next ping, when the view is about to time out."""
     if kind is MessageType.PING:
         yield from liar.late
@@ -341,7 +341,7 @@ def _just_in_time(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -
         liar.late.append(message)
 
 
-def _two_proposals(liar: Deceiver, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
+def _two_proposals(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Submit a different proposal with the same id."""
     tx = decode_tx(unpack_message(message)[1])
     said = peek_proposal(tx.proposal) if isinstance(tx, ProposalTx) else None
@@ -356,7 +356,7 @@ def _packed(kind: MessageType, body: Struct) -> bytes:
     return pack_message(kind, cbor.encode_struct(body))
 
 
-_Tell = Callable[[Deceiver, MessageType, bytes, Rng], Iterator[bytes]]
+_Tell = Callable[[ByzantineQueen, MessageType, bytes, Rng], Iterator[bytes]]
 _PROPOSALS = (MessageType.PRE_PREPARE,)
 _BALLOTS = (MessageType.TX_SUBMIT,)
 _CHANGES = (MessageType.VIEW_CHANGE,)
@@ -371,23 +371,23 @@ _PROMISED = (  # the replies that deliver data that the node announced
 _DECISIONS = (MessageType.COMMIT, MessageType.CERTIFICATE, MessageType.CHAIN_BLOCKS)
 
 # For each fault: the message types that it affects, and the function that alters them.
-LIES: dict[Deceit, tuple[tuple[MessageType, ...], _Tell]] = {
-    Deceit.TWO_BLOCKS: (_PROPOSALS, _two_blocks),
-    Deceit.TWO_VOTES: (tuple(_PHASES), _two_votes),
-    Deceit.TWO_BALLOTS: (_BALLOTS, _two_ballots),
-    Deceit.HEAVY_BALLOTS: (_BALLOTS, _heavy_ballots),
-    Deceit.NO_CERTIFICATES: (_DECISIONS, _nothing),
-    Deceit.NO_BODIES: ((*_PROPOSALS, *_CHANGES, MessageType.NEW_VIEW), _no_bodies),
-    Deceit.FALSE_LOCK: (_CHANGES, _false_lock),
-    Deceit.DENIED_LOCK: (_CHANGES, _denied_lock),
-    Deceit.FALSE_BASE: (_CHANGES, _false_base),
-    Deceit.OLD_VIEW: ((*_PROPOSALS, *_CHANGES, MessageType.NEW_VIEW), _old_view),
-    Deceit.UNBOUND_VIEW: ((*_PROPOSALS, MessageType.NEW_VIEW), _unbound_view),
-    Deceit.ACCUSES: ((MessageType.PING,), _accuses),
-    Deceit.LONG_CHAIN: (tuple(_SHOWS), _long_chain),
-    Deceit.LONG_LOG: ((MessageType.HELLO,), _long_log),
-    Deceit.LARGE_BLOCKS: (_PROPOSALS, _large_blocks),
-    Deceit.JUST_IN_TIME: ((*_PROPOSALS, *_PHASES, MessageType.PING), _just_in_time),
-    Deceit.EMPTY_PROMISES: (_PROMISED, _nothing),
-    Deceit.TWO_PROPOSALS: (_BALLOTS, _two_proposals),
+LIES: dict[ByzantineFault, tuple[tuple[MessageType, ...], _Tell]] = {
+    ByzantineFault.TWO_BLOCKS: (_PROPOSALS, _two_blocks),
+    ByzantineFault.TWO_VOTES: (tuple(_PHASES), _two_votes),
+    ByzantineFault.TWO_BALLOTS: (_BALLOTS, _two_ballots),
+    ByzantineFault.HEAVY_BALLOTS: (_BALLOTS, _heavy_ballots),
+    ByzantineFault.NO_CERTIFICATES: (_DECISIONS, _nothing),
+    ByzantineFault.NO_BODIES: ((*_PROPOSALS, *_CHANGES, MessageType.NEW_VIEW), _no_bodies),
+    ByzantineFault.FALSE_LOCK: (_CHANGES, _false_lock),
+    ByzantineFault.DENIED_LOCK: (_CHANGES, _denied_lock),
+    ByzantineFault.FALSE_BASE: (_CHANGES, _false_base),
+    ByzantineFault.OLD_VIEW: ((*_PROPOSALS, *_CHANGES, MessageType.NEW_VIEW), _old_view),
+    ByzantineFault.UNBOUND_VIEW: ((*_PROPOSALS, MessageType.NEW_VIEW), _unbound_view),
+    ByzantineFault.ACCUSES: ((MessageType.PING,), _accuses),
+    ByzantineFault.LONG_CHAIN: (tuple(_SHOWS), _long_chain),
+    ByzantineFault.LONG_LOG: ((MessageType.HELLO,), _long_log),
+    ByzantineFault.LARGE_BLOCKS: (_PROPOSALS, _large_blocks),
+    ByzantineFault.JUST_IN_TIME: ((*_PROPOSALS, *_PHASES, MessageType.PING), _just_in_time),
+    ByzantineFault.EMPTY_PROMISES: (_PROMISED, _nothing),
+    ByzantineFault.TWO_PROPOSALS: (_BALLOTS, _two_proposals),
 }

@@ -21,7 +21,7 @@ from wire.manifest import VERSION, Entry, Kind, Root, read_page, read_root
 _PLACE = Path("/chunks")
 
 
-class Shelf:
+class SimulatedChunks:
     """The chunks of one process."""
 
     def __init__(self, disk: SimulatedDisk) -> None:

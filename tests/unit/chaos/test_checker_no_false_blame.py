@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from chaos.checkers.honour import Honour
+from chaos.checkers.no_false_blame import NoFalseBlame
 from chaos.links import Conditions, Connection
 from mesh.protocol.effects import Disconnect, Effect, Penalize, Publish
 from tests.support.hand_made import HOMES, Is, Releases, Rule, Stage
@@ -55,38 +55,38 @@ class Slowed:
 
 RULES = {
     "nobody charges the honest": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Is("s2", byzantine=True), Releases("s1", charged("s2")), Releases("s1", GOSSIP)),
         bad=(Releases("s1", charged("s2")),),
         said=("it charges s2, which is honest, with signature: for no reason",),
     ),
     "a liar may say what it likes": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Is("s1", byzantine=True), Releases("s1", charged("s2"))),
         bad=(Is("s1", byzantine=True), Releases("s3", charged("s2"))),
         said=("it charges s2, which is honest, with signature: for no reason",),
     ),
     "who forgot what it signed contradicts itself": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Is("s2", robbed=True), Releases("s1", charged("s2", Offence.FORK))),
         bad=(Is("s2", rotten=True), Releases("s1", charged("s2", Offence.FORK))),
         said=("it charges s2, which is honest, with fork: for no reason",),
     ),
     "clocks may differ": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Releases("s1", charged("s2", Offence.FUTURE_CLOCK)),),
         bad=(Releases("s1", charged("s2", Offence.REPLAY)),),
         said=("it charges s2, which is honest, with replay: for no reason",),
     ),
     "nobody closes a link to the honest": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Is("s2", byzantine=True), Releases("s1", closed("s2")), Releases("s1", closed("somebody"))),
         bad=(Releases("s1", closed("s2")), Is("s1", byzantine=True), Releases("s1", closed("s3"))),
         said=("it closes its link to s2, which is honest: not-a-member",),
     ),
     **{
         f"but for what is nobody's fault: {reason}": Rule(
-            checker=Honour,
+            checker=NoFalseBlame,
             good=(Releases("s1", closed("s2", reason)),),
             bad=(Releases("s1", closed("s2", f"banned: {reason}")),),
             said=(f"it closes its link to s2, which is honest: banned: {reason}",),
@@ -94,25 +94,25 @@ RULES = {
         for reason in ("no answer to 6 probes", "no HELLO in time: a lane", "too many links", "its place is needed")
     },
     "unless nothing kept the answers away": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Linked(disturbed=9 * SECOND), Releases("s1", closed("s2", "no answer to 6 probes"))),
         bad=(Linked(disturbed=8 * SECOND), Releases("s1", closed("s2", "no answer to 6 probes"))),
         said=("it closes its link to s2, which is honest: no answer to 6 probes",),
     ),
     "a node that waits longer closes later": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Linked(disturbed=4 * SECOND), Slowed(1.5), Releases("s1", closed("s2", "no HELLO in time"))),
         bad=(Linked(disturbed=3 * SECOND), Slowed(1.5), Releases("s1", closed("s2", "no HELLO in time"))),
         said=("it closes its link to s2, which is honest: no HELLO in time",),
     ),
     "or after it forgot who is a member": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Is("s1", rotten=True), Releases("s1", closed("s2"))),
         bad=(Is("s2", rotten=True), Releases("s1", closed("s2"))),
         said=("it closes its link to s2, which is honest: not-a-member",),
     ),
     "strangers have no honour": Rule(
-        checker=Honour,
+        checker=NoFalseBlame,
         good=(Releases("s1", Penalize(peer="somebody", offence=Offence.DECODE, detail="garbage")),),
         bad=(Releases("s1", charged("s3", Offence.DECODE)),),
         said=("it charges s3, which is honest, with decode: for no reason",),

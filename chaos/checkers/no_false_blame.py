@@ -25,7 +25,7 @@ _SILENCE = ("no answer to ", "no HELLO in time")
 _LONGEST = 11 * SECOND  # the longest time until a loss is noticed: HELLO is sent once, with a 10 s timeout
 
 
-class Honour(Checker):
+class NoFalseBlame(Checker):
     """Checks every penalty and every disconnect. A refusal also disconnects."""
 
     name = "honour"

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from chaos.checkers.footing import Footing
+from chaos.checkers.durable_reads import DurableReads
 from mesh.protocol.effects import RecordKind, Subscribe
 from mesh.storage.store import Doubt
 from tests.support.hand_made import (
@@ -67,55 +67,55 @@ def cut_away(name: str) -> tuple[str, ...]:
 
 RULES = {
     "the journal that a process begins with is on the platter": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(Writes("journal-2.log", True), STARTS),
         bad=(Writes("journal-2.log", False), STARTS),
         said=cut_away("journal-2.log"),
     ),
     "snapshots are, and caches need not be": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(Writes("book.cache", False), Writes("in-use", False), STARTS),
         bad=(Writes("chain.snap", False), STARTS),
         said=cut_away("chain.snap"),
     ),
     "a doubt is settled in the step that signs, or before": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(doubts(), STARTS, *signs(FOURTH, doubts(Doubt.NONE))),
         bad=(doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "who ended in order knows what was signed": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(Steps("s1", {"store": SimpleNamespace(doubt=Doubt.DAMAGE)}), STARTS, *signs(FOURTH)),
         bad=(doubts(Doubt.DAMAGE), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "what was signed before may be fetched again": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(*signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(THIRD), *signs(FOURTH)),
         bad=(*signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(THIRD), *signs(FIFTH)),
         said=may_be(5),
     ),
     "that very one, not another of its number": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(*signs(THIRD), *signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(THIRD), *signs(FOURTH)),
         bad=(*signs(THIRD), *signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(batch_of("s1", 3, hlc=99))),
         said=may_be(3),
     ),
     "and what lay on the disk": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(Steps("s1", {"beyond": 4}), doubts(), STARTS, *signs(FOURTH)),
         bad=(Steps("s1", {"beyond": 3}), doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "be it in the log itself": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(Holds("s1", served(FOURTH)), doubts(), STARTS, *signs(FOURTH)),
         bad=(Holds("s1", served(THIRD)), doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "others' batches are not one's own, nor are blocks batches": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(
             doubts(),
             STARTS,
@@ -127,7 +127,7 @@ RULES = {
         said=may_be(5),
     ),
     "a process that died in the step has said nothing": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(
             doubts(),
             STARTS,
@@ -141,7 +141,7 @@ RULES = {
         said=may_be(5),
     ),
     "of who lies or was robbed nothing is expected": Rule(
-        checker=Footing,
+        checker=DurableReads,
         good=(Is("s1", robbed=True), doubts(), STARTS, *signs(FOURTH)),
         bad=(Is("s1", rotten=True), doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),

@@ -21,7 +21,7 @@ from mesh.protocol.replication.own_log_check import OwnLogCheck
 _NEEDED = (".log", ".snap")  # the files that a node rests on
 
 
-class Footing(Checker):
+class DurableReads(Checker):
     """Records each author's signed batches, and the new batches signed while the log may be incomplete.
 
     The store's doubt is cleared in the same step as the first new batch, so the check runs after that step.

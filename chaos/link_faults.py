@@ -16,7 +16,7 @@ from chaos.world import World
 
 MILLISECOND = 1_000
 
-_Way = tuple[Host, Host, Conditions]  # source, target, and the conditions in that direction
+_Direction = tuple[Host, Host, Conditions]  # source, target, and the conditions in that direction
 
 
 def restore(world: World, source: Host, target: Host) -> None:
@@ -38,7 +38,7 @@ def _clog(world: World, action: Clog) -> None:
     _close(world, _breakable(world, action.sources, action.targets, both=False), "clogs", action.for_ms)
 
 
-def _close(world: World, ways: Sequence[_Way], what: Literal["cuts", "clogs"], for_ms: int) -> None:
+def _close(world: World, ways: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
     """Add a cut or clog to each link for `for_ms`. A link opens again when its last cut and clog have ended."""
     for _, _, way in ways:
         setattr(way, what, getattr(way, what) + 1)
@@ -92,7 +92,7 @@ def _roam(world: World, action: Roam) -> None:
         world.roam(host)
 
 
-def _breakable(world: World, sources: Sequence[str], targets: Sequence[str], both: bool) -> list[_Way]:
+def _breakable(world: World, sources: Sequence[str], targets: Sequence[str], both: bool) -> list[_Direction]:
     """Return the links from the sources to the targets (and back, with `both`) that are not permanently healed."""
     pairs = [
         (world.hosts[source], world.hosts[target])
@@ -115,7 +115,7 @@ def sides(action: AnyAction) -> str:
     return f"{' '.join(action.sources)} {arrow} {' '.join(action.targets)}"
 
 
-WAYS: dict[type[Action], Callable[[World, Any], None]] = {
+LINK_FAULTS: dict[type[Action], Callable[[World, Any], None]] = {
     Cut: cut,
     Clog: _clog,
     Link: _link,

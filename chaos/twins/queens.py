@@ -36,7 +36,7 @@ _NEVER = seconds(10**9)
 _VERIFIED = 1 << 20  # signatures
 
 
-class Council:
+class TwinQueens:
     """Four queens, of which number `doubled` has a twin. `rules` may plant a bug in every replica."""
 
     def __init__(self, doubled: int, rules: Callable[[Rng], Rules] = Rules) -> None:
