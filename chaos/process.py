@@ -50,7 +50,7 @@ from mesh.protocol.effects import (
 from mesh.protocol.events import AddressesChanged, InEvent, Notice, PeerFound, WallClock
 from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
-from mesh.storage.store import Record, Store
+from mesh.storage.store import Record, Recovered, Store
 from wire.errors import StoreError
 from wire.keys import Verify
 from wire.rng import Rng
@@ -135,9 +135,23 @@ class Process:
         host.boots += 1
         store, read = Store.open(STATE, host.disk, expected=True)
         found = world.rules.opened(read)
+        node = cls._assemble(world, host, found)
+        process = cls(world, host, store, node)
+        process.in_doubt = bool(read.doubt) and not read.clean
+        for damage in found.damage:
+            world.trace.note(world.now, host.name, Kind.DISK, "damage", damage.detail)
+        host.process = process
+        process.carry_out(node.begin(host.clocks.monotonic(world.now)))
+        process.feed(AddressesChanged(addresses=(host.address,)))
+        for neighbour in world.bootstrap(host):
+            process.feed(PeerFound(source="bootstrap", peer=neighbour.peer, addresses=(neighbour.first_address,)))
+        process._tell_wall()
+        return process
+
+    @staticmethod
+    def _assemble(world: Environment, host: Host, found: Recovered) -> Node:
         rng = world.rng.split(f"{host.name}/boot/{host.boots}")
-        now = host.clocks.monotonic(world.now)
-        node = assemble(
+        return assemble(
             config=_config(world, host),
             me=host.home.identity(rng.bytes(16)),
             genesis=world.colony.genesis,
@@ -146,22 +160,11 @@ class Process:
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),
-            now=now,
+            now=host.clocks.monotonic(world.now),
             secrets=rng.split("secrets").bytes,
             verify=world.verify,
             verified=world.colony.chain_of(found) if world.scenario.memo else None,
         )
-        process = cls(world, host, store, node)
-        process.in_doubt = bool(read.doubt) and not read.clean
-        for damage in found.damage:
-            world.trace.note(world.now, host.name, Kind.DISK, "damage", damage.detail)
-        host.process = process
-        process.carry_out(node.begin(now))
-        process.feed(AddressesChanged(addresses=(host.address,)))
-        for neighbour in world.bootstrap(host):
-            process.feed(PeerFound(source="bootstrap", peer=neighbour.peer, addresses=(neighbour.first_address,)))
-        process._tell_wall()
-        return process
 
     def _make_workers(self) -> Workers:
         world, host = self.world, self.host

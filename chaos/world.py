@@ -67,6 +67,8 @@ class Observer(Protocol):
 class World(Simulation):
     """The hosts, network and observers of one run."""
 
+    processes = Process
+
     def __init__(
         self,
         scenario: Scenario,
@@ -77,6 +79,17 @@ class World(Simulation):
         super().__init__(scenario, rules, keep)
         self.verify: keys.Verify = MemoVerifier(capacity=_SIGNATURES) if scenario.memo else keys.verify
         self.observers = tuple(observers)
+        self.links = Links(self)
+        self.gossip = Gossip(self, self.links)
+        self._owners: dict[bytes, Host] = {}
+        self.recent_tasks: deque[tuple[Host, Send]] = deque(maxlen=4)  # the targets of cheats
+        self.core: Sequence[Host] = ()  # the healed hosts; empty until the faults end
+        self._found(scenario)
+
+    # hosts
+
+    def _found(self, scenario: Scenario) -> None:
+        """Create the scenario's federation and its hosts."""
         names = [f"s{number}" for number in range(1, scenario.swarms + 1)]
         self.colony: SimulatedFederation = found(
             names,
@@ -89,15 +102,8 @@ class World(Simulation):
             expire_s=scenario.expire_s,
         )
         self.ledger = Ledger(self.colony.verified, self.verify)
-        self.links = Links(self)
-        self.gossip = Gossip(self, self.links)
-        self._owners: dict[bytes, Host] = {}
-        self.recent_tasks: deque[tuple[Host, Send]] = deque(maxlen=4)  # the targets of cheats
-        self.core: Sequence[Host] = ()  # the healed hosts; empty until the faults end
         for home in self.colony.homes:
             self.settle_in(home, home.name)
-
-    # hosts
 
     def settle_in(self, home: Home, name: str) -> Host:
         """Create a host for a home. A twin is a second host with the same home."""
@@ -153,7 +159,7 @@ class World(Simulation):
         host.image, host.archive_image = host.disk.image(), copy(host.archive)
         host.disk.crash_at = None
         try:
-            process = Process.boot(self, host)
+            process = self.processes.boot(self, host)
         except Crash:
             self.crashed(host, "crashed while starting")
         except StoreError as error:

@@ -1,4 +1,4 @@
-"""A life of three swarms in the small world, and the digest of every effect that their nodes had.
+"""A life of three swarms in the simulator, and the digest of every effect that their nodes had.
 
 `python -m tests.code.scenario SEED` prints the digest, and one of the code that it ran. Two runs of one seed must
 agree to the last bit, in whatever process and under whatever PYTHONHASHSEED they happen: replaying and shrinking a
@@ -14,7 +14,7 @@ from mesh.protocol.commands import MemoryPut, MemoryRemove, Success
 from mesh.protocol.effects import Effect
 from tests.code.sources import PACKAGES, ROOT
 from tests.support.small_swarms import Town
-from tests.support.small_world import Host
+from tests.support.small_world import Host, Process
 from wire.time import SECOND
 
 NAMES = ("alpha", "beta", "gamma")
@@ -34,15 +34,13 @@ def digest_of_a_life(seed: int, *, planted: bool = False) -> tuple[int, str]:
     """How many effects there were, and their digest: forming, writes, loss, a partition, a crash, the way back."""
     town = Town(*NAMES, seed=seed)
     digest, effects = sha256(), 0
-    carry_out = town.world._release
 
-    def noted(host: Host, effect: Effect) -> None:
+    def noted(process: Process, effect: Effect) -> None:
         nonlocal effects
         effects += 1
-        digest.update(f"{town.world.now} {host.name} {effect!r}\n".encode())
-        carry_out(host, effect)
+        digest.update(f"{town.world.now} {process.host.name} {effect!r}\n".encode())
 
-    town.world._release = noted  # type: ignore[method-assign]
+    town.world.release = noted  # type: ignore[method-assign]
     live(town, list(set(KEYS)) if planted else KEYS)
     return effects, digest.hexdigest()
 
@@ -51,14 +49,14 @@ def live(town: Town, keys: list[str]) -> None:
     """The scenario."""
     alpha, beta, gamma = (town[name] for name in NAMES)
     town.form()
-    town.world.loss = 0.1
+    town.world.lose(0.1)
     for number, key in enumerate(keys):
         write(town, (alpha, beta, gamma)[number % 3], MemoryPut(key=key, value=b'{"number": %d}' % number))
     town.world.partition([alpha], [beta, gamma])
     town.world.run(20 * SECOND)
     write(town, alpha, MemoryPut(key="apart", value=b"1"))
     write(town, beta, MemoryRemove(key=keys[1]))
-    town.world.loss = 0.0
+    town.world.lose(0.0)
     town.world.heal()
     town.settle()
     town.world.crash(gamma)

@@ -16,7 +16,6 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import count
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 
@@ -36,7 +35,7 @@ class Image:
         """The image of what these hold now."""
         out = io.BytesIO()
         writer = _Writer(out, anchors)
-        writer.dump([vars(anchor) for anchor in anchors])
+        writer.dump([_state(anchor) for anchor in anchors])
         return cls(out.getvalue(), tuple(writer.shared))
 
     def restore(self, anchors: Sequence[object]) -> None:
@@ -45,7 +44,8 @@ class Image:
         reader.known = (*anchors, *self.shared)
         for anchor, state in zip(anchors, reader.load(), strict=True):
             vars(anchor).clear()
-            vars(anchor).update(state)
+            for name, value in state.items():
+                setattr(anchor, name, value)
 
 
 class Memory:
@@ -93,8 +93,6 @@ class _Writer(pickle.Pickler):
                 return _function, (thing.__code__, home, thing.__name__, thing.__defaults__, thing.__closure__)
             case CellType():
                 return CellType, (), thing.cell_contents, None, None, _fill
-            case count():  # its own way ends with Python 3.14
-                return count, (int(repr(thing)[len("count(") : -1]),)
         return NotImplemented
 
 
@@ -103,6 +101,11 @@ class _Reader(pickle.Unpickler):
 
     def persistent_load(self, place: int) -> Any:
         return self.known[place]
+
+
+def _state(anchor: object) -> dict[str, object]:
+    state = anchor.__getstate__()
+    return state[0] | state[1] if isinstance(state, tuple) else state  # a pair, if it has slots
 
 
 def _refuse_others(thing: type | FunctionType) -> None:

@@ -9,6 +9,7 @@ arrival.ratio                                    # 1 where the line was used in 
 
 from __future__ import annotations
 
+from chaos.links import Conditions
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.events import Command
@@ -30,7 +31,8 @@ class Arrival:
         self.members = [f"m{number}" for number in range(members)]
         self.town = Town(*self.members, "late")
         self.world, self.late = self.town.world, self.town["late"]
-        self.world.lines[self.late.peer] = line
+        shared = Conditions(bytes_per_s=line)
+        self.world.links._conditions |= {(member, "late"): shared for member in self.members}
         self.town.form(self.members)
         for _ in range(3):
             self.write({f"k{key}": VALUE for key in range(keys)})

@@ -1,4 +1,4 @@
-"""Swarms for the small world: keys from a seed, a federation with a creator, applicants, and their boot code.
+"""A test federation: keys from a seed, a federation with a creator, applicants, and their boot code.
 
 town = Town("alpha", "beta", "gamma")        # alpha created the federation; the others hold its tickets
 town.form()                                   # all started, admitted and OPERATIONAL
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 
 from consensus.certificates import YEAR_MS, Backup, make_member_cert
 from consensus.genesis import VERSION, Params, make_genesis
@@ -19,7 +20,6 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import Invite, Renew, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Identity, WallReading
-from mesh.protocol.effects import Effect, Joined
 from mesh.protocol.machine import Machine
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.intent import JoinIntent
@@ -27,7 +27,7 @@ from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.node.assembly import Recovered, assemble
 from mesh.protocol.node.node import Node
 from tests.support import images
-from tests.support.small_world import WALL_START_MS, Disk, Host, World
+from tests.support.small_world import WALL_START_MS, Host, World
 from wire.ids import FederationId, PeerId, peer_id_of, swarm_id_of
 from wire.keys import SigningKey
 from wire.rng import Rng
@@ -45,20 +45,19 @@ class Swarm:
     certificates: dict[tuple[bytes | None, int], bytes] = field(default_factory=dict)
     intent: JoinIntent | None = None
     anchor: Anchor | None = None
-    boots: int = 0
     machine: int = 1  # counts its machines; each has its own key
     lives_ms: int = YEAR_MS  # how long its certificates hold, from the beginning of the world
 
     @property
     def root(self) -> SigningKey:
-        return SigningKey(self._key(b"root"))
+        return self._key(b"root")
 
     def queen(self, term: int | None = None) -> SigningKey:
-        return SigningKey(self._key(b"queen%d" % (term or self.term)))
+        return self._key(b"queen%d" % (term or self.term))
 
     @property
     def peer(self) -> PeerId:
-        return peer_id_of(SigningKey(self._key(b"node" * self.machine)).public)
+        return peer_id_of(self._key(b"node" * self.machine).public)
 
     def certify(self, federation: FederationId | None, known_ms: int = 0, member: Member | None = None) -> bytes:
         """Return the certificate for a federation (None: for its genesis), made once per term. If `member` names
@@ -79,8 +78,13 @@ class Swarm:
             )
         return made
 
-    def _key(self, name: bytes) -> bytes:
-        return Rng(self.seed).split(name.decode()).bytes(32)
+    def _key(self, name: bytes) -> SigningKey:
+        return _key(self.seed, name)
+
+
+@cache
+def _key(seed: bytes, name: bytes) -> SigningKey:
+    return SigningKey(Rng(seed).split(name.decode()).bytes(32))
 
 
 @dataclass
@@ -99,7 +103,7 @@ class Spare(Swarm):
         return Backup(self.queen().public, self.peer, self.rank, WALL_START_MS + YEAR_MS)
 
     def queen(self, term: int | None = None) -> SigningKey:
-        return SigningKey(self._key(b"spare"))
+        return self._key(b"spare")
 
     def certify(self, federation: FederationId | None, known_ms: int = 0, member: Member | None = None) -> bytes:
         return b""
@@ -110,7 +114,7 @@ CREATORS_RULE = NodeConfig(govern=False)
 
 
 class Town:
-    """A small world with named swarms; the first created the federation."""
+    """A simulated world with named swarms; the first created the federation."""
 
     def __init__(
         self,
@@ -144,8 +148,7 @@ class Town:
     def add(self, swarm: Swarm, address: str) -> Host:
         """One more machine."""
         self.swarms[swarm.name] = swarm
-        host = Host(swarm.name, swarm.peer, address, Disk(), lambda host, now: self._boot(swarm, host, now))
-        host.upgrade = lambda host, joined, now: self._upgrade(swarm, host, joined, now)
+        host = Host(swarm.name, swarm, address, lambda host, recovered: self._assemble(swarm, host, recovered))
         self.hosts[swarm.name] = self.world.add(host)
         return host
 
@@ -237,33 +240,24 @@ class Town:
         """All running nodes hold the same state and the same chain."""
         return len({(n.context.replica.root(), n.context.chain.head_hash) for n in self.nodes()}) <= 1
 
-    # booting
-
-    def _boot(self, swarm: Swarm, host: Host, now: int) -> tuple[Machine, list[Effect]]:
-        swarm.boots += 1
-        wall = WALL_START_MS + now // 1000 + host.clock_skew_ms
+    def _assemble(self, swarm: Swarm, host: Host, recovered: Recovered) -> Machine:
+        """The node of a member, or the joiner of an applicant."""
+        now = self.world.now
+        wall_ms, swarm_id = host.clocks.wall_ms(now), swarm_id_of(swarm.root.public)
         if swarm.genesis is None:
             applicant = Applicant(
-                swarm=swarm_id_of(swarm.root.public),
+                swarm=swarm_id,
                 name=swarm.name,
                 project="demo",
                 peer=swarm.peer,
                 certify=swarm.certify,
                 backup=isinstance(swarm, Spare),
             )
-            joiner = Joiner(self.config, applicant, swarm.intent, WallReading(wall, now), now)
-            return joiner, joiner.begin(now)
-        return self._node(swarm, host, swarm.genesis, now)
-
-    def _upgrade(self, swarm: Swarm, host: Host, joined: Joined, now: int) -> tuple[Machine, list[Effect]]:
-        swarm.genesis, swarm.anchor = joined.genesis, joined.anchor
-        return self._node(swarm, host, joined.genesis, now)
-
-    def _node(self, swarm: Swarm, host: Host, genesis: bytes, now: int) -> tuple[Machine, list[Effect]]:
-        rng = self.world.rng.split(f"{swarm.name}/{swarm.boots}")
+            return Joiner(self.config, applicant, swarm.intent, WallReading(wall_ms, now), now)
+        rng = self.world.rng.split(f"{swarm.name}/{host.boots}")
         made = [cert for (_, term), cert in swarm.certificates.items() if term == swarm.term]
         me = Identity(
-            swarm=swarm_id_of(swarm.root.public),
+            swarm=swarm_id,
             name=swarm.owner.name if isinstance(swarm, Spare) else swarm.name,
             project="demo",
             peer=swarm.peer,
@@ -272,20 +266,17 @@ class Town:
             certificate=made[-1] if made else b"",
             boot_nonce=rng.bytes(16),
         )
-        recovered = Recovered(
-            records=list(host.disk.records), snapshots=dict(host.disk.files), clean_mark=host.disk.clean_mark
-        )
-        node = assemble(
+        return assemble(
             config=replace(self.config, agents=self.pools.get(host.name, ())),
             me=me,
-            genesis=genesis,
+            genesis=swarm.genesis,
             recovered=recovered,
             limits=self.limits,
             rng=rng,
-            wall_ms=WALL_START_MS + now // 1000 + host.clock_skew_ms,
+            wall_ms=wall_ms,
             now=now,
             secrets=rng.split("secrets").bytes,
+            verify=self.world.verify,
             anchor=swarm.anchor,
-            archive=host.disk.archive,
+            archive=host.archive,
         )
-        return node, node.begin(now)

@@ -1,357 +1,260 @@
-"""A small deterministic world for tests of the pure node: a heap of events, links, partitions, crashes, disks.
+"""The simulator of `chaos/`, for tests that drive it step by step.
 
-It interprets effects as the runtime does (records are durable at once, messages arrive later or never) with virtual
-time and no sockets, so that a scenario of minutes runs in milliseconds and the same seed gives the same run.
+Links, gossip, processes, stores and clocks are those of the simulator. This module adds what a test needs: hosts that
+begin as applicants, durations in place of times, hooks for messages and orders, and errors that fail the test.
 """
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
-from itertools import count
+from collections.abc import Callable, Iterable, Mapping
+from itertools import permutations
+from typing import Any
 
 import msgspec
 
+import chaos.host
+import chaos.process
+import chaos.trace
+import chaos.world
+from chaos.clocks import WALL_START_MS, Clocks
+from chaos.disk import SimulatedDisk
+from chaos.process import STATE
+from chaos.scenario import Scenario
 from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.commands import Operation, Outcome
-from mesh.protocol.effects import (
-    Compact,
-    Conclude,
-    Deliberate,
-    Dial,
-    Disconnect,
-    Effect,
-    Halt,
-    Instruct,
-    Joined,
-    Persist,
-    Publish,
-    Reply,
-    SaveFile,
-    Send,
-    Trace,
-)
-from mesh.protocol.events import (
-    AddressesChanged,
-    Command,
-    DialFailed,
-    GossipReceived,
-    InEvent,
-    MessageReceived,
-    Notice,
-    PeerDown,
-    PeerUp,
-    StreamOffence,
-    WallClock,
-)
+from mesh.protocol.effects import Conclude, Deliberate, Effect, Halt, Instruct, Joined, Send, Trace
+from mesh.protocol.events import AddressesChanged, InEvent, MessageReceived, PeerUp, WallClock
 from mesh.protocol.machine import Machine
+from mesh.protocol.node.assembly import Recovered, recovered_of
 from mesh.protocol.trace import TraceRecord
+from mesh.storage import store
 from mesh.storage.task_archive import MemoryArchive
-from wire.errors import RemoteError
 from wire.ids import PeerId
-from wire.rng import Rng
 from wire.time import SECOND
 from wire.types import Channel
 
-WALL_START_MS = 1_800_000_000_000
+__all__ = ["WALL_START_MS", "Host", "World"]
 
 
-@dataclass
-class Disk:
-    """What survives a crash."""
+class Host(chaos.host.Host):
+    """A simulated machine, and what its node has reported."""
 
-    records: list[tuple[int, bytes]] = field(default_factory=list)
-    files: dict[str, bytes] = field(default_factory=dict)
-    clean_mark: bytes | None = None
-    archive: MemoryArchive = field(default_factory=MemoryArchive, compare=False)
+    def __init__(self, name: str, home: Any, address: str, assemble: Callable[[Host, Recovered], Machine]) -> None:
+        clocks = Clocks(wall_offset_ms=1_000, _then=0)  # the monotonic clock shows the world's time
+        super().__init__(name, home, address, SimulatedDisk(), clocks)
+        self.assemble = assemble
+        self.trace: list[TraceRecord] = []
+        self.proposals: list[Mapping[str, object]] = []  # those that the operator was asked about
+        self.concluded: list[str] = []  # those that need no answer any more
+        self.may_halt = False  # if set, a halt stops the node and sets `halted`; else the test fails
+        self.halted = ""
+        self.wipe()
+
+    @property
+    def machine(self) -> Machine | None:
+        """The node or joiner, or None while the host is down."""
+        return self.process.node if self.process else None
+
+    @property
+    def clock_skew_ms(self) -> int:
+        return self.clocks.wall_offset_ms - 1_000
+
+    @clock_skew_ms.setter
+    def clock_skew_ms(self, skew: int) -> None:
+        self.clocks.wall_offset_ms = skew + 1_000
+        if self.process:
+            self.process.feed(WallClock(ms=self.clocks.wall_ms(self.process.world.now)))
+
+    @property
+    def records(self) -> tuple[tuple[int, bytes], ...]:
+        """The journal, as pairs of kind and body. Assign to it while the host is down."""
+        return tuple(self._stored().records)
+
+    @records.setter
+    def records(self, records: Iterable[tuple[int, bytes]]) -> None:
+        self._store(records, self.files, self._stored().clean_mark)
+
+    @property
+    def files(self) -> Mapping[str, bytes]:
+        """The snapshots by name. Assign to it while the host is down."""
+        return self._stored().snapshots
+
+    @files.setter
+    def files(self, files: Mapping[str, bytes]) -> None:
+        self._store(self.records, files, self._stored().clean_mark)
+
+    def lose(self, *lost: tuple[int, bytes]) -> None:
+        """Remove these records from the journal."""
+        self.records = [record for record in self.records if record not in lost]
+
+    def wipe(self) -> None:
+        """Give the host an empty disk."""
+        self._store((), {}, None)
+        self.archive = MemoryArchive()
+
+    def _stored(self) -> Recovered:
+        return recovered_of(store.Store.open(STATE, self.disk.after_kill())[1])
+
+    def _store(self, records: Iterable[tuple[int, bytes]], files: Mapping[str, bytes], mark: bytes | None) -> None:
+        assert self.process is None, f"{self.name} is running"
+        disk = SimulatedDisk()
+        new, _ = store.Store.open(STATE, disk)
+        new.append([store.Record(*record) for record in records])
+        for name, data in files.items():
+            new.save_file(name, data)
+        new.close(mark)
+        self.disk = disk
 
 
-@dataclass
-class Host:
-    """One machine of the world; `machine` is None while it is down."""
+class Process(chaos.process.Process):
+    """A process that may begin as a joiner, and whose agents are the test's."""
 
-    name: str
-    peer: PeerId
-    address: str
-    disk: Disk
-    boot: Callable[[Host, int], tuple[Machine, list[Effect]]]
-    machine: Machine | None = None
-    upgrade: Callable[[Host, Joined, int], tuple[Machine, list[Effect]]] | None = None
-    replies: dict[int, Outcome] = field(default_factory=dict)
-    trace: list[TraceRecord] = field(default_factory=list)
-    links: dict[PeerId, None] = field(default_factory=dict)
-    clock_skew_ms: int = 0
-    gossiped: dict[bytes, None] = field(default_factory=dict)
-    asked: list[Mapping[str, object]] = field(default_factory=list)  # proposals, for the operator
-    concluded: list[str] = field(default_factory=list)  # those that need no answer any more
-    may_halt: bool = False  # if set, a halt stops the node and sets `halted`; else the test fails
-    halted: str = ""
+    world: World
+    host: Host
 
+    @staticmethod
+    def _assemble(world: World, host: Host, found: store.Recovered) -> Machine:
+        return host.assemble(host, recovered_of(found))
 
-class World:
-    """All hosts and the network between them."""
+    def _make_workers(self) -> None:
+        return None
 
-    def __init__(self, seed: int = 1) -> None:
-        self.rng = Rng(seed)
-        self.now = SECOND
-        self.hosts: dict[PeerId, Host] = {}
-        self.cut: set[frozenset[PeerId]] = set()
-        self.loss = 0.0
-        self.lines: dict[PeerId, int] = {}  # bytes a second of bulk data that reach a host; without: any number
-        self._waiting: dict[PeerId, dict[PeerId, list[MessageReceived]]] = {}  # for it, by sender
-        self._carrying: set[PeerId] = set()
-        self.tamper: Callable[[Host, PeerId, Send], bytes | None] | None = None
-        self.instruct: Callable[[Host, msgspec.Struct], None] = lambda host, order: None
-        self._heap: list[tuple[int, int, Callable[[], None]]] = []
-        self._sequence = count()
-        self._deadlines: dict[PeerId, int | None] = {}  # cached until the machine's next event
-        self._requests = count(1)
+    def _tell_wall(self) -> None:
+        """Do nothing: `Host.clock_skew_ms` tells the node of each change."""
 
-    # driving
+    def _ended_by(self, end: BaseException) -> None:
+        raise end
 
-    def add(self, host: Host) -> Host:
-        self.hosts[host.peer] = host
-        return host
-
-    def start(self, host: Host) -> None:
-        host.machine, effects = host.boot(host, self.now)
-        host.disk.clean_mark = None
-        self._carry_out(host, effects)
-        self.deliver(host, AddressesChanged(addresses=(host.address,)))
-
-    def crash(self, host: Host) -> None:
-        host.machine = None
-        self._deadlines.clear()
-        for peer in list(host.links):
-            self._unlink(host.peer, peer, "the other side crashed")
-
-    def stop(self, host: Host) -> None:
-        assert host.machine is not None
-        self._carry_out(host, host.machine.stop(self.now))
-        host.disk.clean_mark = host.machine.clean_mark()
-        self.crash(host)
-
-    def run(self, duration: int) -> None:
-        """Let `duration` microseconds pass."""
-        end = self.now + duration
-        self._deadlines.clear()  # the test may have changed a machine
-        while True:
-            at = self._next()
-            if at is None or at > end:
-                break
-            self._step(at)
-        self.now = end
-
-    def run_until(self, condition: Callable[[], bool], limit: int = 60 * SECOND) -> None:
-        """Let time pass until `condition` holds; fails after `limit`."""
-        end = self.now + limit
-        self._deadlines.clear()
-        while not condition():
-            at = self._next()
-            assert at is not None, "the condition cannot come true: nothing is left to happen"
-            assert at <= end, "the condition did not come true in time"
-            self._step(at)
-
-    def ask(self, host: Host, operation: Operation, limit: int = 30 * SECOND) -> Outcome:
-        """Execute a command and wait for its outcome."""
-        request = next(self._requests)
-        self.deliver(host, Command(request_id=request, operation=operation))
-        self.run_until(lambda: request in host.replies, limit)
-        return host.replies.pop(request)
-
-    def partition(self, *groups: list[Host]) -> None:
-        """Cut every link between hosts of different groups."""
-        for index, group in enumerate(groups):
-            for other in groups[index + 1 :]:
-                for a in group:
-                    for b in other:
-                        self.cut.add(frozenset((a.peer, b.peer)))
-                        self._unlink(a.peer, b.peer, "partition")
-
-    def heal(self) -> None:
-        self.cut.clear()
-
-    def deliver(self, host: Host, event: InEvent) -> None:
-        if host.machine is None:
-            return
-        wall = WALL_START_MS + self.now // 1000 + host.clock_skew_ms
-        self._carry_out(host, host.machine.handle(WallClock(ms=wall), self.now))
-        if host.machine is not None:
-            self._carry_out(host, host.machine.handle(event, self.now))
-
-    def hear(self, host: Host, sender: Host, channel: Channel, message: bytes) -> None:
-        """`host` gets a message, as if `sender` had sent it."""
-        self.deliver(host, MessageReceived(peer=sender.peer, channel=channel, message=message))
-
-    # the heap
-
-    def later(self, delay: int, action: Callable[[], None]) -> None:
-        heapq.heappush(self._heap, (self.now + delay, next(self._sequence), action))
-
-    def _next(self) -> int | None:
-        times = [self._heap[0][0]] if self._heap else []
-        for host in self.hosts.values():
-            deadline = self._deadline(host)
-            if deadline is not None:
-                times.append(max(deadline, self.now))
-        return min(times, default=None)
-
-    def _deadline(self, host: Host) -> int | None:
-        if host.peer not in self._deadlines:
-            self._deadlines[host.peer] = host.machine.next_deadline() if host.machine else None
-        return self._deadlines[host.peer]
-
-    def _step(self, at: int) -> None:
-        self.now = at
-        while self._heap and self._heap[0][0] <= at:
-            heapq.heappop(self._heap)[2]()
-        for host in list(self.hosts.values()):
-            deadline = self._deadline(host)
-            if host.machine is not None and deadline is not None and deadline <= at:
-                self._carry_out(host, host.machine.tick(at))
-                after = self._deadline(host)
-                assert after is None or after > at, f"{host.name}: tick leaves a deadline in the past"
-
-    # effects
-
-    def _carry_out(self, host: Host, effects: list[Effect]) -> None:
-        self._deadlines.pop(host.peer, None)
-        for effect in effects:
-            if isinstance(effect, Halt) and host.may_halt:
-                host.halted = effect.reason
-                self.later(0, lambda: self.crash(host))
-                return
-            self._release(host, effect)
-
-    def _release(self, host: Host, effect: Effect) -> None:
+    def _release(self, effect: Effect) -> None:
+        world, host = self.world, self.host
         match effect:
-            case Persist(kind=kind, body=body):
-                host.disk.records.append((int(kind), body))
-            case SaveFile(name=name, data=data):
-                host.disk.files[name] = data
-            case Compact(snapshots=snapshots):
-                host.disk.files.update(snapshots)
-                host.disk.records.clear()
-            case Send(peer=peer):
-                self._send(host, peer, effect)
-            case Publish(topic=topic, message=message):
-                self._gossip(host, topic, message)
-            case Dial(peer=peer, addresses=addresses):
-                self.later(self._delay(), lambda: self._connect(host, peer, addresses))
-            case Disconnect(peer=peer, reason=reason):
-                self._unlink(host.peer, peer, reason)
-            case Reply(request_id=request_id):
-                host.replies[request_id] = effect.at(self.now)
+            case Send() if world.tamper:
+                if (message := world.tamper(host, effect.peer, effect)) is not None:
+                    world.links.send(host, effect.peer, effect.channel, message)
             case Trace(record=record):
                 host.trace.append(record)
             case Deliberate(proposal=proposal):
-                host.asked.append(proposal)
+                host.proposals.append(proposal)
             case Conclude(proposal=proposal_id):
                 host.concluded.append(proposal_id)
             case Joined():
-                assert host.upgrade is not None
-                host.machine, first = host.upgrade(host, effect, self.now)
-                self._carry_out(host, first)
-                self.deliver(host, AddressesChanged(addresses=(host.address,)))
-                for peer in host.links:
-                    self.deliver(host, PeerUp(peer=peer, address=self.hosts[peer].address, inbound=False))
-            case Instruct(order=WriteArchive() as write):
-                self._archive(host, write)
-            case Instruct(order=order):
-                self.instruct(host, order)
+                self._become_member(effect)
+            case Instruct(order=order) if not isinstance(order, WriteArchive):
+                world.instruct(host, order)
             case Halt(reason=reason):
-                raise AssertionError(f"{host.name} halted: {reason}")
+                assert host.may_halt, f"{host.name} halted: {reason}"
+                host.halted = reason
+                super()._release(effect)
             case _:
-                pass
+                super()._release(effect)
 
-    def _archive(self, host: Host, write: WriteArchive) -> None:
-        machine, written = host.machine, Notice(body=host.disk.archive.write(write))
-        self.later(2000, lambda: self.deliver(host, written) if host.machine is machine else None)
+    def _become_member(self, joined: Joined) -> None:
+        """Replace the joiner with a node, as the daemon does."""
+        host = self.host
+        host.home.genesis, host.home.anchor = joined.genesis, joined.anchor
+        self.node = host.assemble(host, host._stored())
+        self.carry_out(self.node.begin(self.world.now))
+        self.feed(AddressesChanged(addresses=(host.address,)))
+        for peer, link in list(self.world.links.of(host).items()):
+            self.feed(PeerUp(peer=peer, address=link.beyond[host.name].address, inbound=False))
 
-    def _send(self, host: Host, peer: PeerId, effect: Send) -> None:
-        message: bytes | None = effect.message
-        if self.tamper is not None:
-            message = self.tamper(host, peer, effect)
-        if message is None or peer not in host.links or self.rng.random() < self.loss:
-            return
-        event = MessageReceived(peer=host.peer, channel=effect.channel, message=message)
-        if peer in self.lines and effect.channel in (Channel.SYNC, Channel.BULK):
-            self._waiting.setdefault(peer, {}).setdefault(host.peer, []).append(event)
-            if peer not in self._carrying:
-                self._carry(peer)
-        else:
-            self.later(1_000, lambda: self._arrive(peer, host.peer, event))
 
-    def _carry(self, peer: PeerId) -> None:
-        """The line of `peer` carries one message after another; all who send take turns."""
-        waiting = self._waiting[peer]
-        self._carrying.discard(peer)
-        if not waiting:
-            return
-        self._carrying.add(peer)
-        sender = next(iter(waiting))
-        event, *rest = waiting.pop(sender)
-        if rest:
-            waiting[sender] = rest
+class _NoTrace(chaos.trace.Trace):
+    """Records nothing. That saves time, and a hash in progress cannot be copied into an image."""
 
-        def arrived() -> None:
-            self._arrive(peer, sender, event)
-            self._carry(peer)
+    def __init__(self) -> None:
+        pass
 
-        self.later(len(event.message) * SECOND // self.lines[peer], arrived)
+    def note(self, *values: object) -> None:
+        pass
 
-    def _gossip(self, host: Host, topic: str, message: bytes) -> None:
-        """Flood: every host passes on what it sees for the first time."""
-        host.gossiped[message] = None
-        for peer in host.links:
-            if self.rng.random() >= self.loss:
-                event = GossipReceived(forwarder=host.peer, topic=topic, message=message)
-                self.later(self._delay(), lambda peer=peer, event=event: self._arrive(peer, host.peer, event))
+    content = note
 
-    def _arrive(self, to: PeerId, sender: PeerId, event: InEvent) -> None:
-        host = self.hosts[to]
-        if host.machine is None or sender not in host.links:
-            return
-        if isinstance(event, GossipReceived):
-            try:
-                if event.message in host.gossiped or not host.machine.check_gossip(
-                    sender, event.topic, event.message
-                ):
-                    return
-            except RemoteError as error:
-                self.deliver(host, StreamOffence(peer=sender, offence=error.offence, detail=error.detail))
-                return
-            self._gossip(host, event.topic, event.message)
-        self.deliver(host, event)
 
-    def _connect(self, host: Host, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        target = self.hosts.get(peer)
-        reachable = target is not None and target.machine is not None and target.address in addresses
-        if host.machine is None:
-            return
-        if not reachable or frozenset((host.peer, peer)) in self.cut:
-            event = DialFailed(peer=peer, address=addresses[0], cause="unreachable", final=True)
-            self.deliver(host, event)
-            return
-        assert target is not None
-        if peer in host.links:
-            self.deliver(host, PeerUp(peer=peer, address=target.address, inbound=False))
-            return
-        host.links[peer] = None
-        target.links[host.peer] = None
-        self.deliver(host, PeerUp(peer=peer, address=target.address, inbound=False))
-        self.deliver(target, PeerUp(peer=host.peer, address=host.address, inbound=True))
+class World(chaos.world.World):
+    """A world that begins without hosts."""
 
-    def unlink(self, a: PeerId, b: PeerId) -> None:
-        """The link between two hosts ends."""
-        self._unlink(a, b, "cut")
+    processes = Process
 
-    def _unlink(self, a: PeerId, b: PeerId, reason: str) -> None:
-        for one, other in ((a, b), (b, a)):
-            host = self.hosts.get(one)
-            if host is not None and host.links.pop(other, "absent") is None:
-                self.later(0, lambda host=host, other=other: self.deliver(host, PeerDown(peer=other, reason=reason)))
+    def __init__(self, seed: int = 1) -> None:
+        super().__init__(Scenario(seed=seed, swarms=1))
+        self.now, self.trace = SECOND, _NoTrace()
+        self.tamper: Callable[[Host, PeerId, Send], bytes | None] | None = None  # None as its result drops a message
+        self.instruct: Callable[[Host, msgspec.Struct], None] = lambda host, order: None
 
-    def _delay(self) -> int:
-        return 1_000 + self.rng.randbelow(20_000)
+    def _found(self, scenario: Scenario) -> None:
+        pass
+
+    def bootstrap(self, host: Host) -> list[Host]:
+        return []
+
+    def watch(self, process: Process, event: InEvent) -> None:
+        pass
+
+    def add(self, host: Host) -> Host:
+        self.hosts[host.name] = self._addresses[host.address] = self._peers[host.peer] = host
+        return host
+
+    def crash(self, host: Host) -> None:
+        self.crashed(host, "killed")
+
+    # time
+
+    def run(self, duration: int) -> None:
+        """Let `duration` microseconds pass."""
+        self._reschedule()
+        super().run(self.now + duration)
+
+    def run_until(self, condition: Callable[[], bool], limit: int = 60 * SECOND) -> None:
+        """Let time pass until `condition` holds. Fail after `limit` microseconds."""
+        self._reschedule()
+        assert super().run_until(condition, self.now + limit), "the condition did not come true in time"
+
+    def _reschedule(self) -> None:
+        """Read the deadlines again, because the test may have changed a node."""
+        for host in self.hosts.values():
+            if host.process:
+                host.process._wake_by(host.process.node.next_deadline())
+
+    # events
+
+    def ask(self, host: Host, operation: Operation, limit: int = 30 * SECOND) -> Outcome:
+        """Execute a command and wait for its outcome."""
+        request = super().ask(host, operation)
+        self.run_until(lambda: request in host.replies, limit)
+        return host.replies.pop(request)
+
+    def deliver(self, host: Host, event: InEvent) -> None:
+        if host.process:
+            host.process.feed(event)
+
+    def hear(self, host: Host, sender: Host, channel: Channel, message: bytes) -> None:
+        """Give `host` a message, as if `sender` had sent it."""
+        self.deliver(host, MessageReceived(peer=sender.peer, channel=channel, message=message))
+
+    # faults
+
+    def unlink(self, one: Host, other: Host) -> None:
+        """Break the link between two hosts. Both notice at once."""
+        self.links.hang_up(one, other)
+        self.links.hang_up(other, one)
+
+    def partition(self, *groups: list[Host]) -> None:
+        """Cut the network between the groups. Both ends of each link notice at once."""
+        for group, others in permutations(groups, 2):
+            for one in group:
+                for other in others:
+                    self.links.conditions(one, other).cuts = 1
+                    self.links.hang_up(one, other)
+
+    def heal(self, *hosts: Host) -> None:
+        """End the cuts between these hosts, or all cuts."""
+        for one, other in permutations(hosts or self.hosts.values(), 2):
+            if (way := self.links.conditions(one, other)).cuts:
+                way.cuts = 0
+                self.links.healed(one, other)
+
+    def lose(self, share: float) -> None:
+        """Lose this share of all messages from now on."""
+        for one, other in permutations(self.hosts.values(), 2):
+            self.links.conditions(one, other).loss = share

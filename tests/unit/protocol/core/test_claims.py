@@ -144,7 +144,7 @@ def test_a_height_that_one_member_claims_costs_a_queen_with_a_damaged_disk_no_vo
 
     town.world.tamper = boast
     town.world.crash(town["gamma"])
-    town["gamma"].disk.files[FORGOTTEN_FILE] = save_doubt(True)
+    town["gamma"].files |= {FORGOTTEN_FILE: save_doubt(True)}
     town.world.start(town["gamma"])
     town.world.run(15 * SECOND)
     assert town.node("gamma").services.find(ReplicaDriver).abstaining

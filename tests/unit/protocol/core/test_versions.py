@@ -63,11 +63,11 @@ def test_it_is_decided_once_a_quorum_is_updated_and_who_is_not_stops(town: Town)
         assert decisions(town, name) == [(proposal, "APPROVED")]
     assert town["delta"].halted.startswith(SAYS)
     assert town["delta"].machine is None
-    held = list(town["delta"].disk.records)
+    held = town["delta"].records
     town.config = replace(town.config, rules=NEW - 1)
     with pytest.raises(ConfigError, match=r"protocol_version = 6: .*install a newer zenmesh and start it again"):
         town.world.start(town["delta"])
-    assert town["delta"].disk.records == held
+    assert town["delta"].records == held
     town.config = replace(town.config, rules=NEW)
     town.world.start(town["delta"])
     town.world.run(10 * SECOND)

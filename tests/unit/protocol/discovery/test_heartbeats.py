@@ -93,7 +93,7 @@ def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     said = dict(town.node("alpha").services.find(Announcing).heartbeats)
     for name in ("beta", "gamma"):
         town.world.crash(town[name])
-    town["beta"].disk.files[FORGOTTEN_FILE] = save_doubt(True)
+    town["beta"].files |= {FORGOTTEN_FILE: save_doubt(True)}
     town.world.start(town["beta"])
     alpha, beta, home = town.node("alpha"), town.node("beta"), town["beta"]
     town.world.run_until(lambda: alpha.context.links.stands(home.peer))

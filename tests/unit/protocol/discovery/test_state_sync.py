@@ -119,8 +119,7 @@ def test_after_a_restart_it_is_where_it_was_and_shows_others_the_way(folded: boo
     assert town.node("delta").context.chain.first == first
     for name in ("alpha", "beta", "gamma"):
         town.world.stop(town[name])
-    town["gamma"].disk.records.clear()
-    town["gamma"].disk.files.clear()
+    town["gamma"].wipe()
     town.world.start(town["gamma"])
     town.world.run_until(lambda: town.node("gamma").context.chain.height >= first, 60 * SECOND)
     assert town.node("gamma").context.counters["leaps"] == 1  # behind block 1, which its ticket names

@@ -155,7 +155,7 @@ def test_a_backup_that_fetches_its_queens_log_has_no_votes_that_could_be_missing
     town.world.start(town[spare])
     town.world.run_until(lambda: town.node(spare).services.find(OwnLogCheck).verdict is Verdict.CATCHING_UP)
     town.world.crash(town[spare])
-    assert FORGOTTEN_FILE not in town[spare].disk.files
+    assert FORGOTTEN_FILE not in town[spare].files
     town.world.start(town[spare])
     town.world.run_until(lambda: keys_at(town, spare, "missed"))
     assert not town.node(spare).services.find(OwnLogCheck).forgetful
@@ -235,10 +235,7 @@ def test_nobody_takes_over_without_a_quorum_or_from_a_queen_that_answers() -> No
 
 def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced() -> None:
     town, gone, (spare,) = town_with_backups(3)
-    others = [town.swarms[name].peer for name in ("alpha", "beta", spare)]
-    town.world.cut |= {frozenset((town.swarms[gone].peer, other)) for other in others}
-    for other in others:
-        town.world.unlink(town.swarms[gone].peer, other)
+    town.world.partition([town[gone]], [town[name] for name in ("alpha", "beta", spare)])
     assert isinstance(put(town, gone, "soon"), Success), "nobody can have been so quick"
     fence = town.node(gone).context.config.profile.fence
     town.world.run(fence + SECOND)
@@ -249,7 +246,7 @@ def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced()
     town.world.run_until(lambda: member_of(town, gone).term == 2, limit=ACTIVE_WITHIN)
     assert isinstance(put(town, spare, "early"), Failure), "its guard ends after the fence of the other one"
     town.world.run_until(lambda: taken_over(town, gone, ["alpha", "beta", spare]), limit=ACTIVE_WITHIN)
-    town.world.cut.clear()
+    town.world.heal()
     town.world.run_until(lambda: town.node(gone).context.backup() is not None)
     assert "NotLeader" in refused(town.world.ask(town[gone], MemoryPut(key="again", value=b"1"))).message
 
@@ -345,13 +342,9 @@ def test_the_guard_is_longer_than_the_fence_and_nothing_is_signed_before() -> No
 
 def test_who_asked_in_vain_asks_no_more_once_the_queen_answers() -> None:
     town, gone, (spare,) = town_with_backups(4)
-    queen, own = town.swarms[gone].peer, town.swarms[spare].peer
-    others = [town.swarms[name].peer for name in ("alpha", "beta", "gamma")]
     town.world.crash(town["alpha"])
-    town.world.cut |= {frozenset((queen, other)) for other in (*others, own)}
-    for other in (*others, own):
-        town.world.unlink(queen, other)
+    town.world.partition([town[gone]], [town[name] for name in ("alpha", "beta", "gamma", spare)])
     town.world.run_until(lambda: town.node(spare).services.find(ReplicaDriver).submitted == 1, limit=ACTIVE_WITHIN)
-    town.world.cut.remove(frozenset((queen, own)))
+    town.world.heal(town[gone], town[spare])
     town.world.run_until(lambda: town.node(spare).services.find(ReplicaDriver).submitted == 0, limit=10 * SECOND)
     assert member_of(town, gone, "beta").term == 1

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from chaos.links import DIAL_TIMEOUT
 from consensus.accusations import Accusation, seal_accusation
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind, Propose, Success
@@ -202,7 +203,7 @@ def test_who_has_not_heard_of_a_refutation_is_told_when_it_counts() -> None:
 def test_an_incarnation_is_durable_before_it_is_told_and_survives() -> None:
     town = settled(3)
     slander(town, "alpha", "beta")
-    assert [kind for kind, _ in town["beta"].disk.records].count(RecordKind.INCARNATION) == 1
+    assert [kind for kind, _ in town["beta"].records].count(RecordKind.INCARNATION) == 1
     town.world.crash(town["beta"])
     town.world.start(town["beta"])
     assert town.node("beta").context.incarnation == 1
@@ -218,7 +219,7 @@ def accusers(town: Town, name: str, of: SwarmId) -> tuple[SwarmId, ...]:
 def test_a_refutation_that_a_crash_held_back_is_told_after_the_restart(monkeypatch) -> None:
     """What a node publishes right after its start is lost: GossipSub does not know its peers' topics yet."""
     town = settled(4)
-    monkeypatch.setattr(town.world, "_gossip", lambda host, topic, message: None)
+    monkeypatch.setattr(town.world.gossip, "publish", lambda host, topic, message: None)
     victim = swarm(town, "beta")
     slander(town, "alpha", "beta")
     town.world.crash(town["beta"])
@@ -235,7 +236,7 @@ def test_a_refutation_reaches_a_member_that_had_no_link_then() -> None:
     town.world.run(SECOND)
     assert (accusers(town, "gamma", victim), accusers(town, "delta", victim)) == ((swarm(town, "alpha"),), ())
     town.world.heal()
-    town.world.run_until(lambda: not accusers(town, "gamma", victim), 3 * SECOND)
+    town.world.run_until(lambda: not accusers(town, "gamma", victim), DIAL_TIMEOUT + 3 * SECOND)
 
 
 @pytest.mark.parametrize("incarnation", [(1 << 63) - 1, 1 << 62, (1 << 20) + 2])

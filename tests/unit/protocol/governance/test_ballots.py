@@ -111,10 +111,10 @@ def test_a_ballot_for_which_there_is_no_room_leaves_the_choice_open(monkeypatch:
         patched.setattr(node.services.find(ReplicaDriver), "submit", full)
         failure = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert RecordKind.BALLOT not in [kind for kind, _ in town["alpha"].disk.records]
+    assert RecordKind.BALLOT not in [kind for kind, _ in town["alpha"].records]
     result(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
     assert node.services.find(Voting).records() == [
-        (kind, body) for kind, body in town["alpha"].disk.records if kind == RecordKind.BALLOT
+        (kind, body) for kind, body in town["alpha"].records if kind == RecordKind.BALLOT
     ]
 
 
@@ -173,7 +173,7 @@ def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:
     proposal = put_to_vote(town, "beta")
     town.world.run(5 * SECOND)
     for name in ("alpha", "beta", "gamma"):
-        (asked,) = town[name].asked
+        (asked,) = town[name].proposals
         assert asked.items() >= {"proposal": proposal, "proposer": "beta", "action": "set_priority"}.items()
         assert asked["details"] == URGENT
     for name in ("alpha", "gamma"):
@@ -185,7 +185,7 @@ def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:
     town.world.start(town["beta"])
     town.world.run(10 * SECOND)
     assert result(propose(town, "beta", "set_policy", max_agents=3))["status"] == "APPROVED"
-    assert [len(town[name].asked) for name in ("alpha", "beta", "gamma")] == [1, 1, 1]
+    assert [len(town[name].proposals) for name in ("alpha", "beta", "gamma")] == [1, 1, 1]
 
 
 def test_any_node_answers_who_waits_for_a_decision_in_the_step_that_brings_it() -> None:

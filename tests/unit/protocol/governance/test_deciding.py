@@ -85,7 +85,7 @@ def test_operators_vote_where_no_policy_does() -> None:
         town.world.run_until(lambda name=name: proposals(town, name) == [proposal])
         vote = Vote(proposal=proposal[:8], choice="approve", reason="it is urgent")
         assert result(town.world.ask(town[name], vote))["choice"] == "APPROVE"
-    town.world.run_until(lambda: decisions(town, "beta") == [(proposal, "APPROVED")])
+    town.world.run_until(lambda: decisions(town, "beta") == decisions(town, "alpha") == [(proposal, "APPROVED")])
     again = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
     assert again.kind is FailureKind.USAGE
 

@@ -126,7 +126,7 @@ def test_who_answers_two_proposals_with_one_id_is_honest_and_their_proposer_gain
     for name in ("alpha", "beta", "gamma"):
         say(town, name, second)
     town.world.run(10 * SECOND)
-    ballots = [body for kind, body in town[victim].disk.records if kind == RecordKind.BALLOT]
+    ballots = [body for kind, body in town[victim].records if kind == RecordKind.BALLOT]
     assert len([raw for raw in ballots if b"one id for both!" in raw]) == 2, "both were there to be answered"
     assert {member.state for member in town.node("alpha").context.chain.members()} == {MemberState.ACTIVE}
     assert sum(node.context.counters["equivocations"] for node in town.nodes()) == 0
@@ -139,7 +139,7 @@ def test_nobody_votes_on_what_is_over_for_the_memory_of_its_own_ballot_may_be_go
     for name in ("alpha", "beta", "gamma"):
         say(town, name, first)
     town.world.run(SECOND)
-    assert all(kind != RecordKind.BALLOT for name in town.swarms for kind, _ in town[name].disk.records)
+    assert all(kind != RecordKind.BALLOT for name in town.swarms for kind, _ in town[name].records)
 
 
 def test_what_is_remembered_is_bounded() -> None:

@@ -24,7 +24,7 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, refused, result, voting
 from tests.support.lost_creator import READY, of_before, start
 from tests.support.small_swarms import CREATORS_RULE, Town
-from tests.support.small_world import WALL_START_MS, Disk, Host
+from tests.support.small_world import WALL_START_MS, Host
 from tests.support.takeovers import OTHERS
 from wire import cbor
 from wire.ids import PeerId, swarm_id_of
@@ -174,7 +174,7 @@ def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(town: Town) -> None
     assert town.node("alpha").context.counters["offence_chain"] > 0
     assert result(propose(town, "gamma"))["status"] == "APPROVED"
     town.world.stop(town["alpha"])
-    town["alpha"].disk = Disk()  # its chain is given up, and the root key begins a new term
+    town["alpha"].wipe()  # its chain is given up, and the root key begins a new term
     begin_anew(town)
     is_back(town)
 

@@ -51,7 +51,7 @@ def test_one_of_three_leaves_and_the_others_stay_operational() -> None:
     leave(town, "beta")
     town.world.run(30 * SECOND)
     assert town.node("alpha").lifecycle is town.node("gamma").lifecycle is Lifecycle.OPERATIONAL
-    assert town["beta"].peer not in town["alpha"].links
+    assert town["beta"].peer not in town.world.links.of(town["alpha"])
 
 
 def test_when_the_only_other_member_stops_the_reason_says_how_many_are_missing() -> None:

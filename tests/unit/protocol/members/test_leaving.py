@@ -50,8 +50,7 @@ def test_who_leaves_is_told_when_the_chain_says_so(size: int) -> None:
     again = refused(town.world.ask(town[last], Leave()))
     assert (again.kind, again.message) == (FailureKind.REJECTED, f"{last} has left the federation already")
     assert refused(town.world.ask(town[last], MemoryPut(key="k", value=b"1"))).kind is FailureKind.REJECTED
-    town.world.run(30 * SECOND)
-    assert not town[last].links
+    town.world.run_until(lambda: not town.world.links.of(town[last]), 30 * SECOND)
 
 
 def test_who_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
@@ -129,7 +128,7 @@ def test_who_left_says_so_after_a_restart_too_and_looks_for_nobody(size: int) ->
     for _ in range(3):
         assert shown(town, last) == gone(LEFT)
         town.world.run(20 * SECOND)
-    assert not town[last].links
+    assert not town.world.links.of(town[last])
 
 
 def test_where_the_creator_governs_a_member_leaves_through_it() -> None:

@@ -14,20 +14,19 @@ from mesh.protocol.node.node import Node
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.support.governed import propose, result, town_of
 from tests.support.small_swarms import CREATORS_RULE, Town
-from tests.support.small_world import Disk
 from wire.time import SECOND
 
 
-def begin_anew(town: Town, name: str, survivor: str, *, machine: int = 1, disk: Disk | None = None) -> None:
+def begin_anew(town: Town, name: str, survivor: str, *, machine: int = 1, keep_disk: bool = False) -> None:
     """The disk is lost, and `zenmesh recover --new-term` was run; on another `machine` with a new key of the node."""
     town.world.crash(town[name])
     swarm = town.swarms[name]
     swarm.term, swarm.machine = 2, machine
     swarm.certify(town.node(survivor).context.federation)
-    if machine == 1:
-        town[name].disk = disk or Disk()
-    else:
+    if machine != 1:
         town.add(swarm, "/ip4/10.0.0.99/tcp/4150")
+    elif not keep_disk:
+        town[name].wipe()
     town.world.start(town[name])
 
 
@@ -68,7 +67,7 @@ def test_a_home_made_anew_from_the_root_key_is_its_swarm_again(size: int) -> Non
 def test_who_lost_every_file_joins_again_and_takes_the_term_after_the_last(lost: str) -> None:
     """With the root key alone: the home is new, and knows neither the federation nor which term is over."""
     town = town_of(3)
-    begin_anew(town, lost, "gamma", disk=town[lost].disk)
+    begin_anew(town, lost, "gamma", keep_disk=True)
     town.world.run_until(lambda: writes(town, lost))
     result(town.world.ask(town[lost], MemoryPut(key="kept", value=b"1")))
     town.settle()
@@ -92,8 +91,8 @@ def test_who_lost_every_file_joins_again_and_takes_the_term_after_the_last(lost:
 @pytest.mark.parametrize(("size", "lost"), [(2, ("alpha", "beta")), (3, ("beta", "gamma"))])
 def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: tuple[str, str]) -> None:
     town = town_of(size)
-    begin_anew(town, lost[0], lost[1], disk=town[lost[0]].disk)
-    begin_anew(town, lost[1], lost[0], disk=town[lost[1]].disk)
+    begin_anew(town, lost[0], lost[1], keep_disk=True)
+    begin_anew(town, lost[1], lost[0], keep_disk=True)
     town.world.run(60 * SECOND)
     told = result(town.world.ask(town[lost[0]], GetStatus()))["read_only"]
     assert told.endswith(
@@ -133,7 +132,7 @@ def test_who_does_not_vote_is_not_counted_on() -> None:
         assert seen["state"] == "MINORITY"
         assert "1 of 2 weight" in seen["reason"]
         assert "beta (it does not vote now)" in seen["reason"]
-    begin_anew(town, "beta", "alpha", disk=town["beta"].disk)
+    begin_anew(town, "beta", "alpha", keep_disk=True)
     town.world.run_until(lambda: writes(town, "beta"))
     assert result(propose(town, "beta"))["status"] == "APPROVED"
 

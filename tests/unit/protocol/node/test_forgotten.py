@@ -33,7 +33,7 @@ def write(town: Town, key: str) -> None:
 
 
 def doubt(town: Town) -> Doubt:
-    return load_doubt(town[QUEEN].disk.files.get(FORGOTTEN_FILE))
+    return load_doubt(town[QUEEN].files.get(FORGOTTEN_FILE))
 
 
 def held(town: Town) -> int:
@@ -76,7 +76,7 @@ def test_who_was_killed_once_she_had_fetched_her_own_log_may_have_forgotten_vote
     assert held(town) == had
     town.world.run_until(lambda: held(town) > had)
     town.world.crash(town[QUEEN])
-    town[QUEEN].disk.files[FORGOTTEN_FILE] = save_doubt(Told(((1, had),)))  # killed before it could say more
+    town[QUEEN].files |= {FORGOTTEN_FILE: save_doubt(Told(((1, had),)))}  # killed before it could say more
     town.world.start(town[QUEEN])
     assert town.node(QUEEN).services.find(OwnLogCheck).forgetful
     town.world.run(10 * SECOND)

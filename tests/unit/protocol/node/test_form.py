@@ -322,14 +322,14 @@ def test_members_of_another_federation_are_left_alone() -> None:
     ours, theirs = Town("alpha", "beta"), Town("alpha", "beta", seed=2)
     ours.form()
     stranger = theirs["alpha"]
-    stranger.address = "/ip4/10.0.9.9/tcp/4150"
+    stranger.name, stranger.address = "stranger", "/ip4/10.0.9.9/tcp/4150"
     ours.world.add(stranger)
     ours.world.start(stranger)
     found = PeerFound(source="bootstrap", peer=stranger.peer, addresses=(stranger.address,))
     ours.world.deliver(ours["beta"], found)
     ours.world.run(20 * SECOND)
     assert ours.settled
-    assert stranger.peer not in ours["beta"].links
+    assert stranger.peer not in ours.world.links.of(ours["beta"])
     assert not ours.node("beta").context.counters["offence_federation"]
 
 

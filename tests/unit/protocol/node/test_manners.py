@@ -99,7 +99,7 @@ def test_saying_what_another_member_said_is_a_replay(meadow: Meadow) -> None:
     outcome = meadow.town.world.ask(meadow.town["beta"], MemoryPut(key="k", value=b"1"))
     assert isinstance(outcome, Success)
     meadow.town.world.run(SECOND)
-    recorded = [body for kind, body in meadow.town["beta"].disk.records if kind == RecordKind.BATCH]
+    recorded = [body for kind, body in meadow.town["beta"].records if kind == RecordKind.BATCH]
     meadow.say(recorded)
     assert meadow.counted(Offence.REPLAY) == len(recorded) > 0
     assert meadow.charges("beta") == 0
@@ -128,6 +128,7 @@ def test_a_new_term_ends_the_ban_of_the_one_that_forked(meadow: Meadow) -> None:
     town, gamma = meadow.town, meadow.town["gamma"]
     meadow.say([meadow.batches(value)[0] for value in ("a", "b")])
     assert meadow.alpha.context.scores.banned(gamma.peer, town.world.now)
+    town.world.run(SECOND)  # gamma gets the proof too. Without it, gamma is out of sync until its ban ends.
     town.world.crash(gamma)
     swarm = town.swarms["gamma"]
     swarm.term = 2

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.links import DIAL_TIMEOUT
 from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, GetPeers, GetStatus, MemoryGet, MemoryPut, Success
 from mesh.protocol.effects import RecordKind, Send
@@ -73,7 +74,7 @@ def test_both_sides_of_a_partition_are_equal_soon_after_it_heals() -> None:
     assert town.node("alpha").lifecycle is Lifecycle.RECOVERING
     assert town.node("beta").lifecycle is Lifecycle.OPERATIONAL
     town.world.heal()
-    town.settle(3 * SECOND)
+    town.settle(DIAL_TIMEOUT + 3 * SECOND)
     assert sees(town, "gamma", "here") == {"alpha": 1}
     assert sees(town, "alpha", "there") == {"beta": 1}
 
@@ -82,11 +83,15 @@ def test_both_sides_of_a_partition_are_equal_soon_after_it_heals() -> None:
 def test_loss_delays_but_loses_nothing(seed: int) -> None:
     town = Town(*THREE, seed=seed)
     town.form()
-    town.world.loss = 0.2
+    town.world.lose(0.2)
     for number in range(20):
         put(town, THREE[number % 3], f"k{number}")
-    town.world.loss = 0.0
+    town.world.lose(0.0)
     town.world.run_until(town.equal, 60 * SECOND)
+
+
+def batches(host: Host) -> list[tuple[int, bytes]]:
+    return [record for record in host.records if record[0] == RecordKind.BATCH]
 
 
 def test_a_node_that_lost_its_last_record_does_not_sign_before_it_has_it_back() -> None:
@@ -96,8 +101,7 @@ def test_a_node_that_lost_its_last_record_does_not_sign_before_it_has_it_back() 
     put(town, "beta", "second")
     town.world.run(3 * SECOND)
     town.world.crash(town["beta"])
-    lost = max(index for index, (kind, _) in enumerate(town["beta"].disk.records) if kind == RecordKind.BATCH)
-    del town["beta"].disk.records[lost]
+    town["beta"].lose(batches(town["beta"])[-1])
     town.world.start(town["beta"])
     put_at_once = town.world.ask(town["beta"], MemoryPut(key="third", value=b"1"))
     assert isinstance(put_at_once, Failure)
@@ -110,8 +114,7 @@ def test_a_node_that_lost_its_last_record_does_not_sign_before_it_has_it_back() 
 
 def stop_without_the_last_batch(town: Town, name: str) -> None:
     town.world.stop(town[name])
-    records = town[name].disk.records
-    del records[max(index for index, (kind, _) in enumerate(records) if kind == RecordKind.BATCH)]
+    town[name].lose(batches(town[name])[-1])
 
 
 @pytest.mark.parametrize("names", [THREE, ("beta",)])
@@ -121,10 +124,10 @@ def test_a_marker_that_names_a_batch_which_was_never_written_stops_nobody(names:
     town.form()
     put(town, "beta", "first")
     town.world.run(3 * SECOND)
-    town.world.loss = 1.0
+    town.world.lose(1.0)
     put(town, "beta", "never written")
     stop_without_the_last_batch(town, "beta")
-    town.world.loss = 0.0
+    town.world.lose(0.0)
     town.world.start(town["beta"])
     town.world.run_until(lambda: not read_only(town, "beta"), 3 * SECOND)
     put(town, "beta", "next")
@@ -156,11 +159,7 @@ def test_a_node_whose_whole_disk_is_gone_gets_its_own_log_back_before_it_signs()
     put(town, "beta", "precious")
     town.world.run(3 * SECOND)
     town.world.crash(town["beta"])
-    book = town["beta"].disk.files.get("book")
-    town["beta"].disk.records.clear()
-    town["beta"].disk.files.clear()
-    assert book is not None
-    town["beta"].disk.files["book"] = book
+    town["beta"].records, town["beta"].files = (), {"book": town["beta"].files["book"]}
     town.world.start(town["beta"])
     town.settle()
     put(town, "beta", "next")
@@ -235,14 +234,14 @@ def test_two_live_copies_of_one_home_make_a_fork_that_everyone_sees() -> None:
     town.world.run(3 * SECOND)
     town.world.partition([town["beta"]], [town["alpha"], town["gamma"]])
     put(town, "beta", "one")
-    other = list(town["beta"].disk.records)
+    other = list(town["beta"].records)
     town.world.crash(town["beta"])
     kept = other[:-1]
-    town["beta"].disk.records = kept  # as an operator who restored a copy would
+    town["beta"].records = kept  # as an operator who restored a copy would
     town.world.run(SECOND)
     town.world.start(town["beta"])
     town.world.run(5 * SECOND)
-    twin = list(town["beta"].disk.records)
+    twin = list(town["beta"].records)
     assert twin == kept
     town.world.heal()
     town.settle()
@@ -261,7 +260,7 @@ def test_peers_names_failed_dials_with_their_cause() -> None:
     rows = {row["swarm"]: row for row in outcome.result["peers"]}  # type: ignore[attr-defined]
     assert rows["beta"]["state"] == "established"
     assert rows["gamma"]["state"] in ("dialing", "waiting")
-    assert rows["gamma"]["error"] == "unreachable"
+    assert rows["gamma"]["error"] == "refused"
 
 
 def test_a_node_alone_in_its_federation_works() -> None:
@@ -325,15 +324,15 @@ def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end() -> None:
     for key in ("third", "fourth"):
         put(town, "gamma", key)
     town.world.crash(town["gamma"])
-    own = [record for record in town["gamma"].disk.records if record[0] == RecordKind.BATCH]
-    town["gamma"].disk.records.remove(own[1])  # it rotted; what follows did not, and nobody else has it
+    own = batches(town["gamma"])
+    town["gamma"].lose(own[1])  # it rotted; what follows did not, and nobody else has it
     town.world.heal()
     town.world.start(town["gamma"])
     town.settle()
     for reader in THREE:
         for key in ("first", "second", "third", "fourth"):
             assert sees(town, reader, key) == {"gamma": 1}
-    kept = [record for record in town["gamma"].disk.records if record in own[2:]]
+    kept = [record for record in town["gamma"].records if record in own[2:]]
     assert kept == own[2:] * 2, "written again: a compaction meanwhile would have dropped what was no part of the log"
 
 
@@ -348,10 +347,8 @@ def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be() -> None:
     put(town, "gamma", "third")
     town.world.crash(town["gamma"])
     town.world.heal()
-    disk = town["gamma"].disk
-    old = list(disk.records)
-    own = [record for record in old if record[0] == RecordKind.BATCH]
-    disk.records.remove(own[2])
+    old, own = town["gamma"].records, batches(town["gamma"])
+    town["gamma"].lose(own[2])
     swarm = town.swarms["gamma"]
     swarm.term = 2
     swarm.certify(town.node("alpha").context.federation)
@@ -359,8 +356,8 @@ def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be() -> None:
     town.world.run_until(lambda: not read_only(town, "gamma"), 30 * SECOND)
     town.world.crash(town["gamma"])
     swarm.term = 1
-    old.remove(own[1])
-    disk.records = old
+    town["gamma"].records = old
+    town["gamma"].lose(own[1])
     town.world.start(town["gamma"])
     town.world.run_until(lambda: sees(town, "gamma", "second") == {"gamma": 1})
     town.world.run_until(lambda: "term 2" in read_only(town, "gamma"))

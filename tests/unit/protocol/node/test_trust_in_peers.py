@@ -164,7 +164,7 @@ def start_over_with(anchor: Anchor) -> Town:
     town = Town("alpha", "beta", "gamma")
     town.form()
     town.world.crash(town["gamma"])
-    town["gamma"].disk.records.clear()
+    town["gamma"].records = ()
     town.swarms["gamma"].anchor = anchor
     town.world.start(town["gamma"])
     town.world.run(20 * SECOND)

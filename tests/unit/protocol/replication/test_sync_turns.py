@@ -80,7 +80,7 @@ def test_a_peer_that_was_given_much_gets_the_rest_at_a_bounded_pace(monkeypatch:
     world = town.world
     world.run_until(lambda: len(town.node("alpha").context.links.members()) == 1)
     world.tamper = lambda host, peer, effect: None if effect.channel is Channel.MESH else effect.message
-    monkeypatch.setattr(world, "_gossip", lambda *_: None)  # a session alone can bring it
+    monkeypatch.setattr(world.gossip, "publish", lambda *_: None)  # a session alone can bring it
     world.run(5 * SECOND)
     link = town.node("alpha").context.links.get(town["beta"].peer)
     assert link is not None

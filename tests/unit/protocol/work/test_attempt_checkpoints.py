@@ -106,6 +106,7 @@ def test_a_turn_that_moves_as_it_is_cancelled_delivers_its_work() -> None:
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     moves = town.node("beta").services.find(Moves)
     town.world.run_until(lambda: moves.all()[0].handoff is not None)
+    town.world.links.conditions(town["alpha"], town["gamma"]).delay = SECOND // 100  # the agent has the work by then
     assert ask(town, "alpha", TaskStop(task=task["id"]))["swarm"] == "beta"
     turn = ended(town, submit(town, continues=task["id"]))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")

@@ -20,7 +20,7 @@ def test_only_a_move_on_a_carried_link_begins_again(step: Step, carried: bool) -
         town.node("beta").context.links.get(town["gamma"].peer).address = through(town["alpha"].peer)
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     town.world.run_until(lambda: step_of(town) is step)
-    town.world.unlink(town["beta"].peer, town["gamma"].peer)
+    town.world.unlink(town["beta"], town["gamma"])
     done = finished(town, task)
     moves = ask(town, "beta", GetMoves())["migrations"]
     assert [move["state"] for move in moves] == ["ABORTED", "DONE"][: 1 + carried]

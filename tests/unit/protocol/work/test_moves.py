@@ -117,7 +117,7 @@ def test_a_stalled_move_of_an_ended_task_ends_when_its_destination_asks(monkeypa
 def test_another_node_is_asked_when_the_first_one_is_lost() -> None:
     town, agents, task = busy_town("beta", "gamma", "delta")
     first = str(ask(town, "beta", MoveAgent(agent="indexer-1"))["to"])
-    town.world.unlink(town["beta"].peer, town[first].peer)
+    town.world.unlink(town["beta"], town[first])
     (other,) = {"gamma", "delta"} - {first}
     assert finished(town, task)["swarm"] == other
     assert [run.host for run in agents.runs] == ["beta", other]
@@ -178,7 +178,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     town.world.run_until(lambda: step_of(town) is step)
     if victim == "link":
-        town.world.unlink(town["beta"].peer, town["gamma"].peer)
+        town.world.unlink(town["beta"], town["gamma"])
     else:
         town.world.crash(town[victim])
         town.world.run(SECOND)
@@ -214,7 +214,7 @@ def test_what_was_handed_over_is_said_on_the_next_link() -> None:
     town, _, _ = busy_town()
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     town.world.run_until(lambda: step_of(town) is Step.RELEASE)
-    town.world.unlink(town["beta"].peer, town["gamma"].peer)
+    town.world.unlink(town["beta"], town["gamma"])
     begun = town.world.now
     town.world.run_until(lambda: step_of(town) is Step.ACTIVE)
     assert town.world.now - begun < SECOND
@@ -241,7 +241,7 @@ def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
     town, agents, _ = busy_town()
     ask(town, "beta", MoveAgent(agent="indexer-1"))
     town.world.run_until(lambda: step_of(town) is Step.TRANSFER)
-    town.world.unlink(town["alpha"].peer, town["gamma"].peer)
+    town.world.unlink(town["alpha"], town["gamma"])
     town.world.run_until(lambda: step_of(town) is Step.RELEASE)
     town.world.crash(town["gamma"])
     left = town.world.now
@@ -268,12 +268,12 @@ def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
     town, agents, task = busy_town()
     ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
     town.world.run(SECOND)
-    before = list(town["gamma"].disk.records)
+    before = list(town["gamma"].records)
     ask(town, "gamma", MoveAgent(agent="indexer-1", wait=True))
     town.world.run(SECOND)
     town.world.crash(town["gamma"])
     if restored:
-        town["gamma"].disk.records = before
+        town["gamma"].records = before
     town.world.start(town["gamma"])
     assert finished(town, task)["swarm"] == "beta"
     assert [run.host for run in agents.runs] == ["beta", "gamma", "beta"]
@@ -284,9 +284,8 @@ def test_a_destination_whose_disk_lost_the_handoff_stops_waiting_for_it() -> Non
     ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
     finished(town, task)
     town.world.crash(town["gamma"])
-    records = town["gamma"].disk.records
-    _staged, *later = (record for record in records if record[0] == RecordKind.ARRIVAL)
-    records[:] = [record for record in records if record not in later]
+    _staged, *later = (record for record in town["gamma"].records if record[0] == RecordKind.ARRIVAL)
+    town["gamma"].lose(*later)
     town.world.start(town["gamma"])
     arrivals = town.node("gamma").services.find(Arrivals)
     assert len(list(arrivals.under_way())) == 1

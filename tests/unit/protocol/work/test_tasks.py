@@ -149,7 +149,7 @@ def test_a_link_that_breaks_for_a_moment_costs_nothing() -> None:
     agents.takes = 10 * SECOND
     task = submit(town)
     town.world.run(3 * SECOND)
-    town.world.unlink(town["alpha"].peer, town["beta"].peer)
+    town.world.unlink(town["alpha"], town["beta"])
     assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 1
 

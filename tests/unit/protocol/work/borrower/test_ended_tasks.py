@@ -49,9 +49,9 @@ def test_an_archived_task_is_the_same_task() -> None:
 @pytest.mark.parametrize("written", [False, True])
 def test_a_crash_on_the_way_to_the_archive_leaves_the_task_once(written: bool) -> None:
     town, _ = town_of({"beta": (pool(),)})
-    task, disk = submit(town, wait_s=30), town["alpha"].disk
-    town.world.run_until(lambda: bool(disk.archive.totals().tasks) == written)
-    assert RecordKind.ARCHIVED not in [kind for kind, _ in disk.records]
+    task, alpha = submit(town, wait_s=30), town["alpha"]
+    town.world.run_until(lambda: bool(alpha.archive.totals().tasks) == written)
+    assert RecordKind.ARCHIVED not in [kind for kind, _ in alpha.records]
     restart(town)
     assert ask(town, "alpha", TaskList())["tasks"] == [task]
     town.world.run(SECOND)
@@ -63,14 +63,14 @@ def test_archived_tasks_leave_the_journal(monkeypatch: pytest.MonkeyPatch) -> No
     town, _ = town_of({"beta": (pool(),)})
     ask(town, "alpha", batch(10))
     town.world.run(3 * SECOND)
-    assert RecordKind.TASK not in [kind for kind, _ in town["alpha"].disk.records]
+    assert RecordKind.TASK not in [kind for kind, _ in town["alpha"].records]
     restart(town)
     assert len(listed(town, state=TaskState.DONE)) == 10
 
 
 def test_tasks_stay_in_the_journal_while_the_archive_fails() -> None:
     town, _ = town_of({"beta": (pool(),)})
-    archive = town["alpha"].disk.archive
+    archive = town["alpha"].archive
     archive.write = lambda order: ArchiveWritten(error="the disk is full")
     task = submit(town, wait_s=30)
     restart(town)
@@ -87,7 +87,7 @@ def test_a_damaged_task_is_named_and_can_be_removed() -> None:
     town, _ = town_of({"beta": (pool(),)})
     task = submit(town, wait_s=30)
     town.world.run(SECOND)
-    town["alpha"].disk.archive._writer.execute("UPDATE tasks SET head = x'0102030405'")
+    town["alpha"].archive._writer.execute("UPDATE tasks SET head = x'0102030405'")
     failure = refused(town, "alpha", TaskList())
     assert (failure.kind, task["id"] in failure.message) == (FailureKind.STORAGE, True)
     assert ask(town, "alpha", TaskRemove(tasks=(task["id"],)))["removed"] == 1

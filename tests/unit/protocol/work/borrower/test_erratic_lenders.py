@@ -45,7 +45,7 @@ def nonsense(town: Town, rng: random.Random, order: TaskOrder) -> None:
         )
     )
     for name in LENDERS:
-        if town[name].peer in town["alpha"].links:
+        if town[name].peer in town.world.links.of(town["alpha"]):
             says(town, name, kind, body)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from mesh.protocol.core import pacing
 from mesh.protocol.effects import Persist, Reply
-from mesh.protocol.events import Command, PeerDown
+from mesh.protocol.events import Command
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.requests import LeaseRequests
 from mesh.protocol.work.commands import (
@@ -210,13 +210,10 @@ def test_a_series_leaves_its_lease_for_an_own_or_cheaper_agent(better: str) -> N
 def sleep(town: Town, seconds: int) -> None:
     """The borrower stands still. It wakes without a network, and finds its links broken."""
     alpha = town["alpha"]
-    machine, peers = alpha.machine, list(alpha.links)
-    town.world.crash(alpha)
+    alpha.process.paused = True
     town.world.partition([alpha], [town["beta"], town["gamma"]])
     town.world.run(seconds * SECOND)
-    alpha.machine = machine
-    for peer in peers:
-        town.world.deliver(alpha, PeerDown(peer=peer, reason="reset"))
+    alpha.process.resume()
 
 
 @pytest.mark.parametrize(("takes_s", "fields"), [(70, {}), (20, {}), (20, {"deadline_s": 30})])
@@ -241,7 +238,7 @@ def test_a_borrower_that_was_offline_takes_up_its_run_again(restarts: bool) -> N
     assert show(town, task)["state"] == "QUEUED"
     if restarts:
         restart(town)
-    town.world.cut = {frozenset((town["alpha"].peer, town["beta"].peer))}  # the other lender is back first
+    town.world.heal(town["alpha"], town["gamma"])  # the other lender is back first
     town.world.run(3 * SECOND)
     town.world.heal()
     assert ([row["cause"] for row in wait(town, task)["attempts"]], len(agents.runs)) == (["done"], 1)

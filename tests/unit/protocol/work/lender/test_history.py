@@ -46,9 +46,9 @@ def test_the_record_outlives_a_restart_and_ends_after_90_days(compacted):
     assert (done["models"], done["hosts"], done["cost"]["usd"]) == (["large", "small"], ["packages.test:443"], 0.25)
     assert (running["state"], running["ended_ms"]) == ("running", None)
     if compacted:
-        disk = town["beta"].disk
         saved = [row for one in town.node("beta").services for row in one.records() if row[0] is RecordKind.LENT_RUN]
-        disk.records = [row for row in disk.records if row[0] is not RecordKind.LENT_RUN] + saved
+        town.world.crash(town["beta"])
+        town["beta"].records = [row for row in town["beta"].records if row[0] != RecordKind.LENT_RUN] + saved
     restart(town, "beta")
     again, cut = runs_at(town)[:2]
     assert (again, cut["state"], cut["cost"]) == (done, "lost", running["cost"])

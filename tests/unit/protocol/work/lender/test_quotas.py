@@ -154,9 +154,10 @@ def test_a_snapshot_holds_all_that_the_journal_did() -> None:
     spend(town, agents.runs[0], 400)
     ended(town, first)
     ask(town, "beta", Drain())
-    kinds, disk = (RecordKind.USAGE, RecordKind.KEYS, RecordKind.CONVERSATION, RecordKind.DRAIN), town["beta"].disk
+    kinds = (RecordKind.USAGE, RecordKind.KEYS, RecordKind.CONVERSATION, RecordKind.DRAIN)
     saved = [row for service in town.node("beta").services for row in service.records() if row[0] in kinds]
-    disk.records = [row for row in disk.records if row[0] not in kinds] + saved
+    town.world.crash(town["beta"])
+    town["beta"].records = [row for row in town["beta"].records if row[0] not in kinds] + saved
     restart(town, "beta")
     assert submit(town, continues=first["id"])["state"] == "QUEUED"
     ask(town, "beta", Drain(undo=True))

@@ -84,11 +84,11 @@ def test_an_answer_about_another_effect_leaves_the_question_open() -> None:
     submit(town)
     tap, orders = Tap(town), []
     town.world.instruct = lambda host, order: orders.append(order)
-    town.world.loss = 1.0
+    town.world.lose(1.0)
     tell(town, "beta", EffectAsked(run=agents.runs[0].order.run, key="post"))
     (question,) = tap.to("alpha", MessageType.EFFECT, EffectRequest)
     forge(town, "alpha", "beta", MessageType.EFFECT_ANSWER, EffectAnswer(question.run, "pest", question.number, True))
-    town.world.loss = 0.0
+    town.world.lose(0.0)
     town.world.run(3 * SECOND)
     assert [(order.key, order.granted) for order in orders if isinstance(order, AnswerEffect)] == [("post", True)]
 
@@ -104,7 +104,7 @@ def test_each_line_arrives_once_and_in_order_over_broken_links() -> None:
     task = submit(town)
     for number in range(20):
         if number % 4 == 0:  # before, during or after its way
-            town.world.later(number * 500, lambda: town.world.unlink(town["alpha"].peer, town["beta"].peer))
+            town.world.later(number * 500, lambda: town.world.unlink(town["alpha"], town["beta"]))
         tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", str(number)),)))
     ended(town, task)
     events = ask(town, "alpha", TaskEvents(task=task["id"]))["events"]
@@ -135,12 +135,12 @@ def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure:
     submit(town, memory_prefix=prefix)
     orders: list[Struct] = []
     town.world.instruct = lambda host, order: (orders.append(order), agents.take(host, order))
-    town.world.unlink(town["alpha"].peer, town["beta"].peer)
+    town.world.unlink(town["alpha"], town["beta"])
     body = b'{"key": "notes/a", "value": 1}'
     tell(town, "beta", RunCall(run=agents.runs[0].order.run, call=7, operation="shared/put", body=body))
     town.world.run(6 * SECOND)
     for order in [one for one in orders if isinstance(one, ExecuteCall)]:
-        town.world.unlink(town["alpha"].peer, town["beta"].peer)  # the answer is lost too
+        town.world.unlink(town["alpha"], town["beta"])  # the answer is lost too
         tell(town, "alpha", CallExecuted(call=order, result=b"{}"))
     town.world.run(6 * SECOND)
     assert [(one.call, one.failure) for one in orders if isinstance(one, AnswerCall)] == [(7, failure)]
