@@ -200,6 +200,7 @@ class AsyncClient(_Wrapper[Client]):
     call = _call(Client.call)
     request = _call(Client.request)
     submit = _call(_async_task(Client.submit))
+    check = _call(_async_task(Client.check))
     preview = _call(Client.preview)
     task = _call(_async_task(Client.task))
     tasks = _iterate(Client.tasks)

@@ -12,7 +12,7 @@ import zenmesh._conversation_list as listing
 from zenmesh._batch import Batch
 from zenmesh._memory import Memory
 from zenmesh._session import POLL_S, RECONNECT_S, Session, given
-from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields, preview_of
+from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields, preview_of, several, type_fields
 from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
 from zenmesh._transport import Transport
@@ -83,7 +83,7 @@ class Client:
 
     def submit(
         self,
-        type: str | None = None,
+        type: str | Sequence[str] | None = None,
         input: object = None,
         *,
         text: str | None = None,
@@ -97,13 +97,17 @@ class Client:
         The agent gets one of `input` (JSON), `text` and `data` (exact bytes). The same `key` returns the same task,
         unless that failed. `continues` is a conversation's id, its last turn's id, or "last" for the last
         conversation of `repo` or of the current directory. `type` is optional then.
+
+        With `best_of`, so many agents try, of one type or of a list of them. The task ends with the smallest change
+        that passes `check` in your own sandbox, and `info["comparison"]` has all attempts.
         """
         if len(given(input=input, text=text, data=data)) > 1:
             raise UsageError("a task takes only one of input, text and data")
         last_turn = self._continued(continues, options, key)
         if last_turn is not None and last_turn["state"] not in ENDED:
             raise UsageError(f"task {last_turn['id'][:8]} has not ended: wait for it before you continue it")
-        fields = given(type=type, key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
+        fields = given(key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
+        fields |= type_fields(type)
         exact = data if text is None else text
         fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
         fields |= option_fields(self._session, options, last_turn)
@@ -111,6 +115,15 @@ class Client:
         for warning in task.info.get("warnings", ()):
             self._session.warn(warning)
         return task
+
+    def check(self, tasks: str | Sequence[str], *, check: str | None = None, setup: str | None = None) -> Task:
+        """Check the results of tasks in your own closed sandbox, by default with the commands that they were given.
+
+        Returns a new task, which ends as one with `best_of` does.
+        """
+        ids = [self.task(one).id if one == listing.LAST else one for one in several(tasks)]
+        fields = given(tasks=ids, check=check, setup=setup, key=new_key())
+        return Task(self._session, self._session.retry("task/check", fields))
 
     def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
         """List the files that `submit` would send with these arguments. Nothing is sent."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from zenmesh._plan_file import PlanFile, suggestion
 from zenmesh._plan_steps import with_types
+from zenmesh._submission import several
 from zenmesh._task import printable
 from zenmesh.errors import OperationFailed, UsageError
 
@@ -85,7 +86,7 @@ def _check(path: Path, text: str, agents: Agents) -> None:
     for key in tomllib.loads(text).keys() - {"steps", "max_usd"}:
         file.fault((key,), f"{key} is not allowed")
     for step in file.steps:
-        if (type_ := step.fields.get("type")) and type_ not in types:
+        for type_ in set(several(step.fields.get("type"))).difference(types):
             file.fault(("steps", step.name, "type"), f"no agent {type_!r} is on offer{suggestion(type_, types)}")
         if step.fields.get("repo", ".") != ".":
             file.fault(("steps", step.name, "repo"), 'repo must be "."')

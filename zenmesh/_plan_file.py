@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from zenmesh._project import read_toml_text
+from zenmesh._submission import several
 from zenmesh._task import printable
 from zenmesh.errors import UsageError
 
@@ -47,12 +48,13 @@ _TEXT: Rule = "a text in quotes", lambda value: isinstance(value, str) and bool(
 _DIRECTORY: Rule = "a directory in quotes", lambda value: isinstance(value, str) and _texts(value)
 _COMMAND: Rule = "a command in quotes", lambda value: isinstance(value, str)
 _LIST: Rule = 'a list of texts, such as ["a", "b"]', _texts
+_TYPES: Rule = "a text in quotes, or a list of texts", lambda value: bool(value) and _texts(value)
 _FLAG: Rule = "true or false", lambda value: isinstance(value, bool)
 _USD: Rule = "dollars, such as 2.5", lambda value: type(value) in (int, float) and 0.0001 <= value <= 1e6
 
 STEP_FIELDS: Mapping[str, Rule] = {
     "text": _TEXT,
-    "type": _TEXT,
+    "type": _TYPES,
     "swarm": _LIST,
     "repo": _DIRECTORY,
     "needs": _LIST,
@@ -66,6 +68,7 @@ STEP_FIELDS: Mapping[str, Rule] = {
     "effort": _TEXT,
     "max_usd": _USD,
     "retries": _number(0, 100),
+    "best_of": _number(1, 16),
 }
 _PLAN_FIELDS: Mapping[str, Rule] = {
     "name": (_NAME_RULE, lambda value: isinstance(value, str) and bool(_NAME.fullmatch(value))),
@@ -149,10 +152,12 @@ class PlanFile:
             self.fault(place, "it needs a text")
         if "type" not in table and table.get("swarm", []) == []:
             self.fault(place, "it needs a type or a swarm: `zenmesh agents` lists them")
+        if (types := len(several(fields.get("type")))) > fields.get("best_of", 1):
+            self.fault((*place, "type"), f"{types} types need as many attempts: add best_of = {types}")
         repo = _real(self.path.parent, fields["repo"]) if "repo" in fields else None
         if repo is not None and not os.path.isdir(repo):
             self.fault((*place, "repo"), f"there is no directory {repo}")
-        for key in (*_OF_REPOSITORY, "setup", "check") if "repo" not in table else ():
+        for key in (*_OF_REPOSITORY, "setup", "check", "best_of") if "repo" not in table else ():
             if fields.get(key):
                 self.fault((*place, key), f'{key} needs a repository: add repo = "DIR"')
         return Step(name, fields, tuple(dict.fromkeys(fields.get("needs", ()))), repo)

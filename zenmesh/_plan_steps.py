@@ -5,40 +5,43 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from zenmesh._conversation_list import place_fields
+from zenmesh._checker import CHECKER
 from zenmesh._plan_file import PlanFile, Step, suggestion
 from zenmesh._session import Session
-from zenmesh._submission import TaskOptions, option_fields
+from zenmesh._submission import TaskOptions, option_fields, several, type_fields
 
 if TYPE_CHECKING:
     from zenmesh.results import Agents
 
-RESOLVE = "Resolve the merge conflicts in this repository, so that the work of every earlier task is kept."
-_AS_THEY_ARE = ("setup", "check", "check_rounds", "model", "effort", "max_usd", "retries")
+RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge has broken. Keep the work of every earlier task."
+_AS_THEY_ARE = ("setup", "check", "check_rounds", "model", "effort", "max_usd", "retries", "best_of")
 
 
 @dataclass(frozen=True)
 class Merge(Step):
-    """A step that joins the changes of parallel steps. It needs an agent only for a conflict."""
+    """A step that joins the changes of parallel steps. It needs an agent only for a conflict or a failed check."""
 
 
 def with_merges(steps: Sequence[Step]) -> list[Step]:
     """Let the steps of each repository build on each other, and end in one step.
 
     A step needs the nearest earlier steps of its repository, also if steps of other repositories lie between. Where
-    there are several, a merge comes first. The merge has the agent and the check of the step that it is for.
+    there are several, a merge comes first. The merge has the agent of the step that it is for.
     """
     result: list[Step] = []
     above: dict[str, set[str]] = {}  # for each step: all steps with a repository that lead to it
     repos: dict[str, Path | None] = {}
+    fields: dict[str, Mapping[str, Any]] = {}
     merges: dict[frozenset[str], str] = {}
     names = {step.name for step in steps}
 
     def add(step: Step) -> None:
         result.append(step)
-        repos[step.name] = step.repo
+        repos[step.name], fields[step.name] = step.repo, step.fields
         above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
 
     def joined(candidates: set[str], like: Step) -> list[str]:
@@ -49,7 +52,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
             free = (name for number in range(1, len(repos) + 2) if (name := f"merge-{number}") not in names)
             names.add(merges.setdefault(newest, next(free)))
             needs = tuple(name for name in repos if name in newest)
-            add(Merge(merges[newest], {**like.fields, "text": RESOLVE}, needs, like.repo))
+            add(Merge(merges[newest], _merge_fields(like, [fields[name] for name in needs]), needs, like.repo))
         return [merges[newest]] if len(newest) > 1 else list(newest)
 
     for step in steps:
@@ -61,12 +64,22 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
     return result
 
 
+def _merge_fields(like: Step, merged: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """A merge must pass the checks of the steps that it joins. That of the next step may need its work first."""
+    fields = {key: value for key, value in like.fields.items() if key not in ("setup", "check", "best_of")}
+    for key in ("setup", "check"):
+        if named := dict.fromkeys(one[key] for one in merged if key in one):
+            commands = list(filter(None, named))
+            fields[key] = commands[0] if len(commands) == 1 else " && ".join(f"sh -ec {quote(one)}" for one in commands)
+    return fields | {"text": RESOLVE, "type": several(like.fields.get("type"))[:1]}
+
+
 def with_types(file: PlanFile, agents: Agents) -> list[Step]:
     """Give a step that names only a swarm the one type that this swarm offers. Raises UsageError."""
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
     for step in file.steps:
         swarms = step.fields.get("swarm", ())
-        types = sorted({type_ for swarm, type_ in offered if swarm in swarms})
+        types = sorted({type_ for swarm, type_ in offered if swarm in swarms and type_ != CHECKER})
         if "type" not in step.fields and len(types) != 1:
             offers = f"offers several types: name one of {', '.join(types)}" if types else "offers no agents now"
             others = "" if types else suggestion(swarms[0], sorted(dict(offered)))
@@ -88,7 +101,8 @@ def step_fields(session: Session, steps: Sequence[Step]) -> list[dict[str, objec
             files: TaskOptions = {"repo": step.repo, "history": fields.get("history", False)}
             files |= {"exclude": fields.get("exclude", ()), "include": fields.get("include", ())}
             sent[step.repo] = option_fields(session, files) | place_fields(step.repo or "")
-        options = {**sent[step.repo], **{key: fields[key] for key in ("type", *_AS_THEY_ARE) if key in fields}}
+        options = {**sent[step.repo], **{key: fields[key] for key in _AS_THEY_ARE if key in fields}}
+        options |= type_fields(fields["type"])
         row = {"name": step.name, "text": fields["text"], "needs": step.needs, "merge": isinstance(step, Merge)}
         rows.append({**row, "options": options | ({"swarms": fields["swarm"]} if "swarm" in fields else {})})
     return rows

@@ -59,6 +59,7 @@ class TaskOptions(TypedDict, total=False):
     plan: bool
     attach: Paths
     attached: bool
+    best_of: int | None
 
 
 def new_key() -> str:
@@ -86,6 +87,7 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         "name",
         "model",
         "effort",
+        "best_of",
     )
     return (
         _project_fields(session, options.get("repo"))
@@ -102,6 +104,12 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         )
         | _file_fields(session, options, last_turn, session.chunks)
     )
+
+
+def type_fields(types: str | Sequence[str] | None) -> dict[str, object]:
+    """Return the fields for one type, or for the types of several attempts."""
+    names = several(types)
+    return given(type=names[0] if names else None, other_types=names[1:] or None)
 
 
 def attachments(session: Session, paths: Paths) -> list[str] | None:

@@ -62,6 +62,36 @@ class ProjectCheck(TypedDict):
     rounds: Annotated[int, _doc("how often it failed before, and went back to the agent")]
 
 
+class Candidate(TypedDict):
+    """One result in a comparison."""
+
+    task: str
+    type: str
+    swarm: str | None
+    verdict: Annotated[
+        Literal["working", "checking", "passed", "own_tests", "failed", "not_run", "unchanged", "no_result"],
+        _doc("own_tests: it passes only with its changes of tests"),
+    ]
+    why: str | None
+    lender_says_passed: bool | None
+    checks: Annotated[list[str], _doc("the tasks that check it: with its changes of tests, and without them")]
+    files: Annotated[int, _doc("that it changes")]
+    added: Annotated[int, _doc("lines")]
+    removed: int
+    test_files: Annotated[int, _doc("tests and their settings among those files")]
+    deleted_tests: int
+    tests: Annotated[list[str], _doc("the first 20 of their paths")]
+    cost: ModelCost | None
+
+
+class Comparison(TypedDict):
+    """The attempts of a best-of, or the tasks of `task/check`."""
+
+    winner: Annotated[str | None, _doc("the task with the smallest change that passes")]
+    no_sandbox: Annotated[str | None, _doc("why the lenders' word was taken for the check")]
+    candidates: list[Candidate]
+
+
 class Todo(TypedDict):
     """One item of an agent's to-do list."""
 
@@ -169,6 +199,7 @@ class TaskInfo(TypedDict):
     name: NotRequired[Annotated[str | None, _doc("what its submitter called it")]]
     after: NotRequired[Annotated[list[str], _doc("the tasks that must be done before it starts")]]
     first_turn: NotRequired[Annotated[str | None, _doc("an earlier turn whose changes its own changes include")]]
+    comparison: NotRequired[Annotated[Comparison | None, _doc("it ends with the result of the winner")]]
 
 
 class TaskList(TypedDict):
@@ -1063,6 +1094,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/show": (TaskInfo,),
     "task/wait": (TaskInfo,),
     "task/say": (TaskInfo,),
+    "task/check": (TaskInfo,),
     "task/answer": (TaskInfo,),
     "task/cancel": (TaskInfo,),
     "task/list": (TaskList,),

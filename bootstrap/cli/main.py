@@ -80,6 +80,7 @@ COMMANDS = _Commands(
         "task say": "work.task_talk.say",
         "task answer": "work.task_talk.answer",
         "task cancel": "work.tasks.cancel",
+        "task check": "work.tasks.check",
         "task diff": "work.task_changes.diff",
         "task apply": "work.task_changes.apply",
         "task map": "work.task_batches.map_",

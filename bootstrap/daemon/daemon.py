@@ -184,7 +184,7 @@ class Daemon:
                 self._upgrade,
                 self._hook,
                 {**self._agents.workers, **self._chunk_worker.workers, **self._task_worker.workers}
-                | {**self._reviews.workers}
+                | {**self._reviews.workers, **self._pools.workers}
                 | {UseRelays: network.relays.use},
             )
             if self._config.mdns:
@@ -204,6 +204,7 @@ class Daemon:
                 nursery.start_soon(keep_trimming)
                 nursery.start_soon(renew_ended, self._home, self.execute)
                 nursery.start_soon(self._agents.run)
+                nursery.start_soon(self._pools.serve)
                 nursery.start_soon(self._chunk_worker.run)
                 nursery.start_soon(self._task_worker.run)
                 nursery.start_soon(self._reviews.run)

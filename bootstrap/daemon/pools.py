@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shlex
 import tempfile
@@ -26,6 +27,7 @@ from mesh.agents.sandbox import Sandbox, find_sandbox, wants_closed
 from mesh.api import sockets
 from mesh.api.server import serve_calls
 from mesh.protocol.agent_io import Engine, Pool
+from mesh.protocol.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
@@ -34,6 +36,19 @@ from zenmesh import files
 from zenmesh.results import PoolStatus
 
 CALL_SERVER = CallServer(sockets.listen, serve_calls)
+# The project's set-up and check run around a program that does nothing. `zenmesh lend` may change its limits.
+BUILT_IN = Pool(
+    type=CHECKER,
+    command=("true",),
+    closed=True,
+    runs_code=True,
+    lend_to=(),
+    max_duration_s=1800,
+    memory_mib=4096,
+    disk_mib=10240,
+    max_processes=512,
+)
+_CHECKS_BY = BUILT_IN.command, BUILT_IN.mode, True, True
 
 
 class Pools:
@@ -41,9 +56,32 @@ class Pools:
 
     def __init__(self, home: Home, config: Config, report: Report, chunks: ChunkStore) -> None:
         self._home = home
+        self._report = report
         self._reloading = trio.Lock()
+        self._ask, self._asked = trio.open_memory_channel[StartChecker](math.inf)
+        self.workers = {StartChecker: self._ask.send_nowait}
+        self._config, self._checks = config, False
         pools, sandbox = self._prepare(config)
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
+
+    async def serve(self) -> None:
+        """Start the built-in pool when the node first has a result to check."""
+        async for _ in self._asked:
+            async with self._reloading:
+                problem = await self._start_checker()
+            self._report(CheckerStarted(problem=problem))
+
+    async def _start_checker(self) -> str:
+        sandbox, pools = self.agents.sandbox, self.agents.pools
+        if not sandbox.program:
+            sandbox = await trio.to_thread.run_sync(sandbox_of, self._home, self._config)
+        if not sandbox.problem and not self._checks:
+            self._checks = True
+            self.agents.change(self._with_checker(pools), sandbox)
+        return sandbox.problem
+
+    def _with_checker(self, pools: tuple[Pool, ...]) -> tuple[Pool, ...]:
+        return (*pools, BUILT_IN) if self._checks and all(pool.type != CHECKER for pool in pools) else pools
 
     async def reload(self) -> Outcome:
         """Take the pools that config.toml has now. If the file is wrong, nothing changes."""
@@ -78,10 +116,11 @@ class Pools:
         return row
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
-        sandbox = sandbox_of(self._home, config) if config.agents else Sandbox()
+        sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
-        return pools_of(self._home, config, sandbox), sandbox
+        self._config = config
+        return self._with_checker(pools_of(self._home, config, sandbox)), sandbox
 
 
 def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
@@ -153,6 +192,8 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
     pools = []
     keys = {pool.key_env for pool in config.agents}
     for pool in config.agents:
+        if pool.type == CHECKER and (pool.command, pool.mode, pool.runs_code, pool.closed) != _CHECKS_BY:
+            raise ConfigError(f"agents[{CHECKER}]", pool.command[0], "it runs your checks: keep its program and sandbox")
         for name in keys.intersection(pool.environment):
             rule = "it holds the key of a gateway, which no agent gets: use another variable for this pool"
             raise ConfigError(f"agents[{pool.type}].environment", name, rule)

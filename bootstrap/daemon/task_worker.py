@@ -1,9 +1,10 @@
-"""Executes a node's orders for its own tasks: writes to their archive, their calls, and merges."""
+"""Executes a node's orders for its own tasks: writes to their archive, their calls, merges and sizes."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 
 import msgspec
 import trio
@@ -11,13 +12,19 @@ import trio
 from mesh.api.routes import BadRequest, parse
 from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from mesh.protocol.check_io import MeasureResult, ResultMeasured, Size
 from mesh.protocol.chunk_io import CombineResults, ResultsCombined
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.task_archive import SqliteArchive
 from wire.errors import ZenmeshError
-from zenmesh.files import Chunks, combining
+from zenmesh._manifest import shown
+from zenmesh.files import Chunks, combining, measuring
+
+NAMED_TESTS = 20
+
+Order = WriteArchive | ExecuteCall | CombineResults | MeasureResult
 
 
 class TaskWorker:
@@ -34,11 +41,11 @@ class TaskWorker:
         self._archive = archive
         self._execute = execute
         self._report = report
-        self._enter, self._orders = trio.open_memory_channel[WriteArchive | ExecuteCall | CombineResults](math.inf)
+        self._enter, self._orders = trio.open_memory_channel[Order](math.inf)
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
-        return dict.fromkeys((WriteArchive, ExecuteCall, CombineResults), self._enter.send_nowait)
+        return dict.fromkeys((WriteArchive, ExecuteCall, CombineResults, MeasureResult), self._enter.send_nowait)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -47,23 +54,29 @@ class TaskWorker:
                 if isinstance(order, WriteArchive):
                     nursery.start_soon(self._write, order)
                 elif isinstance(order, CombineResults):
-                    nursery.start_soon(self._combine, order)
+                    failed = partial(ResultsCombined, task=order.task)
+                    nursery.start_soon(self._read_results, order.task, partial(_combined, order), failed)
+                elif isinstance(order, MeasureResult):
+                    unmeasured = partial(ResultMeasured, task=order.task, attempt=order.attempt)
+                    nursery.start_soon(self._read_results, order.task, partial(_measured, order), unmeasured)
                 else:
                     nursery.start_soon(self._call, order)
 
     async def _write(self, order: WriteArchive) -> None:
         self._report(await trio.to_thread.run_sync(self._archive.write, order))
 
-    async def _combine(self, order: CombineResults) -> None:
+    async def _read_results(
+        self, task: str, work: Callable[[Chunks], msgspec.Struct], failed: Callable[..., msgspec.Struct]
+    ) -> None:
         assert self._chunks is not None, "tasks with files need a store"
         try:
-            combined = await trio.to_thread.run_sync(_combined, order, self._chunks)
+            notice = await trio.to_thread.run_sync(work, self._chunks)
         except (ZenmeshError, OSError) as error:
-            combined = ResultsCombined(task=order.task, error=str(error))
+            notice = failed(error=str(error))
         except Exception:  # other swarms made the results, so they must not end the node
-            LOGGER.exception("the results before task %s cannot be combined", order.task)
-            combined = ResultsCombined(task=order.task, error="the node's log says why")
-        self._report(combined)
+            LOGGER.exception("the results for task %s cannot be read", task)
+            notice = failed(error="the node's log says why")
+        self._report(notice)
 
     async def _call(self, call: ExecuteCall) -> None:
         try:
@@ -89,3 +102,17 @@ def _combined(order: CombineResults, store: Chunks) -> ResultsCombined:
         return ResultsCombined(task=order.task, diffs=diffs)
     merged = combining.combine(order.files, own, store)
     return ResultsCombined(task=order.task, diffs=diffs, changes=merged.root, conflicts=merged.conflicts)
+
+
+def _measured(order: MeasureResult, store: Chunks) -> ResultMeasured:
+    found = measuring.measure(order.sent, order.start, order.result, order.check, store)
+    size = Size(
+        files=found.files,
+        added=found.added,
+        removed=found.removed,
+        added_to_tests=found.added_to_tests,
+        test_files=len(found.tests),
+        deleted_tests=found.deleted_tests,
+        tests=tuple(shown(path)[-128:] for path in found.tests[:NAMED_TESTS]),
+    )
+    return ResultMeasured(task=order.task, attempt=order.attempt, size=size, changes=found.changes)

@@ -56,6 +56,7 @@ SCOPES: Mapping[str, Scope] = {
     "task/submit": Scope.TASKS,
     "task/submit-many": Scope.TASKS,
     "task/say": Scope.TASKS,
+    "task/check": Scope.TASKS,
     "task/answer": Scope.TASKS,
     "task/cancel": Scope.TASKS,
     "plan/run": Scope.TASKS,

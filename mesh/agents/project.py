@@ -61,7 +61,7 @@ class ProjectSteps:
         if outcome.exit_status:
             return outcome
         files.about.setup = name
-        is_untouched = not (files.is_warm or files.goes_on or self._has_unapplied_work())
+        is_untouched = not (files.is_warm or files.goes_on or self._order.changes or self._has_unapplied_work())
         if is_untouched and (why := await self._save(key, ignored)):
             self.told.append(f"the set-up will run again for the next task: {why}")
         return None

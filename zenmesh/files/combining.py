@@ -67,7 +67,7 @@ def diff_for(sent: bytes | None, part: Part, store: Chunks, limit: int) -> bytes
     with explained():
         later = SentTree(sent, store) if sent and same_repository(sent, part.sent, store) else None
         earlier = SentTree(part.sent, store)
-        return diff_of(_edits(earlier, part.result, later, store), earlier.prefix, limit)
+        return diff_of(safe_edits(earlier, part.result, later, store), earlier.prefix, limit)
 
 
 def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
@@ -83,7 +83,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
         return history.store()
 
 
-def _edits(earlier: SentTree, result: bytes, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
+def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
     """Return the edits of a result, without those of files that the later task keeps at home."""
     return {
         path: edit
@@ -123,7 +123,7 @@ class _History:
     def add(self, part: Part) -> str:
         """Add the commits of a result, and return the last."""
         earlier = self._tree if part.sent == self._sent else BaseTree(part.sent, self._store)
-        edits = Edits(_edits(earlier.tree, part.result, self._tree.tree, self._store))
+        edits = Edits(safe_edits(earlier.tree, part.result, self._tree.tree, self._store))
         merge = Merge(edits, self._files)
         tip = BASE if earlier.older else self._add_commits(earlier, part.result)
         now, wanted = self._at(tip), merge.writes
@@ -166,7 +166,7 @@ class _History:
         blobs = (blob for commit in commits for blob in self._changes[commit.id].values() if blob)
         data = {_file_of(blob): blob.pieces() for blob in blobs} | {WORK: [msgspec.json.encode(work)]}
         packer = Packer(self._store)
-        self._pack(packer, writes)
+        pack_writes(packer, writes, self._tree)
         return Combined(packer.finish(git=write_files(data, self._store)), conflicts)
 
     def _settle(self, edits: Edits, tree: Overlay | _SentFiles, subject: str) -> Writes:
@@ -241,19 +241,21 @@ class _History:
             tip = self._commits[tip].parents[0]
         return Overlay(self._files, writes)
 
-    def _pack(self, packer: Packer, writes: Mapping[bytes, Blob | None]) -> None:
-        written = {path: blob for path, blob in writes.items() if blob and blob != self._files.get(path)}
-        directories = {parent for path in written for parent in parents(path)}
-        entries = [Entry(path, Kind.DIRECTORY) for path in directories] + [
-            Entry(path, blob.kind, target=blob.read() if blob.kind is Kind.LINK else b"")
-            for path, blob in written.items()
-        ]
-        for entry in sorted(entries, key=order):
-            blob = written.get(entry.path)
-            packer.add(entry, blob.pieces() if blob and blob.kind is not Kind.LINK else None)
-        for path in sorted(writes):
-            if writes[path] is None and self._files.get(path) and path not in directories:
-                packer.add(Entry(path, Kind.DELETED))
+
+def pack_writes(packer: Packer, writes: Mapping[bytes, Blob | None], tree: BaseTree) -> None:
+    """Add the writes that differ from the files of `tree`, as a result has them."""
+    written = {path: blob for path, blob in writes.items() if blob and blob != tree.sent(path)}
+    directories = {parent for path in written for parent in parents(path)}
+    entries = [Entry(path, Kind.DIRECTORY) for path in directories] + [
+        Entry(path, blob.kind, target=blob.read() if blob.kind is Kind.LINK else b"")
+        for path, blob in written.items()
+    ]
+    for entry in sorted(entries, key=order):
+        blob = written.get(entry.path)
+        packer.add(entry, blob.pieces() if blob and blob.kind is not Kind.LINK else None)
+    for path in sorted(writes):
+        if writes[path] is None and tree.sent(path) and path not in directories:
+            packer.add(Entry(path, Kind.DELETED))
 
 
 def _file_of(blob: Blob) -> str:

@@ -158,6 +158,15 @@ def diff_of(edits: dict[bytes, Edit], prefix: bytes, limit: int) -> bytes:
     return _compare(shown_edits, prefix, "--patch", "--find-renames", limit=limit) if shown_edits else b""
 
 
+def count_lines(edits: dict[bytes, Edit]) -> tuple[int, int]:
+    """Return the lines that edits add and remove. A binary file counts as one line. Raises DirectoryError."""
+    if _size(edits) > MAX_DIFF:
+        raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB")
+    table = _compare(edits, b"", "--numstat", "--find-renames") if edits else b""
+    rows = [(1, 0) if row.startswith(b"-") else tuple(map(int, row.split()[:2])) for row in table.splitlines()]
+    return sum(row[0] for row in rows), sum(row[1] for row in rows)
+
+
 def describe(
     steps: Mapping[bytes, tuple[Blob | None, Blob | None]],
     renames: Mapping[bytes, bytes],

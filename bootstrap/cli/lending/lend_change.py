@@ -15,7 +15,7 @@ from bootstrap.cli.lending.lend_quota import price_warnings, with_quota
 from bootstrap.cli.lending.lend_tools import find_tools, read_warnings, try_tools
 from bootstrap.cli.lending.lend_trial import try_pool
 from bootstrap.cli.lending.model_trial import try_model
-from bootstrap.daemon.pools import pools_of, sandbox_of
+from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
 from bootstrap.home.config import ANY_SWARM, Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.home import Home
@@ -27,6 +27,7 @@ from mesh.agents.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox import Sandbox, wants_closed
 from mesh.protocol.agent_io import Engine, Pool
+from mesh.protocol.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.files import DirectoryError
 
@@ -67,6 +68,9 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
     """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
     with editing(home.config_file) as file:
         new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
+        if type_ == CHECKER:
+            new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
+            new |= {"lend_to": []}
         before = file.pool(type_)
         table = with_quota(_merged(before or new, given), before, given)
         if "tools" in given and "tools" in table:

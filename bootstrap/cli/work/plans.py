@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Annotated
@@ -46,7 +47,7 @@ def run(
         read = PlanFile(file)
         plan = node_of(home, credentials, bar.transfer).run_plan(read, dry_run=dry_run)
     if dry_run:
-        hand_over({**plan.info, "most_usd": _most_usd(read, plan.info)}, as_json, _show_order)
+        hand_over({**plan.info, "most_usd": _most_usd(read, plan.info)}, as_json, partial(_show_order, read))
     elif wait:
         return _follow(plan, read.branch, as_json)
     else:
@@ -201,12 +202,14 @@ def _most_usd(file: PlanFile, plan: Result) -> float | None:
     return min((one for one in (left, steps) if one is not None), default=None)
 
 
-def _show_order(plan: Result) -> None:
+def _show_order(file: PlanFile, plan: Result) -> None:
+    best_of = {step.name: step.fields.get("best_of", 1) for step in file.steps}
     stages: dict[str, int] = {}
     rows: list[tuple[int, str, str, str | None, str]] = []
     for step in plan["steps"]:
         stages[step["name"]] = stage = 1 + max((stages[need] for need in step["needs"]), default=0)
-        new = "runs if there is a conflict" if step["merge"] else "runs"
+        new = "runs if there is a conflict or its check fails" if step["merge"] else "runs"
+        new += f" {count} attempts" if (count := best_of.get(step["name"], 1)) > 1 else ""
         what = new if step["name"] in plan["new"] else f"{step['state'].lower()} already"
         rows.append((stage, step["name"], step["type"], ", ".join(step["needs"]) or None, what))
     table(["order", "step", "type", "needs", "what happens"], sorted(rows, key=itemgetter(0)))

@@ -11,6 +11,7 @@ from functools import partial
 
 from bootstrap.cli.asking import Result, print_json, warn
 from bootstrap.cli.console import facts, say, show_text, table
+from bootstrap.cli.work.task_comparison import show_comparison
 from bootstrap.cli.work.task_questions import how_to_answer, question_lines
 from bootstrap.cli.work.usage import cost_text
 from zenmesh import Task
@@ -102,6 +103,8 @@ def show_task(task: Result) -> None:
             "attempts": [task["attempt"], *map(_attempt, task.get("attempts", ()))],
         }
     )
+    if task.get("comparison"):
+        show_comparison(task)
     if question := task.get("question"):
         show_text("\n".join(["", *(line for line, _ in question_lines(question)), "", ""]))
     if question or (task.get("plan") and state == "DONE" and not task.get("next_turn")):

@@ -19,6 +19,7 @@ from bootstrap.cli.work import task_text
 from bootstrap.cli.work.memories import PIPED, parsed
 from bootstrap.cli.work.task_branches import check_branch, make_branch, show_branch
 from bootstrap.cli.work.task_changes import apply_changes, has_changes, show_changes, show_preview
+from bootstrap.cli.work.task_comparison import show_comparison
 from bootstrap.cli.work.task_options import PRIORITIES as PRIORITIES
 from bootstrap.cli.work.task_progress import Bar, follow, has_live_output, show_events
 from bootstrap.cli.work.task_questions import how_to_answer
@@ -66,7 +67,8 @@ class _Delivery:
 @shared.with_task_options
 def submit(
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")
+        list[str] | None,
+        typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`. Several: --best-of."),
     ] = None,
     text: Annotated[
         str | None, typer.Option("--text", metavar="TEXT", help="A prompt or other text; - reads standard input.")
@@ -101,6 +103,10 @@ def submit(
     as_json: JsonOption = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the files that would be sent.")] = False,
     plan: shared.PlanOption = False,
+    best_of: Annotated[
+        int | None,
+        typer.Option("--best-of", metavar="N", min=1, max=16, help="Make N attempts; take the smallest that passes."),
+    ] = None,
 ) -> int:
     """Have an idle agent of the federation do a task. Your own agents come first."""
     if dry_run:
@@ -109,13 +115,16 @@ def submit(
     wait = wait or apply or raw or branch is not None
     if type_ is None and continues is None:
         raise UsageError("--type is missing: `zenmesh agents` lists the types")
+    types = [name.strip() for one in type_ or () for name in one.split(",")] if best_of else (type_ or [])[-1:]
+    if len(set(type_ or ())) > 1 and not best_of:
+        warn(f"only the last --type counts, {types[0]}: --best-of N tries several")
     if len(given(text=text, input=input_, input_file=input_file)) > 1:
         raise UsageError("give only one of --text, --input and --input-file")
     if out is not None and not wait:
         raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
     delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)
     options.update({"lease": lease, "want_files": options["want_files"] or apply or out is not None})
-    options.update({"plan": plan, "attached": wait and delivery.attached})
+    options.update({"plan": plan, "best_of": best_of, "attached": wait and delivery.attached})
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
@@ -124,7 +133,7 @@ def submit(
         if branch is not None and key is None:  # a known key returns a task that may have made the branch
             check_branch(branch, options["repo"], None if continues is None else node.task(continues))
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
-        task = node.submit(type_, value, data=data, key=key, continues=continues, **options)
+        task = node.submit(types, value, data=data, key=key, continues=continues, **options)
         bar.hide()
         if wait:
             return _deliver(task, delivery, bar, str(sent) if sent else None)
@@ -198,6 +207,29 @@ def list_(
     except UsageError:  # an older node takes no fields; any other cause comes again
         page = node.call("task/list", fields)
     hand_over(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
+
+
+def check(
+    tasks: Annotated[list[str], typer.Argument(metavar="ID", help="A task, or several to compare.")],
+    command: shared.CheckOption = None,
+    setup: shared.SetupOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Run a task's check in your own closed sandbox. Exit 0 if it passes, 6 if not."""
+    task = node_of(home, credentials).check(tasks, check=command, setup=setup)
+    try:
+        follow(task, as_json, SILENT_S, False)
+    except (KeyboardInterrupt, NotRunning):
+        warn(f"the check goes on: `zenmesh task wait {task.id[:8]}`, or `zenmesh task cancel {task.id[:8]}`")
+        raise
+    hand_over(task.info, as_json, show_comparison)
+    if task.info["state"] == "DONE":
+        return 0
+    if not as_json:
+        task_text.show_failure(task.info, with_output=False)
+    return int(FailureKind.REJECTED)
 
 
 def logs(
@@ -309,6 +341,9 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -
     if delivery.out is not None and (done or task.info["files"]):
         extra["deleted"] = task.download(delivery.out)
     bar.close()
+    if task.info.get("comparison") and not delivery.as_json:
+        with redirect_stdout(sys.stderr):
+            show_comparison(task.info)
     if delivery.raw:
         sys.stdout.buffer.writelines(task.iter_output())
     elif done and not delivery.as_json and not _on_screen(task.info["result"], last_words):

@@ -19,6 +19,7 @@ MAX_BATCH = 1000  # tasks in one call
 MAX_PAGE = 12_000  # rows of one list: more than a full queue
 MAX_SWARMS = 32
 MAX_DEPTH = 4
+MAX_BEST_OF = 16
 MAX_WORDS = 100_000  # characters of one `task/say`
 MAX_MOVE_S = 3600.0
 PRIORITIES = tuple(Priority)  # ascending
@@ -81,6 +82,8 @@ class TaskOptions(ServiceOperation):
     after: Annotated[tuple[Id, ...], Meta(max_length=MAX_AFTER)] = ()  # it waits until these are done
     merge: bool = False  # it needs an agent only if the changes of those are in conflict
     name: Type | None = None  # what later tasks and messages call it
+    best_of: Annotated[int, Meta(ge=1, le=MAX_BEST_OF)] = 1  # attempts; it ends with the smallest that passes `check`
+    other_types: Annotated[tuple[Type, ...], Meta(max_length=MAX_BEST_OF)] = ()  # the attempts take turns with `type`
 
 
 @operation("task/submit")

@@ -31,6 +31,8 @@ from mesh.protocol.work.migration.draining import Draining
 from mesh.protocol.work.migration.retries import MoveRetries
 from mesh.protocol.work.migration.source import Moves
 from mesh.protocol.work.migration.target import Arrivals
+from mesh.protocol.work.plans.best_of import BestOf
+from mesh.protocol.work.plans.checks import Checks
 from mesh.protocol.work.plans.dependencies import Dependencies
 from mesh.protocol.work.plans.plans import Plans
 from mesh.protocol.work.status import WorkStatus
@@ -79,7 +81,9 @@ def borrower_services(
     calls = Calls(context, direct, store, submission, operations, Deadlocks(context, offers, tasks), memory)
     status = WorkStatus(context, lending, offers, reservations)
     listing = ConversationList(store, answers)
-    dependencies = Dependencies(context, store, tasks)
+    checks = Checks(context, store, tasks)
+    best_of = BestOf(context, store, offers, tasks, answers, checks)
+    dependencies = Dependencies(context, store, tasks, checks)
     plans = Plans(context, store, tasks, answers, submission, dependencies)
-    of_tasks = store, tasks, reports, submission, steering, operations, dependencies, plans
+    of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans
     return borrowing, requests, reservations, *of_tasks, calls, status, listing

@@ -150,6 +150,7 @@ class Answers:
             "name": task.name or None,
             "after": list(task.after),
             "first_turn": task.first_turn or None,
+            "comparison": None if task.comparison is None else task.comparison.row(),
         }
 
     def _question_row(self, task: Task) -> Row | None:
@@ -162,6 +163,8 @@ class Answers:
         if task.blocked:
             open_ = (found.label for found in map(self._store.active, task.after) if found is not None)
             return f"it waits for {next(open_, 'the results of the tasks before it')}"
+        if task.comparison:
+            return task.comparison.progress
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
         pause = "it pauses before the next attempt" if task.attempts else "the turn before still saves its work"
         waits = pause if task.not_before_ms else "" if group is None else group.reason

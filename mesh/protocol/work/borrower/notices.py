@@ -39,6 +39,12 @@ class TaskBlocked(Struct, frozen=True):
     task: Task
 
 
+class TaskCompares(Struct, frozen=True):
+    """A task that compares results is ready. It needs no agent."""
+
+    task: Task
+
+
 class TaskEnded(Struct, frozen=True):
     """A task has ended, well or not."""
 

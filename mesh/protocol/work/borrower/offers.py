@@ -48,6 +48,7 @@ class Requirements(NamedTuple):
     keeper: str = ""  # the only lender that has this conversation
     coding_agent: str = ""  # only this one can go on from the task's checkpoint
     choices: Choices | None = None
+    prefers: str = ""  # it waits for this lender, if that takes work
 
 
 @dataclass(slots=True)
@@ -183,6 +184,7 @@ class ReceivedOffers:
         """Return the matching pools that take work. Skip failing ones if a better one remains."""
         found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
+        found = {peer: offer for peer, offer in found.items() if peer == want.prefers} or found
         records = {peer: self._records[peer, want.type] for peer in found if (peer, want.type) in self._records}
         if all(record.failures for record in records.values()):
             return found
@@ -229,6 +231,8 @@ class ReceivedOffers:
             return f"every swarm with {want.type} agents drains, and takes no new work: {self._names(matching)}"
         total = sum(offer.total for offer in candidates.values())
         why = [f"no agent of type {want.type} is free: each is busy, or has not started (in all: {total})", *stated]
+        if want.prefers in candidates:
+            return f"it waits for {self._names(candidates)}, so that the attempts go to different lenders"
         if skipped := [peer for peer, offer in matching.items() if offer.free and peer not in candidates]:
             why.append(f"passed over after failures: {self._names(skipped)}")
         return "; ".join(why)

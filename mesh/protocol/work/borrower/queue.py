@@ -78,6 +78,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         failed=tuple(sorted({attempt.lender for attempt in task.attempts if attempt.failed and picky})),
         needs=tuple(task.order(task.submitted_ms).needs()),
         choices=task.choices,
+        prefers=task.prefers if picky and not task.attempts else "",
         priority=task.priority,
         conversation=task.conversation if task.keeper else "",
         keeper=task.keeper,

@@ -140,7 +140,7 @@ class Reports(Service):
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """A lender limits one run. Only this node sees what a task and its subtasks spend together."""
         for one in (task, *self._store.ancestors(task)):
-            if one.subtask_tokens and one.used_up:
+            if one.subtask_tokens and one.used_up and not one.comparison:  # each attempt has its own part
                 why = f"it has used its {one.used_up}, together with its subtasks"
                 self._tasks.terminate(one, TaskState.FAILED, why, now, out)
 

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 
 from mesh.protocol.agent_io import Ability, Project
 from mesh.protocol.archive_io import Search
+from mesh.protocol.check_io import CHECKER
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.comparison import Comparison
 from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
@@ -223,6 +225,7 @@ class Submission(Service):
             raise Refused(FailureKind.USAGE, "task/submit needs the field 'type'")
         if draft.repo and draft.files is None:
             raise Refused(FailureKind.USAGE, "a task with 'repo' needs the field 'files'")
+        draft.comparison = _comparison(draft, options)
         if parent is not None:
             _confine(draft, parent, options)
         return draft
@@ -241,6 +244,7 @@ class Submission(Service):
             task.input, task.raw = item.data or b"", item.data is not None or not item.input_json
         if parent is not None:
             task.key = subtask_keys(parent) + sha256(task.key.encode())[:16].hex()
+        task.comparison = draft.comparison and replace(draft.comparison)
         self._take_command(task)
         task.describe()
         return task
@@ -270,6 +274,8 @@ class Submission(Service):
             requirements_of(replace(first, keeper="")) if first.has_history else want
         ):
             raise Refused(FailureKind.REJECTED, unmet)
+        for type_ in options.other_types:
+            _refuse(self._offers.refusal(want._replace(type=type_), now))
         self._check_room(tasks)
         warning = self._offers.warning(first, (peer for peer, _ in self._offers.matching(want)))
         for task in tasks:
@@ -326,7 +332,9 @@ def _step_key(task: Task, text: bytes) -> str:
     if task.merges:  # it has its number and its agent from other steps
         return f"plan/{sha256(cbor.encode([task.in_plan, task.origin, task.after])).hex()}"
     asked = task.in_plan, task.name, task.type, text, task.origin, task.after, task.model, task.effort
-    return f"plan/{sha256(cbor.encode([*asked, task.swarms, task.project.check if task.project else ''])).hex()}"
+    attempts = [task.comparison.best_of, task.comparison.types] if task.comparison else []
+    check = task.project.check if task.project else ""
+    return f"plan/{sha256(cbor.encode([*asked, task.swarms, check, *attempts])).hex()}"
 
 
 def _continue(draft: Task, last: Task) -> None:
@@ -351,6 +359,24 @@ def _project(draft: Task, options: TaskOptions) -> Project | None:
     return project
 
 
+def _comparison(draft: Task, options: TaskOptions) -> Comparison | None:
+    types = (draft.type, *options.other_types)
+    if len(types) > options.best_of:
+        raise Refused(FailureKind.USAGE, f"{len(types)} types need as many attempts: add --best-of {len(types)}")
+    if options.best_of == 1:
+        return None
+    rules = {
+        "needs a repository: add --repo DIR": draft.repo,
+        "needs a check to judge the attempts: add --check COMMAND": draft.project and draft.project.check.strip(),
+        "is for a single new task": not (draft.continues or draft.batch or draft.merges),
+        "takes neither --plan nor --lease": not draft.plan and options.lease is None,
+    }
+    for rule, holds in rules.items():
+        if not holds:
+            raise Refused(FailureKind.USAGE, f"--best-of {rule}")
+    return Comparison(best_of=options.best_of, types=types)
+
+
 def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
     """A subtask gets no right that its parent lacks."""
     prefix = draft.memory_prefix = draft.memory_prefix or parent.memory_prefix
@@ -362,6 +388,8 @@ def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
         "it can only get the files that its parent was sent": draft.files in (None, parent.files),
         "it cannot have attachments": not draft.attachments,
         "it cannot run after other tasks": not draft.after,
+        "it cannot have several attempts": not draft.comparison,
+        "it cannot use the agent that runs checks": draft.type != CHECKER,
         "it cannot name a lease": options.lease is None,
     }
     for rule, holds in rules.items():

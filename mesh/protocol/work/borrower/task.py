@@ -11,6 +11,7 @@ from mesh.protocol.agent_io import After, Check, Project, changes_of
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.borrower.comparison import Comparison
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_WAITING_S, Checkpoint, Choices, Remark, TaskOrder, TaskResult
 from mesh.protocol.work.transitions import Transitions
@@ -166,6 +167,11 @@ class Task(Struct, array_like=True, kw_only=True):
     given: After | None = None  # their outcomes, until it ends
     in_plan: str = ""  # the name of its plan
 
+    # best of several attempts
+    comparison: Comparison | None = None
+    is_attempt: bool = False  # of its parent
+    prefers: str = ""  # the lender that an attempt waits for, for a while
+
     @property
     def label(self) -> str:
         return f"'{self.name}'" if self.name else f"task {self.id[:8]}"
@@ -223,7 +229,8 @@ class Task(Struct, array_like=True, kw_only=True):
         """The directories that this node must keep. A diff and a next turn need what was sent."""
         sent = self.files if self.want_files or self.conversation else None
         saved = [] if self.checkpoint is None else self.checkpoint.roots
-        made = [root for root in (sent, self.result_files, self.output_files, *saved) if root is not None]
+        start = None if self.comparison is None else self.comparison.start
+        made = [root for root in (sent, start, self.result_files, self.output_files, *saved) if root is not None]
         return made if self.ended else self.sent_roots + made
 
     @property

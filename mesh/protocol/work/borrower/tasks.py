@@ -18,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mesh.protocol.archive_io import Search
+from mesh.protocol.check_io import CHECKER
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import OnNotice, Service
@@ -35,6 +36,7 @@ from mesh.protocol.work.borrower.notices import (
     OffersChanged,
     RunMoved,
     TaskBlocked,
+    TaskCompares,
     TaskEnded,
 )
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements
@@ -181,15 +183,19 @@ class Tasks(Service):
         TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
         self._context.counters["tasks_submitted"] += 1
         self._store.add(task, now)
-        if not task.keeper and not self._offers.are_complete(now):
+        if not task.keeper and task.type != CHECKER and not self._offers.are_complete(now):
             self._unchecked.append(task.id)
         self._enqueue(task, now, (task.not_before_ms - task.submitted_ms) * MILLISECOND)
         self._plan_deadline(task, now)
         if task.blocked:
             out.notify(TaskBlocked(task))
+        elif task.comparison:
+            out.notify(TaskCompares(task))
 
     def unblock(self, task: Task, now: Instant, out: Outbox) -> None:
         """Queue a task that has got the outcomes of its earlier tasks. Call `may_begin` after the last one."""
+        if task.comparison:
+            out.notify(TaskCompares(task))
         self._enqueue(task, now)
         self._store.save(task, now)
         self.changed(task, now, out)
@@ -202,7 +208,7 @@ class Tasks(Service):
             self.changed(task, then, out)
             self.may_begin(then, out)
 
-        if task.blocked:
+        if task.blocked or task.comparison:
             return
         if delay > 0:
             self.queue.discard(task)
@@ -211,7 +217,7 @@ class Tasks(Service):
         self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
         self.queue.put(task, want)
-        if want.failed:
+        if want.failed or want.prefers:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
 
     def may_begin(self, now: Instant, out: Outbox) -> None:

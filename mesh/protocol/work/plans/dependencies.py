@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec import Struct
 
-from mesh.protocol.agent_io import MAX_CONFLICTS, MAX_TEXTS, After, Earlier
+from mesh.protocol.agent_io import MAX_AFTER, MAX_CONFLICTS, MAX_TEXTS, After, Earlier
 from mesh.protocol.chunk_io import CombineResults, EarlierFiles, ResultsCombined
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
@@ -26,6 +26,7 @@ from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_VALUE
+from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
 from wire.errors import StoreError
 from wire.time import Instant, seconds
 
@@ -47,10 +48,11 @@ class Stopped(Exception):
 class Dependencies(Service):
     """Holds each task back until its earlier tasks are done, and gives it their outcomes."""
 
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, checks: Checks) -> None:
         self._context = context
         self._store = store
         self._tasks = tasks
+        self._checks = checks
         self.on_release: Callable[[Task], None] = lambda task: None  # may limit a task, or raise Stopped
         self._waiting: dict[str, dict[str, Task]] = {}  # by each earlier task that they wait for
         self._open: dict[str, set[str]] = {}  # by task: those earlier tasks
@@ -158,10 +160,22 @@ class Dependencies(Service):
         self._release(now, out)
 
     def _unblock(self, task: Task, turns: list[Task], combined: ResultsCombined, now: Instant, out: Outbox) -> None:
-        room = _room(task) // max(1, len(turns))
+        room = _room(task) // max(1, len(turns) + task.merges)
         earlier = tuple(self._earlier(turn, combined.diffs.get(turn.id, b""), room) for turn in turns)
         conflicts = tuple(one[:128] for one in combined.conflicts[:MAX_CONFLICTS])
         needs_agent = bool(conflicts) or not task.merges
+        if not needs_agent and (check := self._check_of_merge(task, combined, now, out)) is not None:
+            if not check.ended:  # then the task is prepared again
+                self._open[task.id], self._waiting[check.id] = {check.id}, {task.id: task}
+                return
+            if check.error.startswith(NO_SANDBOX):
+                task.warning = f"the merge was not checked: {check.error}"
+            elif needs_agent := check.state is not TaskState.DONE:
+                failure = f"{check.error}\n{check.check.output if check.check else ''}".encode()[-room:]
+                told = Earlier(check.id, "the check of the merge", check.at, _beginning(failure, room))
+                earlier = (*earlier[: MAX_AFTER - 1], told)
+            else:
+                task.check = check.check
         if needs_agent:
             self.on_release(task)
         task.blocked, task.given = False, After(earlier, combined.changes, conflicts)
@@ -171,6 +185,15 @@ class Dependencies(Service):
         else:
             task.value = MERGED
             self._tasks.terminate(task, TaskState.DONE, "", now, out)
+
+    def _check_of_merge(self, task: Task, combined: ResultsCombined, now: Instant, out: Outbox) -> Task | None:
+        """Changes that merge cleanly may still break each other."""
+        if combined.changes is None or task.project is None or not task.project.check:
+            return None
+        try:
+            return self._checks.of(task, "the merge", task, combined.changes, now, out)
+        except StoreError as error:
+            raise Stopped(f"its check cannot be read: {error}") from error
 
     def _earlier(self, turn: Task, diff: bytes, room: int) -> Earlier:
         """The answer may take half of the room, and what the diff leaves of the other half."""

@@ -204,7 +204,7 @@ class Plans(Service):
             step.earlier_micro_usd += sum(turn.usage.micro_usd for turn in before)
             if last.ended:
                 step.state, step.swarm, step.error = last.state, last.at, last.error[: 2 * SUMMARY]
-                step.micro_usd = last.usage.micro_usd
+                step.micro_usd = last.usage.micro_usd + last.subtask_micro_usd
 
     # the budget
 
@@ -234,7 +234,8 @@ class Plans(Service):
 
     def _spent_by(self, step: Step) -> int:
         task = None if step.state in ENDED else self._store.get(step.task)
-        return step.earlier_micro_usd + (step.micro_usd if task is None else task.usage.micro_usd)
+        spent = step.micro_usd if task is None else task.usage.micro_usd + task.subtask_micro_usd
+        return step.earlier_micro_usd + spent
 
     # answers
 

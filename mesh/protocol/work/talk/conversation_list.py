@@ -27,6 +27,7 @@ from wire.types import MIB
 MAX_TURNS = 10_000  # the newest of one conversation that count
 TURNS_BYTES = 16 * MIB  # of prompts and results in one answer
 TITLE = 80  # characters
+PAGE = 64  # tasks of one search
 
 
 @operation("conversation/list")
@@ -68,10 +69,8 @@ class ConversationList(Service):
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
         """Yield the turns of each conversation. The last turn in the archive may have a later one in memory."""
         before = operation.before
-        while found := self._store.search(
-            Search(last_turn=True, origin=operation.origin, before=before), operation.limit + 1
-        ):
-            for candidate in found:
+        while found := self._store.search(Search(last_turn=True, origin=operation.origin, before=before), PAGE):
+            for candidate in filter(_is_listed, found):
                 turns = self._turns(candidate.conversation_id)
                 if turns and turns[-1].id == candidate.id:
                     yield turns
@@ -124,3 +123,9 @@ class ConversationList(Service):
             "usage": usage.tokens_shown() if usage.total else None,
             "cost": usage.cost_shown() if usage.total else None,
         }
+
+
+def _is_listed(last_turn: Task) -> bool:
+    """Steps of plans, attempts and checks are no conversations, until somebody continues one."""
+    is_check = last_turn.comparison is not None and not last_turn.comparison.best_of
+    return not (last_turn.in_plan or last_turn.is_attempt or is_check)

@@ -1,0 +1,62 @@
+"""The attempts of a best-of, side by side."""
+
+from __future__ import annotations
+
+from bootstrap.cli.asking import Result
+from bootstrap.cli.console import say, table
+from bootstrap.cli.work.usage import cost_text
+
+NAMED = 2  # tests in a row of the table
+
+_VERDICTS = {
+    "own_tests": "passed only with its tests",
+    "not_run": "could not run",
+    "unchanged": "changed nothing",
+    "no_result": "no result",
+}
+
+
+def show_comparison(task: Result) -> None:
+    """Print the table of a task that compares results, and what it proposes."""
+    comparison = task["comparison"]
+    candidates, winner = comparison["candidates"], comparison["winner"]
+    if not candidates:
+        return
+    rows = [
+        [one["task"][:8], one["type"], one["swarm"], _verdict(one), _size(one), _tests(one), cost_text(one["cost"])]
+        for one in candidates
+    ]
+    table(["task", "type", "swarm", "check", "size", "touched tests", "cost"], rows)
+    for one in candidates:
+        if why := _why(one):
+            say(f"{one['task'][:8]}: {why}")
+    if comparison["no_sandbox"]:
+        say("the check column is the lenders' word: this machine has no closed sandbox")
+    elif any(one["checks"] for one in candidates):
+        say(f"checked in your own sandbox: {task['check']['command']}")
+    if winner and len(candidates) > 1:
+        say(f"proposed: {winner[:8]}, the smallest that passes. Task {task['id'][:8]} has its result")
+
+
+def _verdict(one: Result) -> str:
+    return _VERDICTS.get(one["verdict"], str(one["verdict"]))
+
+
+def _size(one: Result) -> str | None:
+    files = one["files"]
+    return f"{files:,} file{'s' * (files > 1)} +{one['added']:,} -{one['removed']:,}" if files else None
+
+
+def _tests(one: Result) -> str | None:
+    more, deleted = one["test_files"] - NAMED, one["deleted_tests"]
+    names = ", ".join(one["tests"][:NAMED]) + f" and {more:,} more" * (more > 0)
+    return names + f" ({deleted:,} deleted)" * bool(deleted) or None
+
+
+def _why(one: Result) -> str:
+    """A test that is unsteady, or needs the lender's tools, looks the same as a lie."""
+    is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
+    parts = ["its lender said that it passed" * bool(is_refuted), one["why"]]
+    if one["why"] and one["checks"] and one["verdict"] != "no_result":
+        parts.append(f"see `zenmesh task logs {one['checks'][0][:8]}`")
+    return "; ".join(filter(None, parts))

@@ -1,0 +1,53 @@
+"""What a node and its runtime say to each other, so that the node can check the results of its own tasks.
+
+A check is an ordinary task for the built-in pool `CHECKER`. Each order is answered by one notice.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from zenmesh._checker import CHECKER as CHECKER
+
+
+class StartChecker(msgspec.Struct, frozen=True, kw_only=True):
+    """Have the built-in pool from now on. Ends with `CheckerStarted`."""
+
+
+class CheckerStarted(msgspec.Struct, frozen=True, kw_only=True):
+    """The pool is there, unless `problem` says why this machine has no closed sandbox."""
+
+    problem: str = ""
+
+
+class Size(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+    """How much a result changes."""
+
+    files: int = 0
+    added: int = 0  # lines
+    removed: int = 0
+    added_to_tests: int = 0  # a part of `added`
+    test_files: int = 0  # tests and their settings: a part of `files`
+    deleted_tests: int = 0  # a part of `test_files`
+    tests: tuple[str, ...] = ()  # the first of their paths
+
+
+class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
+    """Compare a result with the changes `start` of the files `sent`. Ends with `ResultMeasured`."""
+
+    task: str  # that asks
+    attempt: str
+    sent: bytes
+    start: bytes | None
+    result: bytes | None
+    check: str
+
+
+class ResultMeasured(msgspec.Struct, frozen=True, kw_only=True):
+    """The size, and the changes to check: all, then those without its changes of tests if it has any. Or the error."""
+
+    task: str
+    attempt: str
+    size: Size = Size()
+    changes: tuple[bytes, ...] = ()
+    error: str = ""

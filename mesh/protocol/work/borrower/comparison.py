@@ -1,0 +1,118 @@
+"""The table of a task that compares the results of other tasks, and the rule that chooses among them."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from msgspec import Struct
+
+from mesh.protocol.agent_io import Check
+from mesh.protocol.check_io import Size
+from mesh.protocol.messages import Bytes32, Natural
+from mesh.protocol.spending import NO_USAGE, Usage
+
+
+class Verdict(StrEnum):
+    """What is known of one result."""
+
+    WORKING = "working"
+    CHECKING = "checking"
+    PASSED = "passed"
+    OWN_TESTS = "own_tests"  # it passes only with its changes of tests
+    FAILED = "failed"
+    NOT_RUN = "not_run"  # the set-up failed, or the check could not run
+    UNCHANGED = "unchanged"
+    NO_RESULT = "no_result"
+
+
+class Candidate(Struct, array_like=True, kw_only=True):
+    """One row. It outlasts the tasks that it names."""
+
+    task: str
+    type: str
+    swarm: str = ""
+    usage: Usage = NO_USAGE
+    claimed: bool | None = None  # whether its lender says that the check has passed
+    size: Size | None = None
+    checks: tuple[str, ...] = ()  # their tasks
+    verdict: Verdict = Verdict.WORKING
+    why: str = ""
+    check: Check | None = None  # of all its changes, in this node's sandbox
+
+    @property
+    def is_open(self) -> bool:
+        return self.verdict in (Verdict.WORKING, Verdict.CHECKING)
+
+    @property
+    def rank(self) -> tuple[int, ...]:
+        """The lowest wins. New lines of tests cost nothing, but a change of tests alone comes after all others."""
+        size = self.size or Size()
+        doubts = self.verdict is Verdict.OWN_TESTS, size.deleted_tests > 0, size.files == size.test_files
+        return *doubts, size.added + size.removed - size.added_to_tests, size.files, self.usage.micro_usd
+
+
+class Comparison(Struct, array_like=True, kw_only=True):
+    """With `best_of`, the task makes so many attempts first. Else its candidates were given."""
+
+    best_of: Natural = 0
+    types: tuple[str, ...] = ()
+    candidates: tuple[Candidate, ...] = ()
+    start: Bytes32 | None = None  # the changes of earlier tasks that all candidates began with
+    no_sandbox: str = ""  # why the lenders' word was taken
+
+    @property
+    def winner(self) -> Candidate | None:
+        """The smallest that passes, once all are judged."""
+        passing = (one for one in self.candidates if one.verdict in (Verdict.PASSED, Verdict.OWN_TESTS))
+        return None if self.open else min(passing, key=lambda one: one.rank, default=None)
+
+    @property
+    def open(self) -> list[Candidate]:
+        return [one for one in self.candidates if one.is_open]
+
+    @property
+    def could_not_check(self) -> bool:
+        """True if there are results, and the check ran on none. Then the sandbox probably lacks something."""
+        verdicts = {one.verdict for one in self.candidates} - {Verdict.UNCHANGED, Verdict.NO_RESULT}
+        return verdicts == {Verdict.NOT_RUN}
+
+    @property
+    def progress(self) -> str:
+        verdicts = [one.verdict for one in self.candidates]
+        working, checking = verdicts.count(Verdict.WORKING), verdicts.count(Verdict.CHECKING)
+        counts = {"at work": working, "in the check": checking, "judged": len(verdicts) - working - checking}
+        return "attempts: " + ", ".join(f"{count} {what}" for what, count in counts.items() if count)
+
+    def again(self) -> Comparison:
+        """The same candidates, to be judged anew."""
+        candidates = tuple(Candidate(task=one.task, type=one.type) for one in self.candidates)
+        return Comparison(best_of=self.best_of, types=self.types, candidates=candidates, start=self.start)
+
+    def row(self) -> dict[str, object]:
+        """For people and programs (`zenmesh.results.Comparison`)."""
+        winner = self.winner
+        return {
+            "winner": None if winner is None else winner.task,
+            "no_sandbox": self.no_sandbox or None,
+            "candidates": list(map(_row, self.candidates)),
+        }
+
+
+def _row(one: Candidate) -> dict[str, object]:
+    size = one.size or Size()
+    return {
+        "task": one.task,
+        "type": one.type,
+        "swarm": one.swarm or None,
+        "verdict": one.verdict.value,
+        "why": one.why or None,
+        "lender_says_passed": one.claimed,
+        "checks": list(one.checks),
+        "files": size.files,
+        "added": size.added,
+        "removed": size.removed,
+        "test_files": size.test_files,
+        "deleted_tests": size.deleted_tests,
+        "tests": list(size.tests),
+        "cost": one.usage.cost_shown() if one.usage.total else None,
+    }

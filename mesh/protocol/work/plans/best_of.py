@@ -1,0 +1,301 @@
+"""Tasks that compare results: `task submit --best-of` and `task check`.
+
+    it is ready ──► its attempts, as subtasks ──► MeasureResult ──► their checks ──► it ends with the winner's result
+
+Such a task needs no agent, and is QUEUED until it ends. To a plan and to `--after` it is a task like any other. Its
+table is a part of its record, so a restart goes on from there.
+
+An attempt that changes tests is checked twice: with those changes, and without them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import cycle, islice
+from typing import Annotated
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import Command, Project, changes_of
+from mesh.protocol.check_io import CHECKER, MeasureResult, ResultMeasured
+from mesh.protocol.commands import FailureKind, ServiceOperation, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.effects import Instruct
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
+from mesh.protocol.work.borrower.comparison import Candidate, Comparison, Verdict
+from mesh.protocol.work.borrower.notices import TaskCompares, TaskEnded
+from mesh.protocol.work.borrower.offers import ReceivedOffers
+from mesh.protocol.work.borrower.queue import want_of
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import SUMMARY, Task
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.commands import MAX_BEST_OF, Id, Key, TaskState
+from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
+from wire.errors import StoreError
+from wire.time import Instant, seconds
+
+MEASURING = 2  # results at once
+LOOK_AGAIN = seconds(5)  # while the archive cannot be read
+NOT_FOUND = (126, 127)  # the exit statuses of a shell that cannot start a program
+
+_RESULT = (
+    *("type", "at", "agent", "files", "result_files", "first_turn", "checkpoint"),
+    *("value", "output", "output_files", "exact", "exit_status", "log"),
+)
+
+
+@operation("task/check")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskCheck(ServiceOperation):
+    """Check the results of tasks in this node's closed sandbox, once they have ended. Returns a new task, which ends
+    with the smallest result that passes. A task that compares others stands for those."""
+
+    tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
+    setup: Command | None = None  # None: as the first task was submitted
+    check: Command | None = None  # likewise
+    key: Key | None = None  # a repeated one returns the same task
+
+
+class BestOf(Service):
+    """Makes the attempts, has each result checked, and chooses."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: TaskStore,
+        offers: ReceivedOffers,
+        tasks: Tasks,
+        answers: Answers,
+        checks: Checks,
+    ) -> None:
+        self._context = context
+        self._store = store
+        self._offers = offers
+        self._tasks = tasks
+        self._answers = answers
+        self._checks = checks
+        self._waiting: dict[str, dict[str, Task]] = {}  # by each attempt or check that they wait for
+        self._to_measure: dict[tuple[str, str], MeasureResult] = {}  # the first MEASURING of them are under way
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskCheck: refusable(self._submit_check)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {
+            TaskCompares: lambda notice, now, out: self._advance(notice.task, now, out),
+            TaskEnded: self._on_ended,
+            ResultMeasured: self._on_measured,
+        }
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        for task in self._store.all_active():
+            if task.comparison is not None and not task.blocked:
+                out.notify(TaskCompares(task))
+
+    # `task check`
+
+    def _submit_check(self, request_id: int, operation: TaskCheck, now: Instant, out: Outbox) -> None:
+        task = None if operation.key is None else self._store.with_key(operation.key)
+        if task is None:
+            self._tasks.add(task := self._check_task(operation, now), now, out)
+        self._answers.reply(request_id, self._answers.row(self._answers.whole(task), now), now, out)
+
+    def _check_task(self, operation: TaskCheck, now: Instant) -> Task:
+        first, *others = named = list(map(self._answers.find, operation.tasks))
+        for one in named:
+            if not (one.repo and one.files):
+                raise Refused(FailureKind.USAGE, f"{one.label} got no repository of yours, so it cannot be checked")
+            if one.origin != first.origin:
+                raise Refused(FailureKind.USAGE, f"{one.label} is of another repository than {first.label}")
+        given = {name: value for name in ("setup", "check") if (value := getattr(operation, name)) is not None}
+        project = replace(first.project or Project(), **given)
+        if not project.check.strip():
+            raise Refused(FailureKind.USAGE, f"{first.label} has no check: name one with --check COMMAND")
+        if first.comparison and first.comparison.candidates and not others:
+            comparison = replace(first.comparison.again(), best_of=0)
+        else:
+            candidates = {one.id: Candidate(task=one.id, type=one.type) for one in named}
+            comparison = Comparison(candidates=tuple(candidates.values()))
+        id_ = self._context.rng.bytes(16).hex()
+        task = Task(id=id_, number=0, key=operation.key or id_, type=first.type, input=b"", submitted_ms=0, raw=True)
+        task.submitted_ms, task.input = self._context.wall_ms(now), first.summary.encode()
+        task.files, task.repo, task.want_files, task.history = first.files, True, True, first.history
+        task.origin, task.repository, task.project = first.origin, first.repository, project
+        task.comparison = comparison
+        task.describe()
+        return task
+
+    # the attempts
+
+    def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
+        """They share its limits evenly. Its deadline becomes theirs, so that a slow one does not end the others."""
+        count, attempts = comparison.best_of, []
+        lenders = {type_: cycle(self._lenders(task, type_)) for type_ in comparison.types}
+        for number, type_ in enumerate(islice(cycle(comparison.types), count), 1):
+            id_ = self._context.rng.bytes(16).hex()
+            attempt = replace(task, id=id_, key=id_, type=type_, comparison=None, prefers=next(lenders[type_]))
+            attempt.parent, attempt.in_plan, attempt.name = task.id, "", f"{task.name[:50]} attempt {number}".strip()
+            attempt.is_attempt, attempt.reuses_key, attempt.remarks = True, False, ()
+            attempt.max_tokens = task.max_tokens and max(1, task.max_tokens // count)
+            attempt.max_micro_usd = task.max_micro_usd and max(1, task.max_micro_usd // count)
+            attempts.append(attempt)
+        for attempt in attempts:
+            self._tasks.add(attempt, now, out)
+        comparison.candidates = tuple(Candidate(task=one.id, type=one.type) for one in attempts)
+        comparison.start, task.subtasks, task.deadline_ms = changes_of(task.given), task.subtasks + count, None
+        self._context.timers.cancel(("deadline", task.id))
+        self._store.save(task, now)
+        self._tasks.may_begin(now, out)
+
+    def _lenders(self, task: Task, type_: str) -> list[str]:
+        """The lenders of a type. Those with a free agent come first, then the cheap ones."""
+        found = self._offers.candidates(want_of(replace(task, type=type_)))
+        return [*sorted(found, key=lambda peer: (not found[peer].free, self._offers.terms(peer, type_)))] or [""]
+
+    # the verdicts
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        for task in self._waiting.pop(notice.task.id, {}).values():
+            self._advance(task, now, out)
+
+    def _advance(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Do all that can be done now. It may be called at any time."""
+        if (comparison := task.comparison) is None or task.ended:
+            return
+        if not comparison.candidates:
+            self._make_attempts(task, comparison, now, out)
+        try:
+            for candidate in comparison.open:
+                self._look_at(task, comparison, candidate, now, out)
+            if not comparison.open:
+                self._choose(task, comparison, now, out)
+                return
+        except StoreError:
+            self._context.timers.set(("best of", task.id), now + LOOK_AGAIN, lambda *at: self._advance(task, *at))
+        self._store.save(task, now)
+        self._tasks.changed(task, now, out)
+
+    def _look_at(self, task: Task, comparison: Comparison, one: Candidate, now: Instant, out: Outbox) -> None:
+        found = list(map(self._store.get, one.checks or (one.task,)))
+        tasks = [other for other in found if other is not None]
+        if running := [other for other in tasks if not other.ended]:
+            self._waiting.setdefault(running[0].id, {})[task.id] = task
+        elif len(tasks) < len(found):
+            one.verdict, one.why = Verdict.NO_RESULT, "its task was removed"
+        elif one.checks:
+            _judge(comparison, one, tasks)
+        else:
+            self._take_result(task, comparison, one, tasks[0], now, out)
+
+    def _take_result(
+        self, task: Task, comparison: Comparison, one: Candidate, attempt: Task, now: Instant, out: Outbox
+    ) -> None:
+        """Unfinished work is small, and must not win for that. What its lender says of the check does not count."""
+        assert task.project is not None, "it has a check"
+        one.swarm, one.usage, one.verdict = attempt.at, attempt.usage, Verdict.CHECKING
+        if attempt.check is not None and attempt.project == task.project:
+            one.claimed = not attempt.check.exit_status
+        has_answered = attempt.state is TaskState.DONE or attempt.check is not None
+        if not (has_answered or (attempt.result_files and len(comparison.candidates) == 1)):
+            one.verdict, one.why = Verdict.NO_RESULT, attempt.error[:SUMMARY] or attempt.state.lower()
+        elif attempt.files is None or not self._store.has_files(attempt, now):
+            one.verdict, one.why = Verdict.NO_RESULT, "its changes are older than 7 days"
+        elif (name := (task.id, attempt.id)) not in self._to_measure:
+            order = self._to_measure[name] = MeasureResult(
+                task=task.id,
+                attempt=attempt.id,
+                sent=attempt.files,
+                start=comparison.start,
+                result=attempt.result_files,
+                check=task.project.check,
+            )
+            if len(self._to_measure) <= MEASURING:
+                out.add(Instruct(order=order))
+
+    def _on_measured(self, measured: ResultMeasured, now: Instant, out: Outbox) -> None:
+        del self._to_measure[measured.task, measured.attempt]
+        for order in islice(self._to_measure.values(), MEASURING - 1, MEASURING):
+            out.add(Instruct(order=order))
+        if (task := self._store.active(measured.task)) is None or task.comparison is None:
+            return
+        candidates = task.comparison.candidates
+        one = next(one for one in candidates if one.task == measured.attempt)
+        one.size = measured.size
+        if measured.error:
+            one.verdict, one.why = Verdict.NO_RESULT, f"its changes cannot be read: {measured.error}"[:SUMMARY]
+        elif not measured.size.files and len(candidates) > 1:
+            one.verdict = Verdict.UNCHANGED
+        else:
+            with suppress(StoreError):  # it is measured again
+                if (attempt := self._store.get(one.task)) is not None:
+                    names = one.task[:8], f"{one.task[:8]} without its changes of tests"
+                    pairs = zip(names, measured.changes, strict=False)
+                    one.checks = tuple(self._checks.of(task, name, attempt, root, now, out).id for name, root in pairs)
+        self._advance(task, now, out)
+
+    # the choice
+
+    def _choose(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
+        while (winner := comparison.winner) is not None:
+            found = self._store.get(winner.task)
+            if (attempt := found and self._store.whole(found)) is not None:
+                for name in _RESULT:
+                    setattr(task, name, getattr(attempt, name))
+                task.check, task.value = winner.check or attempt.check, task.value or b"null"
+                task.warning = "; ".join(filter(None, (task.warning, _doubt(comparison, winner))))
+                break
+            winner.verdict, winner.why = Verdict.NO_RESULT, "its task was removed"
+        if task.subtask_tokens:  # its attempts ran for it
+            task.usage = sum((one.usage for one in comparison.candidates), NO_USAGE)
+            task.subtask_tokens = task.subtask_micro_usd = 0
+        if winner is not None:
+            self._tasks.terminate(task, TaskState.DONE, "", now, out)
+        else:
+            task.result_files, task.check = None, None if comparison.candidates[1:] else comparison.candidates[0].check
+            self._tasks.terminate(task, TaskState.FAILED, _why_none(task, comparison), now, out)
+
+
+def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
+    """`checks` have ended: that of all its changes, and perhaps that without its changes of tests."""
+    whole, one.check = checks[0], checks[0].check
+    if whole.error.startswith(NO_SANDBOX):
+        comparison.no_sandbox = whole.error.removeprefix(NO_SANDBOX)
+        one.verdict = {True: Verdict.PASSED, False: Verdict.FAILED, None: Verdict.NOT_RUN}[one.claimed]
+        one.why = "its lender has not run this check" * (one.claimed is None)
+    elif whole.state is TaskState.DONE:
+        one.verdict = Verdict.PASSED if checks[-1].state is TaskState.DONE else Verdict.OWN_TESTS
+    elif whole.check is None:
+        one.verdict, one.why = Verdict.NOT_RUN, whole.error[: 2 * SUMMARY] or "its check was cancelled"
+    else:
+        one.verdict = Verdict.NOT_RUN if whole.check.exit_status in NOT_FOUND else Verdict.FAILED
+        one.why = whole.check.output.strip().rpartition("\n")[2][:SUMMARY]
+
+
+def _doubt(comparison: Comparison, winner: Candidate) -> str:
+    if comparison.no_sandbox:
+        return f"the lender's word was taken for the check, because {comparison.no_sandbox}"
+    if winner.verdict is Verdict.OWN_TESTS:
+        return f"task {winner.task[:8]} passes only with its own changes of tests: read those"
+    return ""
+
+
+def _why_none(task: Task, comparison: Comparison) -> str:
+    first = comparison.candidates[0]
+    if comparison.could_not_check:
+        why = next(one.why for one in comparison.candidates if one.verdict is Verdict.NOT_RUN)
+        if comparison.no_sandbox:
+            return f"{why}, and it cannot run here: {comparison.no_sandbox}"
+        again = "run the plan again" if task.in_plan else f"`zenmesh task check {task.id[:8]}`"
+        return (
+            f"the check cannot run in your sandbox: {why}. Give it what it lacks with `zenmesh lend {CHECKER} --tool "
+            f"NAME --allow-host HOST`, then {again}"
+        )
+    if all(one.verdict is Verdict.NO_RESULT for one in comparison.candidates):
+        return f"there is no result to check: {first.why}"
+    return "no attempt has a change that passes the check" if comparison.candidates[1:] else "it fails the check"

@@ -1,0 +1,90 @@
+"""Runs a task's set-up and check on some changes, in this node's own closed sandbox.
+
+Each check is a subtask for the built-in pool, which starts with the first of them. So a check waits, restarts and is
+cancelled as any task is, and `task logs` has its output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from mesh.protocol.agent_io import After
+from mesh.protocol.check_io import CHECKER, CheckerStarted, StartChecker
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.effects import Instruct
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.notices import TaskEnded
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.commands import TaskState
+from wire.time import Instant
+
+NO_SANDBOX = "this machine has no closed sandbox: "  # begins the error of a check
+
+
+class Checks(Service):
+    """Makes the tasks of checks, and has the runtime start their pool."""
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+        self._unconfirmed: list[Task] = []  # they wait for `CheckerStarted`
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {CheckerStarted: self._on_started, TaskEnded: self._on_ended}
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        for task in self._store.all_active():
+            if task.type == CHECKER:
+                self._need_pool(task, out)
+
+    def of(self, parent: Task, what: str, source: Task, changes: bytes, now: Instant, out: Outbox) -> Task:
+        """Return the check of `changes` to the files of `source`. The first call with this `what` queues it."""
+        key = f"{parent.id}/{what}"
+        if (known := self._store.with_key(key)) is not None:
+            return known
+        check = Task(
+            id=self._context.rng.bytes(16).hex(),
+            number=0,
+            key=key,
+            type=CHECKER,
+            input=f"check {what}".encode(),
+            raw=True,
+            submitted_ms=self._context.wall_ms(now),
+            priority=parent.priority,
+            files=source.files,
+            repo=True,
+            history=source.history,
+            project=parent.project,
+            swarms=(self._context.me.swarm,),
+            batch=True,  # so it has no conversation and no workspace
+            parent=parent.id,
+            after=(source.id,),
+            given=After(changes=changes),
+        )
+        check.describe()
+        parent.subtasks += 1
+        self._tasks.add(check, now, out)
+        self._store.save(parent, now)
+        self._need_pool(check, out)
+        self._tasks.may_begin(now, out)
+        return check
+
+    def _need_pool(self, check: Task, out: Outbox) -> None:
+        if not self._unconfirmed:
+            out.add(Instruct(order=StartChecker()))
+        self._unconfirmed.append(check)
+
+    def _on_started(self, started: CheckerStarted, now: Instant, out: Outbox) -> None:
+        checks, self._unconfirmed = self._unconfirmed, []
+        for check in checks if started.problem else ():
+            self._tasks.terminate(check, TaskState.FAILED, NO_SANDBOX + started.problem, now, out)
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        if notice.task.type == CHECKER and notice.task.parent:
+            self._store.mark_fetched(notice.task, now)  # else the archive could never remove it

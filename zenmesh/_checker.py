@@ -1,0 +1,3 @@
+"""The type of the built-in pool that runs a borrower's own checks. Clients and the node both name it."""
+
+CHECKER = "zenmesh-check"

@@ -1,0 +1,69 @@
+"""Measures what a result changes, and makes the changes that its sender checks.
+
+Those have neither the agent's commits, nor new files that git ignores: an apply would not take them either.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+
+from zenmesh._test_files import is_test, touched_tests
+from zenmesh.files.base_tree import BaseTree
+from zenmesh.files.blobs import Edit
+from zenmesh.files.combining import Writes, pack_writes, safe_edits
+from zenmesh.files.errors import explained
+from zenmesh.files.packer import Packer
+from zenmesh.files.patch import count_lines
+from zenmesh.files.store import Chunks
+
+
+@dataclass(frozen=True, slots=True)
+class Measured:
+    """`changes` has the root of all changes, and, if tests were touched, the root of the changes without those."""
+
+    files: int
+    added: int
+    removed: int
+    added_to_tests: int
+    tests: list[bytes]
+    deleted_tests: int
+    changes: tuple[bytes, ...]
+
+
+def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, store: Chunks) -> Measured:
+    """Compare `result` with the changes `start` that its task began with. Raises DirectoryError."""
+    with explained():
+        tree = BaseTree(sent, store)
+        before, after = (_writes(tree, root, store) for root in (start, result or start))
+        before = before if start else {}
+        edits = {}
+        for path in sorted({*before, *after}):
+            base = tree.tree.base(path)
+            if (old := before.get(path, base)) != (new := after.get(path, base)):
+                edits[path] = Edit(old, old, new)
+        tests = {os.fsencode(path): edits[os.fsencode(path)] for path in touched_tests(map(os.fsdecode, edits), check)}
+        proper = {path: edit for path, edit in tests.items() if is_test(os.fsdecode(path))}
+        added, removed = count_lines(edits)
+        versions = [after, after | {path: edit.base for path, edit in tests.items()}] if tests else [after]
+        return Measured(
+            files=len(edits),
+            added=added,
+            removed=removed,
+            added_to_tests=count_lines(proper)[0],
+            tests=list(tests),
+            deleted_tests=sum(edit.result is None for edit in tests.values()),
+            changes=tuple(_packed(tree, writes, store) for writes in versions),
+        )
+
+
+def _writes(tree: BaseTree, result: bytes | None, store: Chunks) -> Writes:
+    edits = safe_edits(tree.tree, result, None, store)
+    new = [path for path, edit in edits.items() if edit.base is None and edit.sent is None]
+    ignored = {path for rules in (tree.tree.rules().git if new else ()) for path in rules.ignored_among(new)}
+    return {path: edit.result for path, edit in edits.items() if path not in ignored}
+
+
+def _packed(tree: BaseTree, writes: Writes, store: Chunks) -> bytes:
+    pack_writes(packer := Packer(store), writes, tree)
+    return packer.finish()
