@@ -12,7 +12,16 @@ import zenmesh._conversation_list as listing
 from zenmesh._batch import Batch
 from zenmesh._memory import Memory
 from zenmesh._session import POLL_S, RECONNECT_S, Session, given
-from zenmesh._submission import TaskOptions, data_fields, json_fields, new_key, option_fields, preview_of, several, type_fields
+from zenmesh._submission import (
+    TaskOptions,
+    data_fields,
+    json_fields,
+    new_key,
+    option_fields,
+    preview_of,
+    several,
+    type_fields,
+)
 from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
 from zenmesh._transport import Transport

@@ -8,8 +8,8 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
-from zenmesh._conversation_list import place_fields
 from zenmesh._checker import CHECKER
+from zenmesh._conversation_list import place_fields
 from zenmesh._plan_file import PlanFile, Step, suggestion
 from zenmesh._session import Session
 from zenmesh._submission import TaskOptions, option_fields, several, type_fields
@@ -17,7 +17,7 @@ from zenmesh._submission import TaskOptions, option_fields, several, type_fields
 if TYPE_CHECKING:
     from zenmesh.results import Agents
 
-RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge has broken. Keep the work of every earlier task."
+RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge broke. Keep every task's work."
 _AS_THEY_ARE = ("setup", "check", "check_rounds", "model", "effort", "max_usd", "retries", "best_of")
 
 
@@ -70,7 +70,9 @@ def _merge_fields(like: Step, merged: Sequence[Mapping[str, Any]]) -> dict[str, 
     for key in ("setup", "check"):
         if named := dict.fromkeys(one[key] for one in merged if key in one):
             commands = list(filter(None, named))
-            fields[key] = commands[0] if len(commands) == 1 else " && ".join(f"sh -ec {quote(one)}" for one in commands)
+            fields[key] = (
+                commands[0] if len(commands) == 1 else " && ".join(f"sh -ec {quote(one)}" for one in commands)
+            )
     return fields | {"text": RESOLVE, "type": several(like.fields.get("type"))[:1]}
 
 

@@ -193,7 +193,9 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
     keys = {pool.key_env for pool in config.agents}
     for pool in config.agents:
         if pool.type == CHECKER and (pool.command, pool.mode, pool.runs_code, pool.closed) != _CHECKS_BY:
-            raise ConfigError(f"agents[{CHECKER}]", pool.command[0], "it runs your checks: keep its program and sandbox")
+            raise ConfigError(
+                f"agents[{CHECKER}]", pool.command[0], "it runs your checks: keep its program and sandbox"
+            )
         for name in keys.intersection(pool.environment):
             rule = "it holds the key of a gateway, which no agent gets: use another variable for this pool"
             raise ConfigError(f"agents[{pool.type}].environment", name, rule)

@@ -74,6 +74,9 @@ class Tools:
         model: str = "",
         effort: str = "",
         plan: bool = False,
+        check: str = "",
+        best_of: int = 1,
+        other_types: tuple[str, ...] = (),
     ) -> str:
         """Give a task to an agent of `type` (see find_agents), and return its id for wait_task.
 
@@ -82,11 +85,13 @@ class Tools:
         that you send. `swarms` limits who may run the task, `budget` what the agent may cost an hour.
         `history` sends the commits too, for `git log`, `blame` and `diff`. A coding agent takes a `model` and an
         `effort` from find_agents. With `plan` it changes nothing until answer_task approves its plan.
+        `check` is a command that must pass afterwards. With `best_of`, so many agents of `type` and `other_types`
+        try and share `max_usd`. The task ends with the smallest change that passes the check on this machine.
         """
         if history and repo:
             _check_history(self._inside(repo))
         task = self._node.submit(
-            type,
+            [type, *other_types],
             input,
             text=text or None,
             repo=self._inside(repo) if repo else None,
@@ -99,6 +104,8 @@ class Tools:
             model=model or None,
             effort=effort or None,
             plan=plan,
+            check=check or None,
+            best_of=None if best_of == 1 else best_of,
         )
         return _submitted(task)
 
@@ -106,6 +113,14 @@ class Tools:
         """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
         last = self._own_turn(task)
         return _submitted(self._node.submit(text=text, continues=last.id, max_tokens=max_tokens, max_usd=max_usd))
+
+    def check_task(self, task: str, check: str = "") -> str:
+        """Run a task's check, or the command `check`, on its changes in a closed sandbox of this machine.
+
+        Its lender may have lied about its own check. Returns a new task for wait_task.
+        """
+        self._check_sent_from_here(found := self._node.task(task))
+        return _submitted(self._node.check(found.id, check=check or None))
 
     def say_to_task(self, task: str, text: str) -> str:
         """Tell a task's agent something while it works, such as a correction. After its end, this is a new turn."""
@@ -141,15 +156,17 @@ class Tools:
             return f"Task {found.id} waits for answer_task, up to {ANSWER_S // 60} minutes.\n{quoted(question)}"
         info = found.info
         head = f"Task {found.id} is {info['state']}."
+        compared = _only(info, "comparison", "warnings") if info.get("comparison") else {}
         if info["state"] == "DONE":
             changes = " task_diff shows its changes." if info.get("repo") else ""
             if later := info.get("next_turn"):
                 changes += f" Your last words came too late for it, and are task {later}."
             elif info.get("plan"):
                 changes = " No plan is approved yet: answer_task does that."
-            return f"{head}{changes} Its result:\n{quoted(found.result(), max(0, offset))}"
+            result = {**compared, "answer": found.result()} if compared else found.result()
+            return f"{head}{changes} Its result:\n{quoted(result, max(0, offset))}"
         if info["ended_ms"]:
-            report = {**_only(info, "swarm", "error", "exit_status", "output"), "log": found.logs()}
+            report = {**_only(info, "swarm", "error", "exit_status", "output"), **compared, "log": found.logs()}
             return f"{head}\n{quoted(report, max(0, offset))}"
         return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
 
@@ -190,8 +207,9 @@ class Tools:
         """Run a TOML file of steps that need each other. A second run does only what has failed or changed.
 
         Each step is a table [steps.NAME] with `type` (see find_agents) and `text`, and optionally `needs` (names of
-        steps), `repo` (from the file's directory), `check` (a command) and `swarm`. A step gets the answers and
-        changes of those that it needs. `max_usd` at the top limits all steps. `dry_run` only checks the file.
+        steps), `repo` (from the file's directory), `check` (a command), `best_of` and `swarm`. A step gets the answers
+        and changes of those that it needs. `max_usd` at the top limits all steps.
+        `dry_run` only checks the file.
         """
         read = PlanFile(self._inside(file))
         for repo, step in ((step.repo, step) for step in read.steps if step.repo):

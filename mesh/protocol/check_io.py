@@ -44,7 +44,7 @@ class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ResultMeasured(msgspec.Struct, frozen=True, kw_only=True):
-    """The size, and the changes to check: all, then those without its changes of tests if it has any. Or the error."""
+    """The size and the changes to check, or the error. A second root lacks the changes of tests, if there are any."""
 
     task: str
     attempt: str

@@ -152,7 +152,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task submit": (Delivered, Preview),
     "chat": (Delivered,),
     **dict.fromkeys(("task wait", "task say", "task answer"), (Delivered,)),
-    **dict.fromkeys(("task show", "task cancel"), (results.TaskInfo,)),
+    **dict.fromkeys(("task show", "task cancel", "task check"), (results.TaskInfo,)),
     "task diff": (Changes,),
     "task apply": (Changes, Branched, Undone),
     "plan run": (RanPlan,),

@@ -42,7 +42,9 @@ def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, 
             base = tree.tree.base(path)
             if (old := before.get(path, base)) != (new := after.get(path, base)):
                 edits[path] = Edit(old, old, new)
-        tests = {os.fsencode(path): edits[os.fsencode(path)] for path in touched_tests(map(os.fsdecode, edits), check)}
+        tests = {
+            os.fsencode(path): edits[os.fsencode(path)] for path in touched_tests(map(os.fsdecode, edits), check)
+        }
         proper = {path: edit for path, edit in tests.items() if is_test(os.fsdecode(path))}
         added, removed = count_lines(edits)
         versions = [after, after | {path: edit.base for path, edit in tests.items()}] if tests else [after]

@@ -47,7 +47,8 @@ class Candidate(Struct, array_like=True, kw_only=True):
     def rank(self) -> tuple[int, ...]:
         """The lowest wins. New lines of tests cost nothing, but a change of tests alone comes after all others."""
         size = self.size or Size()
-        doubts = self.verdict is Verdict.OWN_TESTS, size.deleted_tests > 0, size.files == size.test_files
+        needs_own_tests = self.verdict is Verdict.OWN_TESTS if self.check else size.test_files > 0  # perhaps
+        doubts = needs_own_tests, size.deleted_tests > 0, size.files == size.test_files
         return *doubts, size.added + size.removed - size.added_to_tests, size.files, self.usage.micro_usd
 
 

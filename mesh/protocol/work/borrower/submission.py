@@ -134,7 +134,9 @@ class Submission(Service):
                 continue
             task.reuses_key, tasks[step.name] = known is not None, task
             new.append(task)
-            if (demands := (requirements_of(task), *_names(step.options))) not in admitted:
+            if known is not None and known.comparison is not None and known.comparison.could_not_check:
+                task.comparison = known.comparison.again()
+            if (demands := (requirements_of(task), step.options.other_types, *_names(step.options))) not in admitted:
                 try:
                     self._admit(step.options, [task], now)
                     admitted.add(demands)

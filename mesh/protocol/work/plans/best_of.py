@@ -31,7 +31,7 @@ from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.comparison import Candidate, Comparison, Verdict
 from mesh.protocol.work.borrower.notices import TaskCompares, TaskEnded
 from mesh.protocol.work.borrower.offers import ReceivedOffers
-from mesh.protocol.work.borrower.queue import want_of
+from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import SUMMARY, Task
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -155,7 +155,7 @@ class BestOf(Service):
 
     def _lenders(self, task: Task, type_: str) -> list[str]:
         """The lenders of a type. Those with a free agent come first, then the cheap ones."""
-        found = self._offers.candidates(want_of(replace(task, type=type_)))
+        found = self._offers.candidates(requirements_of(replace(task, type=type_)))
         return [*sorted(found, key=lambda peer: (not found[peer].free, self._offers.terms(peer, type_)))] or [""]
 
     # the verdicts
@@ -236,7 +236,9 @@ class BestOf(Service):
                 if (attempt := self._store.get(one.task)) is not None:
                     names = one.task[:8], f"{one.task[:8]} without its changes of tests"
                     pairs = zip(names, measured.changes, strict=False)
-                    one.checks = tuple(self._checks.of(task, name, attempt, root, now, out).id for name, root in pairs)
+                    one.checks = tuple(
+                        self._checks.of(task, name, attempt, root, now, out).id for name, root in pairs
+                    )
         self._advance(task, now, out)
 
     # the choice
@@ -257,7 +259,10 @@ class BestOf(Service):
         if winner is not None:
             self._tasks.terminate(task, TaskState.DONE, "", now, out)
         else:
-            task.result_files, task.check = None, None if comparison.candidates[1:] else comparison.candidates[0].check
+            task.result_files, task.check = (
+                None,
+                None if comparison.candidates[1:] else comparison.candidates[0].check,
+            )
             self._tasks.terminate(task, TaskState.FAILED, _why_none(task, comparison), now, out)
 
 
