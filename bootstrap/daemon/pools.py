@@ -6,12 +6,13 @@ import math
 import os
 import shlex
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import trio
+from msgspec import Struct
 
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
@@ -29,6 +30,7 @@ from mesh.api.server import serve_calls
 from mesh.protocol.agent_io import Engine, Pool
 from mesh.protocol.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
@@ -59,7 +61,7 @@ class Pools:
         self._report = report
         self._reloading = trio.Lock()
         self._ask, self._asked = trio.open_memory_channel[StartChecker](math.inf)
-        self.workers = {StartChecker: self._ask.send_nowait}
+        self.workers: Mapping[type[Struct], Worker] = {StartChecker: self._ask.send_nowait}
         self._config, self._checks = config, False
         pools, sandbox = self._prepare(config)
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)

@@ -207,7 +207,7 @@ class Tools:
         """Run a TOML file of steps that need each other. A second run does only what has failed or changed.
 
         Each step is a table [steps.NAME] with `type` (see find_agents) and `text`, and optionally `needs` (names of
-        steps), `repo` (from the file's directory), `check` (a command), `best_of` and `swarm`. A step gets the answers
+        steps), `repo` (from its directory), `check` (a command), `best_of` and `swarm`. A step gets the answers
         and changes of those that it needs. `max_usd` at the top limits all steps.
         `dry_run` only checks the file.
         """

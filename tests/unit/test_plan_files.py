@@ -32,7 +32,7 @@ def test_all_faults_are_told_with_their_lines(tmp_path):
         "p:2: step a: it needs a type or a swarm: `zenmesh agents` lists them",
         "p:6: step a: there is no field 'typ': did you mean type?",
         "p:7: step a: steps need each other: a needs b needs a",
-        "p:9: step b: type must be a text in quotes",
+        "p:9: step b: type must be a text in quotes, or a list of texts",
         "p:11: step b: there is no step 'aa': did you mean a?",
         "p:12: step b: there is no directory gone",
     ]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from zenmesh._test_files import is_test, touched_tests
+from zenmesh._test_files import is_test_setting, touched_tests
 from zenmesh.files.base_tree import BaseTree
 from zenmesh.files.blobs import Edit
 from zenmesh.files.combining import Writes, pack_writes, safe_edits
@@ -35,8 +35,7 @@ def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, 
     """Compare `result` with the changes `start` that its task began with. Raises DirectoryError."""
     with explained():
         tree = BaseTree(sent, store)
-        before, after = (_writes(tree, root, store) for root in (start, result or start))
-        before = before if start else {}
+        before, after = _writes(tree, start, store) if start else {}, _writes(tree, result or start, store)
         edits = {}
         for path in sorted({*before, *after}):
             base = tree.tree.base(path)
@@ -45,14 +44,15 @@ def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, 
         tests = {
             os.fsencode(path): edits[os.fsencode(path)] for path in touched_tests(map(os.fsdecode, edits), check)
         }
-        proper = {path: edit for path, edit in tests.items() if is_test(os.fsdecode(path))}
-        added, removed = count_lines(edits)
+        proper = {path: edit for path, edit in tests.items() if not is_test_setting(os.fsdecode(path), check)}
+        in_tests = count_lines(proper)
+        elsewhere = count_lines({path: edit for path, edit in edits.items() if path not in proper})
         versions = [after, after | {path: edit.base for path, edit in tests.items()}] if tests else [after]
         return Measured(
             files=len(edits),
-            added=added,
-            removed=removed,
-            added_to_tests=count_lines(proper)[0],
+            added=in_tests[0] + elsewhere[0],
+            removed=in_tests[1] + elsewhere[1],
+            added_to_tests=in_tests[0],
             tests=list(tests),
             deleted_tests=sum(edit.result is None for edit in tests.values()),
             changes=tuple(_packed(tree, writes, store) for writes in versions),

@@ -10,6 +10,7 @@ from tests.support.trees import LINES, MemoryChunks, repository, sh, write
 from zenmesh import files
 from zenmesh.files.combining import Part, combine, diff_for
 from zenmesh.files.git_lending import receive_git
+from zenmesh.files.measuring import measure
 from zenmesh.files.moving import move_into
 
 
@@ -125,3 +126,17 @@ def test_a_conflict_with_the_user_stays_resolved(steps):
     last = steps.run("last", "cat b", first, second)
     assert (steps.conflicts, steps.said) == ((), "both\n")
     steps.branch(last.result)
+
+
+def test_a_result_is_measured_from_its_start_and_checked_without_ignored_files_and_its_changes_of_tests(steps):
+    write(steps.home, {".gitignore": "*.pyc\n", "tests/old.py": "1\n2\n"})
+    steps.sent = steps.send()
+    first = steps.run("first", "echo mine > tests/new.py; seq 50 > b")
+    script = "git mv a moved; echo x >> b; echo weak > tests/new.py; rm tests/old.py; seq 7 9 > conftest.py"
+    second = steps.run("second", f"{script}; rm .gitignore; echo > b.pyc", first)
+    found = measure(steps.sent, combine(steps.sent, [first], steps.store).root, second.result, "", steps.store)
+    assert (found.added, found.removed, found.added_to_tests) == (5, 4, 1)
+    assert (found.tests, found.deleted_tests) == ([b"conftest.py", b"tests/new.py", b"tests/old.py"], 1)
+    whole, with_my_tests = (files.diff(steps.sent, root, steps.store, print).decode() for root in found.changes)
+    assert [word in whole for word in ("+weak", "conftest", "old.py", "+mine", "+x", "b.pyc")] == [1, 1, 1, 0, 1, 0]
+    assert [word in with_my_tests for word in ("+weak", "conftest", "old.py", "+mine", "+x")] == [0, 0, 0, 1, 1]
