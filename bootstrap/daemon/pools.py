@@ -28,8 +28,8 @@ from mesh.agents.sandbox import Sandbox, find_sandbox, wants_closed
 from mesh.api import sockets
 from mesh.api.server import serve_calls
 from mesh.protocol.agent_io import Engine, Pool
-from mesh.protocol.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.work.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore

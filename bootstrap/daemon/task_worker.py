@@ -12,9 +12,9 @@ import trio
 from mesh.api.routes import BadRequest, parse
 from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from mesh.protocol.check_io import MeasureResult, ResultMeasured, Size
 from mesh.protocol.chunk_io import CombineResults, ResultsCombined
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
+from mesh.protocol.work.check_io import MeasureResult, ResultMeasured, Size
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.task_archive import SqliteArchive

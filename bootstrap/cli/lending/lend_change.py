@@ -27,7 +27,7 @@ from mesh.agents.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox import Sandbox, wants_closed
 from mesh.protocol.agent_io import Engine, Pool
-from mesh.protocol.check_io import CHECKER
+from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.files import DirectoryError
 

@@ -18,7 +18,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mesh.protocol.archive_io import Search
-from mesh.protocol.check_io import CHECKER
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import OnNotice, Service
@@ -44,6 +43,7 @@ from mesh.protocol.work.borrower.queue import Group, Queue, requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Task, no_history, task_of
 from mesh.protocol.work.borrower.waiters import AttachedClients, Waiters
+from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, TaskCancel, TaskResult

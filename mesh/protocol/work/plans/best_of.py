@@ -20,7 +20,6 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import Command, Project, changes_of
-from mesh.protocol.check_io import CHECKER, MeasureResult, ResultMeasured
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
@@ -28,13 +27,14 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
-from mesh.protocol.work.borrower.comparison import Candidate, Comparison, Verdict
+from mesh.protocol.work.comparison import Candidate, Comparison, Verdict
 from mesh.protocol.work.borrower.notices import TaskCompares, TaskEnded
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import SUMMARY, Task
 from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.check_io import CHECKER, MeasureResult, ResultMeasured
 from mesh.protocol.work.commands import MAX_BEST_OF, Id, Key, TaskState
 from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
 from wire.errors import StoreError

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from mesh.protocol.agent_io import After
-from mesh.protocol.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
@@ -20,6 +19,7 @@ from mesh.protocol.work.borrower.notices import TaskEnded
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.work.commands import TaskState
 from wire.time import Instant
 

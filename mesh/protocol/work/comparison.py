@@ -7,9 +7,9 @@ from enum import StrEnum
 from msgspec import Struct
 
 from mesh.protocol.agent_io import Check
-from mesh.protocol.check_io import Size
 from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.work.check_io import Size
 
 
 class Verdict(StrEnum):

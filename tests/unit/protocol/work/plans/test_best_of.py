@@ -1,0 +1,106 @@
+"""A best-of spreads its attempts and its money, outlives restarts, and believes a lender only without a sandbox."""
+
+import pytest
+
+from mesh.protocol.agent_io import Check, Mode
+from mesh.protocol.events import Notice
+from mesh.protocol.spending import Usage
+from mesh.protocol.work.check_io import CHECKER, CheckerStarted, MeasureResult, ResultMeasured, Size, StartChecker
+from mesh.protocol.work.commands import TaskList, TaskOptions, TaskStop
+from mesh.protocol.work.messages import TaskProgress
+from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
+from tests.support.borrower import ask, name_of, pool, restart, says, show, submit, town_of, wait
+from wire.time import SECOND
+from wire.types import MessageType
+
+SENT = {"repo": True, "files": "aa" * 32, "check": "test", "best_of": 3}
+SIZES = {"beta": 1, "gamma": 5, "delta": 3}  # beta's change does not work
+
+
+class World:
+    def __init__(self, problem=""):
+        coder = pool(count=3, mode=Mode.ACP, preset="claude")
+        own = () if problem else (pool(type_=CHECKER, runs_code=True),)
+        self.town, self.agents = town_of({"alpha": own} | dict.fromkeys(SIZES, (coder,)), "alpha", *SIZES)
+        self.problem, self.agents.takes, self.agents.ends = problem, 3 * SECOND, self.ends
+        self.town.world.instruct = self.take
+        self.town.world.run(30 * SECOND)
+
+    def ends(self, run):
+        if run.host != "alpha":
+            return {"check": Check(0, "passed")}
+        fails = run.order.changes.startswith(b"beta")
+        return {"check": Check(int(fails), ""), "error": "its check failed" * fails}
+
+    def take(self, host, order):
+        if isinstance(order, StartChecker):
+            answer = CheckerStarted(problem=self.problem)
+        elif isinstance(order, MeasureResult):
+            swarm = next(run.host for run in self.attempts if run.order.task == order.attempt)
+            size, changes = Size(files=1, added=SIZES[swarm]), (swarm.encode().ljust(32),)
+            answer = ResultMeasured(task=order.task, attempt=order.attempt, size=size, changes=changes)
+        else:
+            self.agents.take(host, order)
+            return
+        world, machine = self.town.world, host.machine
+        world.later(SECOND, lambda: host.machine is machine and world.deliver(host, Notice(body=answer)))
+
+    @property
+    def attempts(self):
+        return [run for run in self.agents.runs if run.host != "alpha"]
+
+
+@pytest.mark.parametrize("restart_s", [None, 1, 3.6, 4.6, 8])
+def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(restart_s):
+    world = World()
+    task = submit(world.town, **SENT)
+    if restart_s:
+        world.town.world.run(int(restart_s * SECOND))
+        assert show(world.town, task)["state"] == "QUEUED"
+        restart(world.town)
+    done = wait(world.town, task)
+    assert (done["state"], done["swarm"], done["warnings"]) == ("DONE", "delta", [])
+    assert sorted(run.host for run in world.attempts) == sorted(SIZES)
+    assert len(ask(world.town, "alpha", TaskList(type=CHECKER))["tasks"]) == 3
+
+
+def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
+    world = World("bubblewrap is not installed")
+    done = wait(world.town, submit(world.town, **SENT))
+    assert (done["swarm"], done["comparison"]["no_sandbox"]) == ("beta", world.problem)
+    assert "the lender's word was taken" in done["warnings"][0]
+
+
+def test_a_cancel_stops_all_attempts():
+    world = World()
+    task = submit(world.town, **SENT)
+    world.town.world.run(SECOND)
+    ask(world.town, "alpha", TaskStop(task=task["id"]))
+    assert [one["state"] for one in ask(world.town, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
+
+
+def test_a_deadline_ends_only_the_slow_attempts():
+    world = World()
+    task = submit(world.town, deadline_s=4, **SENT)
+    world.town.world.run(SECOND)
+    world.town.world.crash(world.town["delta"])
+    done = wait(world.town, task)
+    assert (done["state"], done["swarm"]) == ("DONE", "gamma")
+
+
+def test_the_budget_of_a_plan_counts_all_attempts():
+    world = World()
+    steps = (
+        PlanStep(name="a", text="a", options=TaskOptions(type="indexer", **SENT)),
+        PlanStep(name="b", text="b", options=TaskOptions(type="indexer"), needs=("a",)),
+    )
+    ask(world.town, "alpha", plan := RunPlan(name="p", steps=steps, max_usd=6))
+    world.town.world.run(SECOND)
+    for run in world.attempts:
+        usage = Usage(60, 0, priced_tokens=60, micro_usd=1_000_000)
+        says(world.town, run.host, MessageType.TASK_PROGRESS, TaskProgress(name_of(run), 0, "", usage))
+    assert ask(world.town, "alpha", ShowPlan(name="p"))["usd"] == 3
+    ended = ask(world.town, "alpha", ShowPlan(name="p", wait_s=60))
+    assert (ended["state"], ended["usd"]) == ("DONE", 3)
+    assert [run.order.max_micro_usd for run in world.attempts] == [2_000_000] * 3 + [3_000_000]
+    assert ask(world.town, "alpha", plan)["new"] == []
