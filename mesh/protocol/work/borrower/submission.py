@@ -16,7 +16,6 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
-from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
@@ -24,6 +23,7 @@ from mesh.protocol.work.borrower.task import Task, no_history
 from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
+from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import MAX_VALUE, Remark
 from mesh.protocol.work.plan_commands import PlanStep
 from wire import cbor

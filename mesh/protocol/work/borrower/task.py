@@ -11,8 +11,8 @@ from mesh.protocol.agent_io import After, Check, Project, changes_of
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import MAX_WAITING_S, Checkpoint, Choices, Remark, TaskOrder, TaskResult
 from mesh.protocol.work.transitions import Transitions
 from wire import cbor

@@ -27,7 +27,6 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
-from mesh.protocol.work.comparison import Candidate, Comparison, Verdict
 from mesh.protocol.work.borrower.notices import TaskCompares, TaskEnded
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.queue import requirements_of
@@ -36,6 +35,7 @@ from mesh.protocol.work.borrower.task import SUMMARY, Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.check_io import CHECKER, MeasureResult, ResultMeasured
 from mesh.protocol.work.commands import MAX_BEST_OF, Id, Key, TaskState
+from mesh.protocol.work.comparison import Candidate, Comparison, Verdict
 from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
 from wire.errors import StoreError
 from wire.time import Instant, seconds

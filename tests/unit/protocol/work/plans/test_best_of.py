@@ -3,6 +3,7 @@
 import pytest
 
 from mesh.protocol.agent_io import Check, Mode
+from mesh.protocol.chunk_io import CombineResults, ResultsCombined
 from mesh.protocol.events import Notice
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.check_io import CHECKER, CheckerStarted, MeasureResult, ResultMeasured, Size, StartChecker
@@ -35,6 +36,8 @@ class World:
     def take(self, host, order):
         if isinstance(order, StartChecker):
             answer = CheckerStarted(problem=self.problem)
+        elif isinstance(order, CombineResults):
+            answer = ResultsCombined(task=order.task)
         elif isinstance(order, MeasureResult):
             swarm = next(run.host for run in self.attempts if run.order.task == order.attempt)
             size, changes = Size(files=1, added=SIZES[swarm]), (swarm.encode().ljust(32),)
