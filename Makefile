@@ -19,7 +19,7 @@ MINUTES ?= 45
 # Modules are compiled when they are first used, and each node would do that again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-root interop check lint bench soak mutants clean
+.PHONY: help run test test-root interop check lint bench bench-long soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -27,7 +27,8 @@ help:
 	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
 	@echo "make test-root  the tests that need root: network namespaces, files of other users"
 	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, old nodes"
-	@echo "make bench    every performance claim, as ratios against baselines of the same run"
+	@echo "make bench    speed, as ratios against baselines of the same run; fails on a regression"
+	@echo "make bench-long  the benchmarks that take minutes each: a hundred nodes, long runs, the simulator"
 	@echo "make soak     the tests with their full counts"
 	@echo "make mutants  small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
 	@echo "make clean    removes what the other targets made"
@@ -76,6 +77,9 @@ interop: $(READY)
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks
+
+bench-long: $(READY)
+	$(BIN)/python -m benchmarks long
 
 soak: $(READY)
 	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests --ignore=tests/interop

@@ -1,50 +1,31 @@
-"""Run every benchmark; exit 1 when a hard limit was passed. `python -m benchmarks [MODULE…]` runs some."""
+"""Runs benchmarks, and exits with 1 if one passes a limit.
+
+`python -m benchmarks` runs the quick ones, `python -m benchmarks long` the others, and names choose single ones.
+"""
 
 from __future__ import annotations
 
 import importlib
 import sys
+import time
 import traceback
 
-MODULES = (
-    "world",
-    "council",
-    "false_alarms",
-    "long_run",
-    "ageing",
-    "full_sync",
-    "newcomers",
-    "transfers",
-    "relay",
-    "federations",
-    "meeting",
-    "healing",
-    "under_attack",
-    "detection",
-    "idle",
-    "growth",
-    "ended_tasks",
-    "consensus",
-    "lending",
-    "task_queues",
-    "plans",
-    "repositories",
-    "workspaces",
-    "applying",
-    "moves",
-    "coding",
-    "talking",
-    "web_page",
-    "commands",
+QUICK = (
+    *("commands", "federations", "meeting", "idle", "growth", "detection", "under_attack", "consensus"),
+    *("full_sync", "newcomers", "transfers", "relay", "lending", "task_queues", "plans", "moves"),
+    *("repositories", "workspaces", "coding", "talking", "web_page"),
 )
+LONG = ("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters", "world")
+MODULES = (*QUICK, *LONG)
 
 
 def main(names: list[str]) -> int:
     """Print the figures as they come."""
+    names = list(LONG) if names == ["long"] else names or list(QUICK)
     if unknown := [name for name in names if name not in MODULES]:
         print(f"no benchmark {unknown[0]}; there are: {', '.join(MODULES)}", file=sys.stderr)
         return 2
-    failed = [name for name in names or MODULES if not _holds(name)]
+    failed = [name for name in names if not _holds(name)]
     if failed:
         print(f"failed, or over a limit: {', '.join(failed)}")
     return 1 if failed else 0
@@ -53,14 +34,15 @@ def main(names: list[str]) -> int:
 def _holds(name: str) -> bool:
     """Run one benchmark. If it fails, the others still run."""
     print(name, flush=True)
-    holds = True
+    holds, began = True, time.monotonic()
     try:
         for figure in importlib.import_module(f"benchmarks.{name}").run():
             print(figure, flush=True)
-            holds &= not figure.broken
+            holds &= not figure.failure
     except Exception:
         traceback.print_exc()
-        return False
+        holds = False
+    print(f"  ({time.monotonic() - began:.0f} s)", flush=True)
     return holds
 
 

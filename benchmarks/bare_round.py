@@ -6,7 +6,6 @@ So it is close to a lower bound for these messages on this machine; any time bey
 
     to all      proposal, ballots to the leader, block, PREPARE and COMMIT from everyone to everyone
     collected   the same, but votes go to the leader, who hands a certificate of each phase on
-    fewest      the same, but a single phase: what SBFT (Gueta et al. 2019) sends when nobody is down
 
 `python -m benchmarks.bare_round N SELF PATTERN ROUNDS` is one of the processes.
 """
@@ -30,7 +29,6 @@ from libp2p.custom_types import TProtocol
 from libp2p.peer.id import ID
 
 from benchmarks.bare_echo import exactly
-from benchmarks.floor import RECORD
 from tests.support.bare_libp2p import bare_host, ed25519_keys
 
 ROUND = TProtocol("/round/1")
@@ -60,7 +58,6 @@ class Pattern(StrEnum):
 
     TO_ALL = "to all"
     COLLECTED = "collected"
-    FEWEST = "fewest"
 
 
 _PROPOSED = (Step(Who.ASKER, Who.EACH), Step(Who.EACH, Who.LEADER), Step(Who.LEADER, Who.EACH))
@@ -69,7 +66,6 @@ _COLLECTED = (Step(Who.EACH, Who.LEADER), Step(Who.LEADER, Who.EACH))
 PATTERNS = {
     Pattern.TO_ALL: _PROPOSED + 2 * _TO_ALL,
     Pattern.COLLECTED: _PROPOSED + 2 * _COLLECTED,
-    Pattern.FEWEST: _PROPOSED + _COLLECTED,
 }
 
 
@@ -163,7 +159,7 @@ class _Node:
             await self._hear(number, step)
 
     def _persist(self) -> None:
-        os.write(self._file, bytes(RECORD))
+        os.write(self._file, bytes(SIZE))
         os.fsync(self._file)
 
     @staticmethod

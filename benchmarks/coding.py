@@ -101,8 +101,13 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
     assert (repo / "turns").read_text() == "turn\n" * 2 * (TURNS + 1)
     base = median(direct[1:])
     yield Figure(name=f"a turn at home, {FILES:,} files", value=f"{base:.2f} s")
-    for name, took, aim in (("sent before", median(lent[1:]), "1 s more"), ("sent for the first time", lent[0], "")):
-        yield Figure(name=f"a lent turn, {name}", value=f"{took - base:.2f} s more", ratio=took / base, aim=aim)
+    for name, took, aim in (
+        ("sent before", median(lent[1:]), "0.5 s more"),
+        ("sent for the first time", lent[0], ""),
+    ):
+        yield Figure(
+            name=f"a lent turn, {name}", value=f"{took - base:.2f} s more", ratio=took / base, aim=aim, limit=2.5
+        )
 
 
 def _turn_at_home(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> float:

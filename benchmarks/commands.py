@@ -35,4 +35,4 @@ def run() -> Iterator[Figure]:
     base = statistics.median(took.pop(""))
     for name, times in took.items():
         ours = statistics.median(times)
-        yield Figure(name=name, value=milliseconds(ours), ratio=ours / base, aim=f"{AIM:g} ×")
+        yield Figure(name=name, value=milliseconds(ours), ratio=ours / base, aim=f"{AIM:g} ×", limit=4)

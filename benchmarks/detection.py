@@ -46,7 +46,7 @@ def run() -> Iterator[Figure]:
     theirs = _serfs()
     yield Figure(name=name, value=milliseconds(sum(theirs) / len(theirs)))
     ratio = sum(ours) / len(ours) / (sum(theirs) / len(theirs))
-    yield Figure(name="ours beside serf's", value=f"{ratio:.2f}", aim="no slower")
+    yield Figure(name="ours beside serf's", value=f"{ratio:.2f}", ratio=ratio, limit=1)
 
 
 def _ours() -> list[float]:

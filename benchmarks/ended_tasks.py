@@ -45,7 +45,7 @@ def run(most: int = MANY) -> Iterator[Figure]:
                 value=milliseconds(took),
                 ratio=ratio,
                 aim=f"{MAX_RATIO} × that with {FEW:,}",
-                broken=f"OVER {MAX_RATIO} ×" if ratio > MAX_RATIO else "",
+                limit=2,
             )
         yield _memory(home, "memory after a restart")
 

@@ -70,7 +70,7 @@ def _flood() -> Iterator[Figure]:
             value=f"{took:.1f} s",
             ratio=took / perfect,
             aim=f"{MAX_SPLIT} × the perfect split",
-            broken=f"OVER {MAX_SPLIT} ×" if took > MAX_SPLIT * perfect else "",
+            limit=1.4,
         )
         yield Figure(name="first task that another swarm has done", value=f"{helped / 1000:.1f} s", aim="2 s")
 

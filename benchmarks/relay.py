@@ -77,7 +77,7 @@ def _turns(pairs: tuple[Pair, Pair], place: Path) -> Figure:
         options = "--type", "small", "--repo", place / f"{borrower.name}-repo", "--wait", "--apply"
         times.setdefault(lender.name, []).append(_timed(borrower, "$ echo turn >> turns", *options))
     direct, relayed = (median(took[1:]) for took in times.values())
-    return Figure(name="a turn through a relay", value=f"{relayed:.2f} s", ratio=relayed / direct, aim=AIM)
+    return Figure(name="a turn through a relay", value=f"{relayed:.2f} s", ratio=relayed / direct, aim=AIM, limit=2.2)
 
 
 def _bulk(pairs: tuple[Pair, Pair], place: Path) -> Figure:
@@ -90,7 +90,9 @@ def _bulk(pairs: tuple[Pair, Pair], place: Path) -> Figure:
                 _timed(borrower, "x", "--type", "nothing", "--dir", tree, "--wait")
             )
     direct, relayed = map(min, times.values())
-    return Figure(name="a task with 100 MiB through it", value=f"{relayed:.2f} s", ratio=relayed / direct, aim=AIM)
+    return Figure(
+        name="a task with 100 MiB through it", value=f"{relayed:.2f} s", ratio=relayed / direct, aim=AIM, limit=2.2
+    )
 
 
 def _timed(borrower: Home, prompt: str, *options: object) -> float:

@@ -8,18 +8,34 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figure:
-    """One measured thing. `ratio` is to a baseline of the same run; `broken` names a hard limit that was passed."""
+    """One measurement. `ratio` is to a baseline of the same run.
+
+    An `aim` is only printed. A `limit` is the ratio of today with room for noise, and a ratio above it fails the run.
+    So does `broken`, which names any other limit that was passed.
+    """
 
     name: str
     value: str
     ratio: float | None = None
     aim: str = ""
+    limit: float | None = None
     broken: str = ""
+
+    @property
+    def failure(self) -> str:
+        """The limit that was passed; empty if all hold."""
+        return self.broken or (over(self.ratio, self.limit, "×") if self.ratio and self.limit else "")
 
     def __str__(self) -> str:
         ratio = "" if self.ratio is None else f"   {self.ratio:.1f} × baseline"
         aim = f"   (aim: {self.aim})" if self.aim else ""
-        return f"  {self.name:<44} {self.value:>22}{ratio}{aim}{'   ' + self.broken if self.broken else ''}"
+        limit = f"   (limit: {self.limit:g} ×)" if self.limit and self.ratio else ""
+        return f"  {self.name:<44} {self.value:>22}{ratio}{aim}{limit}   {self.failure}".rstrip()
+
+
+def over(measured: float, limit: float, unit: str) -> str:
+    """Return the text for `Figure.broken` if a value is over its limit; else an empty one."""
+    return f"OVER {limit:g} {unit}" if measured > limit else ""
 
 
 def percentile(samples: Sequence[float], share: float) -> float:

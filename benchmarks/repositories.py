@@ -27,6 +27,7 @@ from tests.support.trees import repository, write
 from zenmesh import files
 
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
+LIMIT = 7  # times rsync
 EDITS = 3  # turns after the first; the median counts
 MEAN_SIZE = 6_000  # bytes of a file
 PAUSE_S = 3.0  # between turns, as a person reads the answer
@@ -71,15 +72,15 @@ def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
     def measure() -> tuple[float, float]:
         return _timed(rsync) if shutil.which("rsync") else 0, _timed(turn)
 
-    def figure(when: str, base: float, took: float, aim: str = "") -> Figure:
+    def figure(when: str, base: float, took: float, aim: str = "", limit: float | None = LIMIT) -> Figure:
         name = f"a turn on {count:,} files, {when}"
-        return Figure(name=name, value=f"{took:.2f} s", ratio=took / base if base else None, aim=aim)
+        return Figure(name=name, value=f"{took:.2f} s", ratio=took / base if base else None, aim=aim, limit=limit)
 
     yield figure("the first time", *measure(), AIMS[count][0])
     base, took = map(median, zip(*(measure() for _ in range(EDITS)), strict=True))
     at_once = _seconds(turn)
     yield figure("after one edit", base, took, AIMS[count][1])
-    yield figure("at once after another", base, at_once)
+    yield figure("at once after another", base, at_once, limit=None)
 
 
 def _timed(work: Callable[[], None]) -> float:

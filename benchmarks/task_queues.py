@@ -26,22 +26,26 @@ from tests.support.processes import Federation
 
 PINS = "celery==5.7.0", "redis==8.2.1", "dask==2026.11.0", "distributed==2026.11.0"
 NEEDS = {"Celery": ("bwrap", "redis-server"), "Dask": ("bwrap",), "Ray": ("bwrap",)}
+LIMITS = {"Celery": (2.8, 0.6), "Dask": (1.3, 1.0), "Ray": (5.0, 2.5)}  # for one task, and for a batch
 PATIENCE_S = 300
 
 
 def run(batch: int = BATCH) -> Iterator[Figure]:
     """All figures of this module."""
     ours = _zenmesh(batch)
-    yield Figure(name="one task, p50", value=milliseconds(ours.one_s), aim="sooner than Celery")
+    yield Figure(name="one task, p50", value=milliseconds(ours.one_s), aim="1.2 × Celery")
     yield Figure(name=f"a batch of {batch:,}", value=f"{batch / ours.batch_s:.0f} tasks/s", aim="faster than Ray")
     for name, programs in NEEDS.items():
         if missing := [program for program in programs if not shutil.which(program)]:
             yield Figure(name=f"beside {name}", value=f"needs {', '.join(missing)}")
             continue
         one_s, batch_s = _other(name, batch)
-        yield Figure(name=f"one task, beside {name}'s", value=milliseconds(one_s), ratio=ours.one_s / one_s)
+        one, many = LIMITS[name]
+        yield Figure(
+            name=f"one task, beside {name}'s", value=milliseconds(one_s), ratio=ours.one_s / one_s, limit=one
+        )
         rate = f"{batch / batch_s:.0f} tasks/s"
-        yield Figure(name=f"the batch, beside {name}'s", value=rate, ratio=ours.batch_s / batch_s)
+        yield Figure(name=f"the batch, beside {name}'s", value=rate, ratio=ours.batch_s / batch_s, limit=many)
 
 
 def _zenmesh(batch: int) -> Times:

@@ -21,7 +21,7 @@ from unittest import mock
 import psutil
 
 import zenmesh
-from benchmarks.report import Figure
+from benchmarks.report import Figure, over
 from benchmarks.repositories import make_repository
 from tests.support.coding import wait_idle
 from tests.support.processes import Federation, Home, patiently
@@ -105,7 +105,7 @@ def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterat
         value=f"{took:.2f} s",
         ratio=took / base,
         aim=f"{MAX_RATIO} ×",
-        broken="OVER THE LIMIT" if took > MAX_RATIO * base else "",
+        limit=1.6,
     )
     base, took = medians(TASKS, goes_on=False)
     yield Figure(name="a new task starts, empty set-up", value=f"{base:.2f} s")
@@ -113,7 +113,7 @@ def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterat
         name=f"a new task starts, set-up of {IGNORED:,} files",
         value=f"{took - base:+.2f} s",
         aim=f"{MAX_MORE_S:.0f} s more",
-        broken="OVER THE LIMIT" if took > base + MAX_MORE_S else "",
+        broken=over(took - base, MAX_MORE_S, "s more"),
     )
     yield Figure(name="the same, at once after another", value=f"{full.start(goes_on=False) - base:+.2f} s")
 
