@@ -188,7 +188,8 @@ class Daemon:
                 | {UseRelays: network.relays.use},
             )
             if self._config.mdns:
-                mdns = open_mdns(self._advertisement, loop.post, self._rng.split("mdns"))
+                rng = self._rng.split("mdns")
+                mdns = open_mdns(self._advertisement, loop.post, rng, interfaces=network.interfaces.addresses)
                 self._mdns = await stack.enter_async_context(mdns)
             signals = stack.enter_context(trio.open_signal_receiver(*_ending()))
             async with trio.open_nursery() as nursery:

@@ -1,8 +1,7 @@
 """Lists this machine's addresses, and chooses those to announce.
 
-The kernel is asked anew each time (`getifaddrs`, under a millisecond), so that polling shows a laptop change
-networks. An address is of one of three scopes: loopback (this machine only), link-local (one cable or Wi-Fi; in IPv6
-the dialler must name its own interface), or global (anything else, private ranges included).
+An address is of one of three scopes: loopback (this machine only), link-local (one cable or Wi-Fi; in IPv6 the
+dialler must name its own interface), or global (anything else, private ranges included).
 """
 
 from __future__ import annotations
@@ -21,6 +20,9 @@ import ifaddr
 MAX_TOLD = 8
 _DEVICES = Path("/sys/class/net")  # of Linux; elsewhere nothing counts as a bridge
 _DOCUMENTATION = ("192.0.2.1", "2001:db8::1")  # reserved addresses that no host has
+# The RTMGRP_ bits of <linux/rtnetlink.h>: links, and the addresses and routes of both families, and IPv4's rules.
+_ROUTING_CHANGES = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400
+_MOST_NOTICES = 256  # read at a time
 
 
 class Scope(StrEnum):
@@ -89,6 +91,56 @@ def interface_addresses() -> tuple[InterfaceAddress, ...]:
                 )
             )
     return tuple(sorted(found))
+
+
+class InterfaceWatch:
+    """Notices when a laptop changes networks.
+
+    Listing the interfaces every second would be a tenth of an idle node's work. Linux reports changes on a netlink
+    socket, so they are listed only after one. Elsewhere, every poll counts as a change.
+    """
+
+    def __init__(self) -> None:
+        self._changes = 0
+        self._addresses: tuple[InterfaceAddress, ...] = ()
+        self._notices: socket.socket | None = None
+        try:
+            self._notices = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+            self._notices.bind((0, _ROUTING_CHANGES))
+            self._notices.setblocking(False)
+        except (OSError, AttributeError):
+            self.close()
+
+    def poll(self) -> int:
+        """Return a number that grows whenever an address or a route may have changed."""
+        if self._notified():
+            self._changes += 1
+            self._addresses = ()
+        return self._changes
+
+    def addresses(self) -> tuple[InterfaceAddress, ...]:
+        """Return the same as `interface_addresses`."""
+        self.poll()
+        self._addresses = self._addresses or interface_addresses()
+        return self._addresses
+
+    def close(self) -> None:
+        """Close the netlink socket."""
+        if self._notices is not None:
+            self._notices.close()
+            self._notices = None
+
+    def _notified(self) -> bool:
+        if self._notices is None:
+            return True
+        for count in range(_MOST_NOTICES):
+            try:
+                self._notices.recv(1)
+            except BlockingIOError:
+                return count > 0
+            except OSError:  # notices were lost
+                break
+        return True
 
 
 def is_gone(local: tuple[Any, ...]) -> bool:

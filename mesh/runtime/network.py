@@ -51,7 +51,7 @@ from mesh.runtime.dialling import (
 from mesh.runtime.hardening.yamux import hurry
 from mesh.runtime.host import Host, open_host
 from mesh.runtime.inbox import Inbox
-from mesh.runtime.interfaces import interface_addresses, is_gone, is_wildcard, routed, told
+from mesh.runtime.interfaces import InterfaceWatch, is_gone, is_wildcard, routed, told
 from mesh.runtime.lanes import Lane, has_block
 from mesh.runtime.names import Hosts
 from mesh.runtime.notifee import Notifee, moved, remote_address
@@ -123,6 +123,7 @@ async def open_network(config: NetworkConfig, node_seed: bytes, validate: Valida
                 yield network
             finally:
                 nursery.cancel_scope.cancel()
+                network.interfaces.close()
 
 
 class Libp2pNetwork:
@@ -146,6 +147,7 @@ class Libp2pNetwork:
         self._joins = 0
         self._topics: dict[str, None] = {}
         self._mapped: tuple[str, ...] = ()
+        self.interfaces = InterfaceWatch()
         self.addresses = self._dialable()
         self._inbox.post("", AddressesChanged(addresses=self.addresses))
         for channel in LANES:
@@ -465,8 +467,12 @@ class Libp2pNetwork:
 
     async def watch_addresses(self) -> None:
         """Tell the node when this machine's addresses change."""
+        seen = None
         while True:
             await trio.sleep(clock.until_next_second())
+            before, seen = seen, self.interfaces.poll()
+            if seen == before:
+                continue
             if await self._host.tcp.close_stranded():
                 self.stats["links_stranded"] += 1
             self._update_addresses()
@@ -488,7 +494,10 @@ class Libp2pNetwork:
             self._inbox.post("", AddressesChanged(addresses=addresses))
 
     def _dialable(self) -> tuple[str, ...]:
-        return self._config.announce or (*self._mapped, *told(self._listening(), interface_addresses(), routed()))
+        return self._config.announce or (
+            *self._mapped,
+            *told(self._listening(), self.interfaces.addresses(), routed()),
+        )
 
     def _listening(self) -> list[str]:
         """Return the listen addresses, except those that this machine has lost, for example to DHCP."""

@@ -141,3 +141,11 @@ def test_an_address_is_gone_only_when_the_kernel_says_so(
 
     monkeypatch.setattr(interfaces.socket, "socket", refuse)
     assert interfaces.is_gone(("192.0.2.1", 0)) is gone
+
+
+def test_without_netlink_every_poll_counts_as_a_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("socket.AF_NETLINK", raising=False)
+    watch, listed = interfaces.InterfaceWatch(), iter((LOOPBACK, LAN))
+    monkeypatch.setattr(interfaces, "interface_addresses", lambda: next(listed))
+    assert watch.poll() < watch.poll()
+    assert (watch.addresses(), watch.addresses()) == (LOOPBACK, LAN)
