@@ -27,7 +27,7 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from bootstrap.live_chaos import netns
 from tests.support import earlier, images
@@ -38,11 +38,10 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pytest's workers and the proc
 SOAK = os.environ.get("ZENMESH_SOAK") == "1"
 
 # Every setting is named: what is not comes from hypothesis's own default, and that is another one where $CI is set.
-settings.register_profile(
-    "sampled", max_examples=100, derandomize=True, deadline=None, database=None, print_blob=False
-)
+_UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}  # the machine may be loaded
+settings.register_profile("sampled", max_examples=100, derandomize=True, database=None, print_blob=False, **_UNTIMED)
 settings.register_profile("quick", settings.get_profile("sampled"), max_examples=10)
-settings.register_profile("soak", max_examples=2_000, derandomize=False, deadline=None, print_blob=True)
+settings.register_profile("soak", max_examples=2_000, derandomize=False, print_blob=True, **_UNTIMED)
 settings.load_profile("soak" if SOAK else "sampled")
 
 

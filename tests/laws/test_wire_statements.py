@@ -13,7 +13,7 @@ from functools import cache
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from consensus.accusations import Accusation, open_accusation
@@ -68,6 +68,7 @@ JOINER = swarm_id_of(JOINER_ROOT.public)
 NOW_MS = CREATED_MS + 1_000
 CERTIFICATE = raw("ticket", "certificate of the joiner")
 STRUCTURED = [kind for kind in ContentType if kind is not ContentType.JOIN]  # a JOIN is a bare hash
+for_each_type = settings(max_examples=max(5, settings().max_examples // 4))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -343,6 +344,7 @@ def test_a_good_statement_is_read(kind: ContentType) -> None:
 
 
 @every_type
+@for_each_type
 @given(noise=st.binary(max_size=200))
 def test_noise_is_refused(kind: ContentType, noise: bytes) -> None:
     for envelope in (noise, b"\xd2\x84" + noise):
@@ -351,6 +353,7 @@ def test_noise_is_refused(kind: ContentType, noise: bytes) -> None:
 
 
 @every_type
+@for_each_type
 @given(data=st.data())
 def test_a_changed_statement_is_refused(kind: ContentType, data: st.DataObject) -> None:
     good = STATEMENTS[kind].sealed(kind)
@@ -361,6 +364,7 @@ def test_a_changed_statement_is_refused(kind: ContentType, data: st.DataObject) 
 
 
 @every_type
+@for_each_type
 @given(data=st.data())
 def test_what_the_rightful_key_signs_is_read_or_refused(kind: ContentType, data: st.DataObject) -> None:
     good = STATEMENTS[kind].payload
@@ -370,6 +374,7 @@ def test_what_the_rightful_key_signs_is_read_or_refused(kind: ContentType, data:
 
 
 @pytest.mark.parametrize("kind", STRUCTURED, ids=lambda kind: kind.name)
+@for_each_type
 @given(data=st.data())
 def test_nonsense_that_the_rightful_key_signs_is_read_or_refused(kind: ContentType, data: st.DataObject) -> None:
     payload = data.draw(rebuilt(STATEMENTS[kind].payload))

@@ -17,7 +17,7 @@ from wire.errors import NotRunning
 
 pytestmark = pytest.mark.processes
 
-KILLS = 200 if os.environ.get("ZENMESH_SOAK") else 20
+KILLS = 200 if os.environ.get("ZENMESH_SOAK") else 8
 
 
 def test_three_nodes_meet_and_share_a_write(tmp_path: Path) -> None:

@@ -1,6 +1,6 @@
 """Homes of a version in which queens could not decide yet: they open, are the same, and come to govern themselves.
 
-Their nodes are the real command, with a clock of their own.
+Their nodes have a clock of their own.
 """
 
 from __future__ import annotations

@@ -109,10 +109,14 @@ def forked(
     stderr: int | IO[bytes],
     env: Mapping[str, str] | None = None,
     netns: str = "",
+    prelude: str = "",
 ) -> Forked | subprocess.Popen[bytes]:
-    """As `Popen`, for `python -m MODULE ARGUMENTS`. A fork in the namespace `netns` still sees the host's /sys."""
+    """As `Popen`, for `python -m MODULE ARGUMENTS`. A fork in the namespace `netns` still sees the host's /sys.
+    The fork runs the Python code `prelude` first.
+    """
     environment = dict(os.environ if env is None else env)
     if _for_python(environment) != _SETTINGS:
+        assert not prelude, "only a fork runs it"
         command = ["ip", "netns", "exec", netns, *command] if netns else command
         return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment)
     with _starting:
@@ -121,7 +125,7 @@ def forked(
     with theirs, open(os.devnull, "r+b") as nothing:
         streams = [nothing if stream == subprocess.DEVNULL else stream for stream in (stdin, stdout, stderr)]
         files = [stream if isinstance(stream, int) else stream.fileno() for stream in streams]
-        request = json.dumps([command, environment, os.getcwd(), netns]).encode()
+        request = json.dumps([command, environment, os.getcwd(), netns, prelude]).encode()
         socket.send_fds(server, [request], [*files, theirs.fileno()])
     return Forked(command, ours)
 
@@ -168,9 +172,9 @@ def serve(control: socket.socket) -> None:
             selector.register(os.pidfd_open(pid), selectors.EVENT_READ, (pid, report))
 
 
-def _be(request: tuple[list[str], dict[str, str], str, str], files: list[int]) -> NoReturn:
+def _be(request: tuple[list[str], dict[str, str], str, str, str], files: list[int]) -> NoReturn:
     """Turn this fork into the process that was asked for."""
-    command, environment, directory, netns = request
+    command, environment, directory, netns, prelude = request
     ctypes.CDLL(None).prctl(_PARENT_DEATH, signal.SIGKILL, 0, 0, 0)
     signal.signal(signal.SIGINT, _ON_INTERRUPT)
     for number, file in enumerate(files[:3]):
@@ -183,6 +187,7 @@ def _be(request: tuple[list[str], dict[str, str], str, str], files: list[int]) -
     os.environ.clear()
     os.environ.update(environment)
     os.execv = lambda _, command: _end(command)  # type: ignore[assignment]  # `run` becomes the node
+    exec(prelude, {})
     _end(command)
 
 

@@ -27,7 +27,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.archives import extract
-from tests.support.processes import Federation, Home, Launch, agree
+from tests.support.forking import forked
+from tests.support.processes import QUICK, Federation, Home, Launch, agree
 
 COMMIT = "9f93632"
 NAMES = ("alpha", "beta", "gamma")
@@ -55,14 +56,20 @@ def unpack(directory: Path, *, days: int = 1) -> list[Home]:
 
 def launch_at(directory: Path, began_s: int) -> Launch:
     """Starts nodes whose wall clocks show `began_s` now."""
+    if QUICK is forked:
+        return functools.partial(forked, prelude=_shift(began_s))
     return functools.partial(subprocess.Popen, env={**os.environ, "PYTHONPATH": _clock(directory / "clock", began_s)})
+
+
+def _shift(began_s: int) -> str:
+    """Return Python code that sets the wall clock to `began_s` now."""
+    return _CLOCK.format(shift_ns=time.time_ns() - began_s * 1_000_000_000)
 
 
 def _clock(directory: Path, began_s: int) -> str:
     """Return a directory for PYTHONPATH that sets Python's wall clock to `began_s` now."""
     directory.mkdir()
-    shift_ns = time.time_ns() - began_s * 1_000_000_000
-    (directory / "sitecustomize.py").write_text(_CLOCK.format(shift_ns=shift_ns))
+    (directory / "sitecustomize.py").write_text(_shift(began_s))
     return str(directory)
 
 

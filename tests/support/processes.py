@@ -45,12 +45,14 @@ LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 _COMMAND_S = 60.0
 _STOP_S = 10.0
 _POLL_S = 0.02
+_IN_TESTS = "PYTEST_VERSION" in os.environ
+_LONGEST_POLL_S = 0.2 if _IN_TESTS else _POLL_S  # a status costs 3 ms of CPU, but benchmarks time their waits
 _LOG_TAIL = 4000
 
 Status = dict[str, Any]
 Process = subprocess.Popen[bytes] | forking.Forked
 Launch = Callable[..., Process]
-QUICK: Launch = forking.forked if forking.AVAILABLE and "PYTEST_VERSION" in os.environ else subprocess.Popen
+QUICK: Launch = forking.forked if forking.AVAILABLE and _IN_TESTS else subprocess.Popen
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +227,7 @@ class Home:
     def wait_until(self, holds: Callable[[Status], object], what: str, timeout_s: float = 60.0) -> Status:
         """The first status for which `holds`; an AssertionError with the last one and the log after `timeout_s`."""
         last: Status = {}
-        for _ in patiently(timeout_s):
+        for _ in patiently(timeout_s, _LONGEST_POLL_S):
             process = self._running()
             assert process.poll() is None, f"{self.name} ended with {process.returncode}\n{self.log()}"
             with contextlib.suppress(NotRunning):
@@ -241,7 +243,7 @@ class Home:
 
     def wait_for(self, key: str, values: Mapping[str, object], timeout_s: float = 60.0) -> None:
         """Wait until the memory shows exactly `values` under `key`."""
-        for _ in patiently(timeout_s):
+        for _ in patiently(timeout_s, _LONGEST_POLL_S):
             if self.get(key) == values:
                 return
         raise AssertionError(f"{self.name}: {key!r} is {self.get(key)}, not {dict(values)}\n{self.log()}")
@@ -319,7 +321,7 @@ def all_vote(status: Status) -> bool:
 def agree(homes: Sequence[Home], timeout_s: float = 60.0) -> str:
     """Wait until all show one state root and one height; the root."""
     seen: list[tuple[Any, Any]] = []
-    for _ in patiently(timeout_s):
+    for _ in patiently(timeout_s, _LONGEST_POLL_S):
         statuses = [home.status() for home in homes]
         seen = [(status["state_root"], status["height"]) for status in statuses]
         if len(set(seen)) == 1:
@@ -328,11 +330,11 @@ def agree(homes: Sequence[Home], timeout_s: float = 60.0) -> str:
     raise AssertionError(f"no agreement within {timeout_s} s: {seen}\n{logs}")
 
 
-def patiently(timeout_s: float) -> Iterator[None]:
-    """Turns of a polling loop; at least two."""
-    deadline = time.monotonic() + timeout_s
+def patiently(timeout_s: float, longest_pause_s: float = _POLL_S) -> Iterator[None]:
+    """Yield the turns of a polling loop, at least two. The pause between them grows with the time waited."""
+    began = time.monotonic()
     yield
-    while time.monotonic() < deadline:
-        time.sleep(_POLL_S)
+    while (waited := time.monotonic() - began) < timeout_s:
+        time.sleep(min(_POLL_S + waited / 8, longest_pause_s))
         yield
     yield
