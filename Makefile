@@ -11,6 +11,8 @@ FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests
 # To trace branches doubles the time of a test: only laws that take some of their own are here.
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
+# The other tests that need no real time.
+PURE := tests/simulation tests/unit/protocol tests/unit/chaos $(filter-out $(CORE),$(wildcard tests/laws/test_*.py))
 MUTANTS := $(VENV)/mutants
 SEED ?= 1
 SAMPLE ?= 150
@@ -19,7 +21,7 @@ MINUTES ?= 45
 # Modules are compiled when they are first used, and each node would do that again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-root interop check lint bench bench-long soak mutants clean
+.PHONY: help run test test-real-time test-rest test-core test-pure test-root interop check lint bench bench-long soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -55,15 +57,28 @@ lint: $(READY)
 check: lint
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --hypothesis-profile quick $(FAST)
 
-# Real nodes wait more than they work, so the last line takes two processes for each core.
+# Tests in real time mostly wait, so all that only computes runs beside them, at a lower priority.
+test: $(READY)
+	@$(MAKE) --no-print-directory --jobs=2 test-real-time test-rest
+
 # The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
-test: lint
+test-real-time: $(READY)
+	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 \
+		tests $(addprefix --ignore=,$(CORE) $(PURE) tests/interop)
+
+# Its output comes in one piece, at its end.
+test-rest: $(READY)
+	@said=$$(nice $(MAKE) --no-print-directory --jobs=1 lint test-core test-pure 2>&1); code=$$?; \
+		printf '\n%s\n' "$$said"; exit $$code
+
+test-core: $(READY)
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal $(CORE)
+	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --durations=5 $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
-	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 \
-		tests $(addprefix --ignore=,$(CORE) tests/interop)
+
+test-pure: $(READY)
+	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --durations=10 $(PURE)
 
 # `make test` skips these for an ordinary user.
 test-root: $(READY)
