@@ -105,6 +105,8 @@ class MessageType(IntEnum):
     TASK_MOVED = 132
     MOVE_OFFERS = 133
     TASK_STEER = 134
+    REVIEW_DECISION = 135
+    REVIEW_ACK = 136
 
 
 class ContentType(StrEnum):
@@ -221,4 +223,6 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK),
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK),
+    MessageType.REVIEW_DECISION: Spec((Channel.MESH,), 72 * KIB, _LINK),
+    MessageType.REVIEW_ACK: Spec((Channel.MESH,), 4 * KIB, _LINK),
 }

@@ -253,6 +253,31 @@ class Client:
         """List the plans, the newest first."""
         return list(self._session.retry("plan/list")["plans"])
 
+    # changes to this node's projects
+
+    def reviews(self, *, all: bool = False) -> list[results.Review]:
+        """List the changes that wait for your review, or `all` that the node keeps. The oldest comes first."""
+        return list(self._session.retry("review/list", {"all": all})["reviews"])
+
+    def review(self, id: str) -> results.Review:
+        """Find a review by the beginning of its id, with its diff."""
+        return self._review("show", id)
+
+    def accept_review(self, id: str, *, branch: str | None = None, comment: str | None = None) -> results.Review:
+        """Make a new branch of a change. Your files and your other branches stay as they are."""
+        return self._review("accept", id, branch=branch, comment=comment)
+
+    def reject_review(self, id: str, *, comment: str | None = None) -> results.Review:
+        """Refuse a change. The borrower reads `comment`."""
+        return self._review("reject", id, comment=comment)
+
+    def send_back(self, id: str, comment: str) -> results.Review:
+        """Have the agent work on a change again, with `comment` as its next turn."""
+        return self._review("send-back", id, comment=comment)
+
+    def _review(self, action: str, id: str, **fields: object) -> results.Review:
+        return cast("results.Review", self._session.retry(f"review/{action}", given(review=id, **fields)))
+
     # agents and leases
 
     def agents(self) -> results.Agents:

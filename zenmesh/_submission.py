@@ -60,6 +60,7 @@ class TaskOptions(TypedDict, total=False):
     attach: Paths
     attached: bool
     best_of: int | None
+    before_acceptance: bool
 
 
 def new_key() -> str:
@@ -97,6 +98,7 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
             swarms=swarms if len(swarms) > 1 else None,
             deadline_s=None if deadline_s is None else math.ceil(deadline_s),
             after=several(options.get("after")) or None,
+            before_acceptance=options.get("before_acceptance") or None,
             want_files=options.get("want_files") or None,
             plan=options.get("plan") or None,
             attachments=attachments(session, options.get("attach") or ()),

@@ -209,6 +209,18 @@ class Task:
             self._session.warn(f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact")
         return value
 
+    def review(self, timeout: float | None = None) -> Task:
+        """Wait until the owner has decided on this task's change to her project, through her send-backs.
+
+        Returns the turn that counts. Its `info["review"]` has the decision, or is None without a change.
+        """
+        deadline = Deadline(timeout, f"the change of task {self.id[:8]} was not reviewed")
+        answers = self._session.poll("task/review", lambda: {"task": self.id}, deadline)
+        row = next(answer["task"] for answer in answers if not answer["open"])
+        turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
+        turn._update(row)
+        return turn
+
     def output(self, timeout: float | None = None) -> bytes:
         """Wait, and return exactly what the program printed, also if it failed."""
         return b"".join(self.iter_output(timeout))
@@ -258,6 +270,11 @@ class Task:
         """Return what `apply` takes as a patch for `git apply`, or only its first `limit` bytes."""
         from zenmesh.files import diff
 
+        if self.refresh().get("works_on") and self.info["state"] in ENDED:
+            found = self._session.retry("task/review", {"task": self.id, "follow": False})
+            if found["diff_cut"]:
+                self._warn_once(f"this is only the beginning of the diff: {self.info['swarm']} has all of it")
+            return str(found["diff"] or "").encode()[:limit]
         return diff(
             *self._roots(), self._session.chunks(), self._warn_once, limit, _path(directory), several(include)
         )
@@ -330,6 +347,8 @@ class Task:
     def _result_root(self) -> bytes:
         self.refresh()
         info, short = self.wait_for_checkpoint(), self.id[:8]
+        if info.get("works_on"):
+            raise UsageError(f"task {short} works on a project of {info['swarm']}: no files come back, only its diff")
         self._warn_of_later_work()
         if info["files"] is not None:
             for line in self.logs().splitlines():

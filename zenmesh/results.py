@@ -19,6 +19,7 @@ Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})+$")]
 PeerId = Annotated[str, Meta(pattern="^12D3Koo[1-9A-HJ-NP-Za-km-z]+$")]
 Cost = Annotated[float, _doc("resource units an hour")]
 TaskState = Literal["QUEUED", "RUNNING", "DONE", "FAILED", "CANCELLED"]
+ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back", "expired", "replaced"]
 Priority = Literal["low", "normal", "high", "critical"]
 Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY"]
 Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
@@ -141,6 +142,8 @@ class TaskEvent(TypedDict):
     id: NotRequired[Annotated[str, _doc("said, question, plan, answered: names the words, question or plan")]]
     fields: NotRequired[Annotated[list[QuestionField], _doc("question: its parts")]]
     approved: NotRequired[Annotated[bool | None, _doc("answered: null for a question, or a plan that nobody judged")]]
+    state: NotRequired[Annotated[str, _doc("review: as in the task's `review`; `text` is the owner's comment")]]
+    branch: NotRequired[Annotated[str, _doc("review: in the owner's repository, or empty")]]
 
 
 class Words(TypedDict):
@@ -149,6 +152,21 @@ class Words(TypedDict):
     id: str
     text: str
     said: Annotated[bool, _doc("they have reached the agent")]
+
+
+class AskedReview(TypedDict):
+    """The review of a change to a lender's project."""
+
+    id: Id
+    state: ReviewState
+    comment: Annotated[str | None, _doc("of the owner")]
+    branch: Annotated[str | None, _doc("in the owner's repository")]
+    commit: str | None
+    note: Annotated[str | None, _doc("what went wrong, such as why no turn follows a send-back")]
+    expires_ms: int
+    files_changed: int
+    added: Annotated[int, _doc("lines")]
+    removed: Annotated[int, _doc("lines")]
 
 
 class TaskInfo(TypedDict):
@@ -195,11 +213,61 @@ class TaskInfo(TypedDict):
     plan: NotRequired[Annotated[bool, _doc("it is in plan mode, and no plan is approved yet")]]
     question: NotRequired[Annotated[TaskEvent | None, _doc("the question or plan that waits for an answer")]]
     words: NotRequired[list[Words]]
-    next_turn: NotRequired[Annotated[str | None, _doc("the turn that the node made of words that came too late")]]
+    next_turn: NotRequired[Annotated[str | None, _doc("the turn that the node made of late words or a send-back")]]
     name: NotRequired[Annotated[str | None, _doc("what its submitter called it")]]
     after: NotRequired[Annotated[list[str], _doc("the tasks that must be done before it starts")]]
     first_turn: NotRequired[Annotated[str | None, _doc("an earlier turn whose changes its own changes include")]]
     comparison: NotRequired[Annotated[Comparison | None, _doc("it ends with the result of the winner")]]
+    works_on: NotRequired[Annotated[bool, _doc("its agent works on the lender's project")]]
+    review: NotRequired[Annotated[AskedReview | None, _doc("of its change to that project")]]
+
+
+class TaskReview(TypedDict):
+    """What has become of a change to a lender's project."""
+
+    task: Annotated[TaskInfo, _doc("the turn that counts")]
+    open: Annotated[bool, _doc("it has not ended, or its change waits for the owner")]
+    diff: Annotated[str | None, _doc("of all turns, up to 128 KiB")]
+    diff_cut: bool
+
+
+class ReviewRequest(TypedDict):
+    """Words to the agent that made a change."""
+
+    by: Literal["borrower", "owner"]
+    text: str
+
+
+class Review(AskedReview):
+    """A change to a project of this node, for its owner. Others wrote `requests`, `answer` and `diff`."""
+
+    swarm: Annotated[str, _doc("that asked for it")]
+    task: str
+    conversation: str
+    type: str
+    repo: Annotated[str, _doc("the path of the project")]
+    turn: Annotated[int, _doc("of its conversation, from 1")]
+    requests: list[ReviewRequest]
+    answer: str
+    diff: Annotated[str | None, _doc("up to 128 KiB; null in lists, and once the borrower has the decision")]
+    diff_cut: bool
+    tests: Annotated[list[str], _doc("the first 20 tests that it changes")]
+    project_file: Annotated[bool, _doc("it changes .zenmesh.toml")]
+    check: ProjectCheck | None
+    usage: Annotated[Tokens | None, _doc("of all turns")]
+    cost: ModelCost | None
+    base: Annotated[str | None, _doc("root of the files that it changes, while it waits")]
+    files: Annotated[str | None, _doc("root of the changes, while it waits")]
+    since_ms: int
+    decided_ms: int | None
+    replaced_by: Annotated[str | None, _doc("the review of a later turn")]
+    told: Annotated[bool, _doc("the borrower's node has the decision")]
+
+
+class Reviews(TypedDict):
+    """Reviews, the oldest first."""
+
+    reviews: list[Review]
 
 
 class TaskList(TypedDict):
@@ -292,6 +360,8 @@ class _Abilities(TypedDict, total=False):
     abilities: Annotated[list[str], _doc("steer, questions, plan, model, effort, images, documents")]
     models: Annotated[list[str], _doc("that a task may choose, the default first; empty: any that the agent knows")]
     efforts: Annotated[list[str], _doc("that a task may choose; empty: any that the agent knows")]
+    about: Annotated[str | None, _doc("what it is for, in its lender's words")]
+    works_on: Annotated[bool, _doc("it works on its lender's project, and she reviews each change")]
 
 
 class Agent(_For, _Abilities):
@@ -1086,6 +1156,7 @@ class Status(Swarm):
     mdns_problems: list[str]
     features: NotRequired[Annotated[list[str], _doc("the optional parts of the protocol that it knows")]]
     work: NotRequired[Work]
+    reviews: NotRequired[Annotated[int, _doc("changes that wait for this node's owner")]]
 
 
 # The result of each operation. With several, the request decides which.
@@ -1104,6 +1175,12 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/submit-many": (TaskList,),
     "task/wait-many": (TaskList,),
     "task/rm": (Removed,),
+    "task/review": (TaskReview,),
+    "review/list": (Reviews,),
+    "review/show": (Review,),
+    "review/accept": (Review,),
+    "review/reject": (Review,),
+    "review/send-back": (Review,),
     "plan/run": (PlanInfo,),
     "plan/show": (PlanInfo,),
     "plan/list": (PlanList,),

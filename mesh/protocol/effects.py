@@ -45,6 +45,8 @@ class RecordKind(IntEnum):
     LENT_RUN = 22
     TURN = 23
     PLAN = 24
+    DRAFT = 25
+    REVIEW = 26
     RELAYS = 30
 
 

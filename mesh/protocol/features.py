@@ -33,6 +33,7 @@ class Feature(StrEnum):
     STEERING = "steering"  # takes words, answers, attachments, and the choice of model, effort and plan
     AFTER = "after"  # gives an agent the outcomes of earlier tasks, and starts from their changes
     RELAYS = "relays"  # uses relays, and takes RELAYS
+    REVIEWS = "reviews"  # knows agents that work on their lender's project, and the reviews of their changes
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node
@@ -41,6 +42,7 @@ NEEDS = {  # messages that a node sends unasked, and the feature that their rece
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
     MessageType.TASK_CALL: Feature.CALLS,
     MessageType.TASK_STEER: Feature.STEERING,
+    MessageType.REVIEW_DECISION: Feature.REVIEWS,
     MessageType.TASK_MOVED: Feature.PERMITS,
     MessageType.MOVE_OFFERS: Feature.PERMITS,
 }

@@ -170,8 +170,17 @@ class Answered:
     approved: bool | None = None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reviewed:
+    """The task's change to the lender's project waits for its owner, or she has decided. `text` is her comment."""
+
+    state: Name
+    text: str = ""
+    branch: str = ""
+
+
 Talk = Said | Question | Plan | Answered
-Event = ToolStart | ToolOutput | ToolEnd | Diff | Todos | Wait | Cost | Restart | Partial | Talk
+Event = ToolStart | ToolOutput | ToolEnd | Diff | Todos | Wait | Cost | Restart | Partial | Talk | Reviewed
 
 KINDS: Mapping[str, type[Event]] = {
     "tool_start": ToolStart,
@@ -187,6 +196,7 @@ KINDS: Mapping[str, type[Event]] = {
     "question": Question,
     "plan": Plan,
     "answered": Answered,
+    "review": Reviewed,
 }
 LINES = ("text", "thought", "tool", "stdout", "stderr")
 TALK = ("said", "question", "plan", "answered")

@@ -46,6 +46,7 @@ class TraceKind(StrEnum):
     TASK = "task"
     LEASE = "lease"
     MOVE = "move"
+    REVIEW = "review"
     UNSENDABLE = "unsendable"
 
 

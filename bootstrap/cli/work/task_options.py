@@ -48,6 +48,9 @@ CheckRoundsOption = Annotated[
     int | None,
     typer.Option("--check-rounds", metavar="N", min=0, max=20, help="Give a failed check back N times. Default: 2."),
 ]
+BeforeAcceptanceOption = Annotated[
+    bool, typer.Option("--before-acceptance", help="With --after: do not wait for an owner's review.")
+]
 AfterOption = Annotated[
     list[str] | None,
     typer.Option("--after", metavar="ID", help="Wait for this task, and start from its outcome. Repeatable."),
@@ -133,6 +136,7 @@ def _task_options(
     model: ModelOption = None,
     effort: EffortOption = None,
     attach: AttachOption = None,
+    before_acceptance: BeforeAcceptanceOption = False,
 ) -> TaskOptions:
     return {
         "repo": repo,
@@ -154,6 +158,7 @@ def _task_options(
         "check": check,
         "check_rounds": check_rounds,
         "after": after or (),
+        "before_acceptance": before_acceptance,
         "model": model,
         "effort": effort,
         "attach": attach or (),

@@ -84,6 +84,7 @@ class TaskOptions(ServiceOperation):
     name: Type | None = None  # what later tasks and messages call it
     best_of: Annotated[int, Meta(ge=1, le=MAX_BEST_OF)] = 1  # attempts; it ends with the smallest that passes `check`
     other_types: Annotated[tuple[Type, ...], Meta(max_length=MAX_BEST_OF)] = ()  # the attempts take turns with `type`
+    before_acceptance: bool = False  # it does not wait until the owners have accepted the changes of `after`
 
 
 @operation("task/submit")

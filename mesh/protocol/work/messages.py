@@ -9,6 +9,7 @@
       │ ◄────────────── TASK_OUTPUT, TASK_CALL │  repeated until OUTPUT_ACK, CALL_ANSWER
       │ TASK_STEER ──────────────────────────► │  words and answers; repeated until the agent has them
       │ TASK_ACK ────────────────────────────► │
+      │ ◄───────────────────── REVIEW_DECISION │  on a change to the lender's project; repeated until REVIEW_ACK
       │ LEASE_RENEW, LEASE_RELEASE ──────────► │
       │ ◄────────────────────────  LEASE_STATE │
 
@@ -19,11 +20,12 @@ A party is a node, not a swarm: a backup queen does not inherit tasks and leases
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from enum import StrEnum
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mesh.protocol.agent_io import Ability, After, Check, Project, Reply, Words
+from mesh.protocol.agent_io import MAX_DIFF, Ability, After, Check, Command, Project, Reply, Words, changes_of
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from mesh.protocol.spending import NO_USAGE, MicroUsd, Tokens, Usage
@@ -47,6 +49,8 @@ MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes of one
 MAX_WAITING_S = 30 * 60  # for answers, in all, on one lease; this time does not count against a time limit
 LEASE_TTL = seconds(30)  # a lease ends so long after its last renewal
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after its last turn
+MAX_ABOUT = 200  # characters
+ONLY_WORDS = "works on its lender's own project, and takes only words: no files, attachments, set-up or check"
 
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
@@ -61,6 +65,8 @@ RunToken = Annotated[bytes, Meta(max_length=32)]  # the secret whose hash is in 
 Attachments = Annotated[tuple[Bytes32, ...], Meta(max_length=MAX_ATTACHMENTS)]  # each a directory with one file
 Choice = Annotated[str, Meta(max_length=128, pattern=r"^(?:[A-Za-z0-9][!-~]*)?\Z")]  # a model or an effort
 Presence = Annotated[int, Meta(ge=0, le=300)]  # for so many seconds somebody is attached, and can answer
+Comment = Annotated[str, Meta(max_length=16_000)]  # of a project's owner
+BranchName = Annotated[str, Meta(max_length=255)]
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
 
 
@@ -81,6 +87,8 @@ class Offer(Struct, frozen=True, array_like=True):
     abilities: Annotated[tuple[Name, ...], Meta(max_length=32)] = ()  # see `mesh.protocol.agent_io.Ability`
     models: Listing = ()  # that a task may choose, the default first. Empty: any
     efforts: Listing = ()  # likewise
+    about: Annotated[str, Meta(max_length=MAX_ABOUT)] = ""  # what its agents are for
+    works_on: bool = False  # they work on the lender's project, and she reviews each change
 
     EARLIER_FIELDS = 8
 
@@ -253,6 +261,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()  # all so far
     attached_s: Presence = 0
     after: After | None = None
+    works_on: bool = False  # the borrower expects the agent to work on the lender's project
 
     EARLIER_FIELDS = 18
 
@@ -261,6 +270,12 @@ class TaskOrder(Struct, frozen=True, array_like=True):
         """The roots of all files that go with its prompt and its remarks."""
         with_prompt = () if self.choices is None else self.choices.attachments
         return [*with_prompt, *(root for remark in self.remarks for root in remark.attachments)]
+
+    @property
+    def brings_files(self) -> bool:
+        """True if it has more than words: files, a wish for files, or commands."""
+        files = self.files or self.input_files or self.checkpoint or self.attachments or changes_of(self.after)
+        return bool(files or self.want_files or self.repo or self.history or self.project)
 
     def may_wait(self) -> bool:
         """Return True if it is small and plain enough to be sent ahead."""
@@ -288,6 +303,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.HISTORY: self.history,
             Feature.AFTER: self.after is not None,
             Feature.STEERING: self.choices is not None,
+            Feature.REVIEWS: self.works_on,
         }
         return [feature for feature, needed in used.items() if needed]
 
@@ -302,6 +318,19 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     checkpoint: Checkpoint | None = None  # the latest
 
     EARLIER_FIELDS = 4
+
+
+class Proposal(Struct, frozen=True, array_like=True):
+    """A change to the lender's project, which waits for her review. It has all turns of its conversation."""
+
+    review: Bytes16
+    expires_ms: Natural  # by the lender's wall clock
+    files: Natural  # how many it changes
+    added: Natural  # lines
+    removed: Natural
+    diff: Annotated[str, Meta(max_length=MAX_DIFF)]
+    cut: bool = False  # only the beginning of the diff is here
+    check: Command = ""  # of the lender
 
 
 class TaskResult(Struct, frozen=True, array_like=True):
@@ -327,6 +356,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     checkpoint: Checkpoint | None = None  # also with `lost`
     check: Check | None = None
     heard: Annotated[tuple[RemarkId, ...], Meta(max_length=MAX_REMARKS)] = ()  # the remarks that the model has got
+    proposal: Proposal | None = None
 
     EARLIER_FIELDS = 16
 
@@ -349,6 +379,37 @@ class TaskSteer(Struct, frozen=True, array_like=True):
     run: Run
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()
     attached_s: Presence = 0  # it never shortens the time that an earlier message named
+
+
+class ReviewState(StrEnum):
+    """Where a change to the lender's project is. The first two never travel."""
+
+    WAITING = "waiting"
+    ACCEPTING = "accepting"
+    ACCEPTED = "accepted"
+    REJECTED = "rejected"
+    SENT_BACK = "sent_back"
+    EXPIRED = "expired"
+    REPLACED = "replaced"
+
+
+class ReviewDecision(Struct, frozen=True, array_like=True):
+    """A review has ended. Only the first decision counts. The comment of a send-back becomes the next turn."""
+
+    review: Bytes16
+    task: Run
+    state: ReviewState
+    comment: Comment = ""
+    branch: BranchName = ""
+    commit: Annotated[str, Meta(max_length=64)] = ""
+    next_task: Annotated[str, Meta(max_length=64)] = ""  # the later turn that has replaced it
+
+
+class ReviewAck(Struct, frozen=True, array_like=True):
+    """The decision is durable here, or nobody needs it."""
+
+    review: Bytes16
+    note: Sentence = ""  # for the owner, such as why no next turn begins
 
 
 class EffectRequest(Struct, frozen=True, array_like=True):

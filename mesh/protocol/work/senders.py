@@ -28,6 +28,8 @@ class Sender(StrEnum):
     RUN_LENDER = "a node that was given the run"
     RUN_BORROWER = "the borrower of the run"
     PERMITTED = "a node that the borrower's permit admits"
+    REVIEW_LENDER = "the node that has the review"
+    REVIEW_BORROWER = "the borrower who asked for the change"
     SOURCE = "the source of the move"
     DESTINATION = "the destination of the move"
 
@@ -53,6 +55,8 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.TASK_CALL: Sender.RUN_LENDER,
     MessageType.CALL_ANSWER: Sender.RUN_BORROWER,
     MessageType.TASK_MOVED: Sender.PERMITTED,
+    MessageType.REVIEW_DECISION: Sender.REVIEW_LENDER,
+    MessageType.REVIEW_ACK: Sender.REVIEW_BORROWER,
     MessageType.MOVE_OFFERS: Sender.MEMBER,
     MessageType.MOVE_REQUEST: Sender.PERMITTED,
     MessageType.MOVE_ANSWER: Sender.DESTINATION,

@@ -37,6 +37,7 @@ from mesh.protocol.work.plans.dependencies import Dependencies
 from mesh.protocol.work.plans.plans import Plans
 from mesh.protocol.work.status import WorkStatus
 from mesh.protocol.work.talk.conversation_list import ConversationList
+from mesh.protocol.work.talk.reviews import AskedReviews
 from mesh.protocol.work.talk.steering import Steering
 from mesh.protocol.work.transfers import Transfers
 from mesh.protocol.work.usage import Ledger
@@ -55,7 +56,8 @@ def work_services(context: Context, memory: Mapping[type, OnCommand], archive: T
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
     lender = parts.history, parts.keys, parts.conversations, parts.destinations, runs, lending
-    return [files, ledger, *lender, borrowing, *borrower, retries, moves, arrivals, draining]
+    reviews = parts.drafts, parts.reviews
+    return [files, ledger, *lender, *reviews, borrowing, *borrower, retries, moves, arrivals, draining]
 
 
 def borrower_services(
@@ -85,5 +87,6 @@ def borrower_services(
     best_of = BestOf(context, store, offers, tasks, answers, checks)
     dependencies = Dependencies(context, store, tasks, checks)
     plans = Plans(context, store, tasks, answers, submission, dependencies)
-    of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans
+    reviews = AskedReviews(context, direct, store, tasks, answers, steering)
+    of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
     return borrowing, requests, reservations, *of_tasks, calls, status, listing

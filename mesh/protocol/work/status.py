@@ -8,6 +8,7 @@ from mesh.protocol.commands import Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.commands import GetAgents, GetLeases
@@ -46,6 +47,8 @@ class WorkStatus(Service):
                 "abilities": list(offer.abilities),
                 "models": list(offer.models),
                 "efforts": list(offer.efforts),
+                "about": escaped(offer.about) or None,
+                "works_on": offer.works_on,
             }
             for peer, offer in self._offers
             if peer != self._context.me.peer

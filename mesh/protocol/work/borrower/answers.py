@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.protocol.agent_io import check_shown
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.service import OnCommand
@@ -16,7 +17,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import encode
 from mesh.protocol.work.borrower.live import event_rows
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Attempt, Line, Task
+from mesh.protocol.work.borrower.task import Attempt, Line, Review, Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from wire.errors import StoreError
@@ -151,6 +152,8 @@ class Answers:
             "after": list(task.after),
             "first_turn": task.first_turn or None,
             "comparison": None if task.comparison is None else task.comparison.row(),
+            "works_on": task.works_on,
+            "review": task.review and _review_row(task.review),
         }
 
     def _question_row(self, task: Task) -> Row | None:
@@ -162,7 +165,7 @@ class Answers:
         """Say why the task waits, and what ended its previous attempt."""
         if task.blocked:
             open_ = (found.label for found in map(self._store.active, task.after) if found is not None)
-            return f"it waits for {next(open_, 'the results of the tasks before it')}"
+            return f"it waits for {next(open_, task.awaits or 'the results of the tasks before it')}"
         if task.comparison:
             return task.comparison.progress
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
@@ -184,15 +187,23 @@ def output_of(task: Task) -> bytes:
 
 
 def _check_row(task: Task) -> Row | None:
-    if task.project is None or not task.project.check:
-        return None
-    check = task.check
+    if task.works_on and task.check is not None:
+        return check_shown(task.review.check if task.review else "the lender's check", task.check)
+    return check_shown(task.project.check, task.check) if task.project and task.project.check else None
+
+
+def _review_row(review: Review) -> Row:
     return {
-        "command": task.project.check,
-        "status": "not_run" if check is None else "failed" if check.exit_status else "passed",
-        "exit_status": None if check is None else check.exit_status,
-        "output": "" if check is None else check.output,
-        "rounds": 0 if check is None else check.rounds,
+        "id": review.id.hex(),
+        "state": review.state.value,
+        "comment": review.comment or None,
+        "branch": review.branch or None,
+        "commit": review.commit or None,
+        "note": review.note or None,
+        "expires_ms": review.expires_ms,
+        "files_changed": review.files,
+        "added": review.added,
+        "removed": review.removed,
     }
 
 

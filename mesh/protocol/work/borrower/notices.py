@@ -51,6 +51,12 @@ class TaskEnded(Struct, frozen=True):
     task: Task
 
 
+class TaskReviewed(Struct, frozen=True):
+    """The review of a task's change has ended. The task may have been removed."""
+
+    task: str
+
+
 class LeaseLost(Struct, frozen=True):
     """The agent is gone, with the runs that it had."""
 

@@ -20,7 +20,7 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.messages import Choices, Offer
+from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 
@@ -49,6 +49,7 @@ class Requirements(NamedTuple):
     coding_agent: str = ""  # only this one can go on from the task's checkpoint
     choices: Choices | None = None
     prefers: str = ""  # it waits for this lender, if that takes work
+    works_on: bool | None = None  # whether the agent works on its lender's project. None: as the offers have it
 
 
 @dataclass(slots=True)
@@ -140,7 +141,13 @@ class ReceivedOffers:
             and all(self._direct.knows(peer, feature) for feature in want.needs)
             and (not want.coding_agent or want.coding_agent == self.coding_agent(peer, want.type))
             and not self._unmet(want, peer)
+            and want.works_on in (None, self.works_on(peer, want.type))
         )
+
+    def works_on(self, peer: PeerId, type_: str) -> bool:
+        """Return True if the agents of this lender work on its own project."""
+        offer = self.of(peer, type_)
+        return offer is not None and offer.works_on
 
     def _unmet(self, want: Requirements, peer: PeerId) -> str:
         """Say which of a task's choices this lender's agents do not support."""
@@ -151,6 +158,10 @@ class ReceivedOffers:
 
     def why_unmet(self, want: Requirements) -> str:
         """Say what is on offer, if lenders have agents of the type, and none has what a task has chosen."""
+        if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
+            others = self.matching(want._replace(works_on=True, choices=None, needs=(), budget_milli=None))
+            if others and not self._away_with(want):
+                return f"the {want.type} agent of {self._names(peer for peer, _ in others)} {ONLY_WORDS}"
         if want.choices is None or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
             return ""
         lacks = []
@@ -173,12 +184,13 @@ class ReceivedOffers:
         )
 
     def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        """Return the matching pools, busy or not."""
-        return [
+        """Return the matching pools, busy or not. Those with `works_on` count only if there is no other."""
+        found = [
             (peer, offers[want.type])
             for peer, offers in self._offers.items()
             if want.type in offers and self.allows(want, peer, offers[want.type].cost_milli)
         ]
+        return [row for row in found if not row[1].works_on] or found
 
     def candidates(self, want: Requirements) -> dict[PeerId, Offer]:
         """Return the matching pools that take work. Skip failing ones if a better one remains."""
@@ -272,6 +284,9 @@ class ReceivedOffers:
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Say why such a task could never run. A node that has just started cannot know, and refuses nothing."""
         context = self._context
+        if len(owners := [peer for peer, offer in self.matching(want) if offer.works_on]) > 1:
+            message = f"the {want.type} agents of {self._names(owners)} have different projects: name one with --to"
+            return Failure(kind=FailureKind.USAGE, message=message)
         if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
             return None
         offered = self._types(want)

@@ -68,6 +68,7 @@ def _rank(group: Group) -> tuple[int, bool, int]:
 
 def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
     """The agent that a task needs. A `picky` task waits for a lender that has not failed it yet."""
+    order = task.order(task.submitted_ms)
     return Requirements(
         name="",
         type=task.type,
@@ -76,11 +77,12 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         avoid=task.lender,
         swarms=task.swarms,
         failed=tuple(sorted({attempt.lender for attempt in task.attempts if attempt.failed and picky})),
-        needs=tuple(task.order(task.submitted_ms).needs()),
+        needs=tuple(order.needs()),
         choices=task.choices,
         prefers=task.prefers if picky and not task.attempts else "",
         priority=task.priority,
         conversation=task.conversation if task.keeper else "",
         keeper=task.keeper,
         coding_agent="" if task.keeper or task.checkpoint is None else task.checkpoint.coding_agent,
+        works_on=task.works_on or (False if order.brings_files else None),
     )

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec import Struct, msgpack
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from mesh.protocol.archive_io import (
     ArchivedEffect,
@@ -53,7 +53,19 @@ Removed = Callable[[ArchiveWritten, Outbox], None]
 
 # Nothing in the archive is signed or comes from a peer. MessagePack reads a page ten times as fast as checked CBOR.
 _HEAD = msgpack.Decoder(Task)
-_BODY = msgpack.Decoder(tuple[bytes | None, bytes | None, str, tuple[Line, ...]])
+
+
+class _Body(Struct, frozen=True, array_like=True):
+    """The fields of a task that may be large."""
+
+    value: bytes | None = None
+    output: bytes | None = None
+    log: str = ""
+    lines: tuple[Line, ...] = ()
+    diff: str = ""
+
+
+_BODY = msgpack.Decoder(_Body)
 
 
 class Archived(Struct, frozen=True, array_like=True):
@@ -235,14 +247,11 @@ class TaskStore(Service):
         return sorted(found.values(), key=lambda task: -task.number)[:limit]
 
     def whole(self, task: Task) -> Task | None:
-        """Add the value, output, log and lines, which a task from the archive lacks. None if it was just removed."""
+        """Add the fields of `_Body`, which a task from the archive lacks. None if it was just removed."""
         if task.id in self._tasks or self._archive is None:
             return self._tasks.get(task.id)
         body = self._archive.body(task.id)
-        if body is None:
-            return None
-        value, output, log, lines = _BODY.decode(body)
-        return replace(task, value=value, output=output, log=log, lines=lines)
+        return None if body is None else replace(task, **asdict(_BODY.decode(body)))
 
     def _archived(self, search: Search, limit: int) -> Iterator[Task]:
         for head in () if self._archive is None else self._archive.heads(search, limit):
@@ -324,7 +333,7 @@ class TaskStore(Service):
         self._states[task.state] += 1
 
     def _note(self, task: Task, now: Instant) -> None:
-        size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log)
+        size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log) + len(task.diff)
         size += sum(len(line.text) for line in task.lines) + (task.given.size if task.given else 0)
         if self._uncount(task.id):
             self._counted[task.id] = task.state, size
@@ -466,7 +475,7 @@ def _for_archive(task: Task) -> ArchivedTask:
         ended_ms=task.ended_ms,
         retention=Retention.FETCHED if task.state is TaskState.CANCELLED else unfetched,
         roots=b"".join(task.roots) or None,
-        head=msgpack.encode(replace(task, value=None, output=None, log="", lines=())),
-        body=msgpack.encode((task.value, task.output, task.log, task.lines)),
+        head=msgpack.encode(replace(task, value=None, output=None, log="", lines=(), diff="")),
+        body=msgpack.encode(_Body(task.value, task.output, task.log, task.lines, task.diff)),
         origin=task.origin,
     )

@@ -19,12 +19,12 @@ from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.offers import ReceivedOffers, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task, no_history
+from mesh.protocol.work.borrower.task import Task, judged_turn, no_history
 from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.comparison import Comparison
-from mesh.protocol.work.messages import MAX_VALUE, Remark
+from mesh.protocol.work.messages import MAX_VALUE, ONLY_WORDS, Remark, ReviewState
 from mesh.protocol.work.plan_commands import PlanStep
 from wire import cbor
 from wire.ids import sha256
@@ -36,6 +36,7 @@ MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds so much
 MAX_SUBTASKS = 1000  # below one task, at all levels
+MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
 _FAULTS = 20  # faults of a plan that are reported
 _FAILED_TURNS = 100  # in a row that are searched for a good one
 
@@ -83,7 +84,9 @@ class Submission(Service):
         rows = [self._answers.row(task, now, results=False, warning=warning) for task, warning in accepted]
         self._answers.reply(request_id, {"tasks": rows}, now, out)
 
-    def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
+    def next_turn(
+        self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox, by_owner: bool = False
+    ) -> Task:
         """Queue a turn whose prompt is the first remark, with the files and limits of `last`. Raises Refused.
 
         No client merges the borrower's edits here. So the turn gets the same files, and the changes of `last`.
@@ -102,6 +105,8 @@ class Submission(Service):
         if last.in_plan and last.remark(remarks[0].id):  # the step goes on, with the rest of its money
             left = last.micro_usd_left
             draft.in_plan, draft.name, draft.max_micro_usd = last.in_plan, last.name, 1 if left == 0 else left
+        if by_owner:
+            _limit_sent_back(draft, last)
         if last.deadline_ms is not None:
             draft.deadline_ms = draft.submitted_ms + last.deadline_ms - last.submitted_ms
         task = self._task(draft, TaskItem(data=remarks[0].text.encode(), key=remarks[0].id), None)
@@ -129,7 +134,7 @@ class Submission(Service):
             data = step.text.encode()
             task = self._task(task, TaskItem(data=data, key=_step_key(task, data)), None)
             known = self._store.with_key(task.key)
-            if known is not None and self._still_counts(self._store.with_next_turns(known)[-1], now):
+            if known is not None and self._still_counts(judged_turn(self._store.with_next_turns(known)), now):
                 tasks[step.name] = known
                 continue
             task.reuses_key, tasks[step.name] = known is not None, task
@@ -149,6 +154,8 @@ class Submission(Service):
         return list(tasks.values()), new
 
     def _still_counts(self, turn: Task, now: Instant) -> bool:
+        if turn.review is not None:
+            return turn.review.state in (ReviewState.WAITING, ReviewState.ACCEPTED) and not turn.next_turn
         return turn.state not in _REPEATABLE and not turn.next_turn and self._store.has_files(turn, now)
 
     def _accept(
@@ -213,6 +220,7 @@ class Submission(Service):
             attachments=tuple(map(bytes.fromhex, options.attachments)),
             origin=options.origin or "",
             repository=options.repository or "",
+            before_acceptance=options.before_acceptance,
         )
         if isinstance(options, TaskSubmit) and options.continues is not None:
             _continue(draft, self._answers.find(options.continues))
@@ -269,8 +277,10 @@ class Submission(Service):
             raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
         if first.continues:
             self._find_conversation(first, now)
+        if first.works_on and first.order(first.submitted_ms).brings_files:
+            raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
         want = requirements_of(first)
-        if not first.keeper:  # else only the conversation's lender knows where it can continue
+        if not (first.keeper or first.sent_back):  # else only the conversation's lender knows where it can continue
             _refuse(self._offers.refusal(want, now))
         elif unmet := self._offers.why_unmet(
             requirements_of(replace(first, keeper="")) if first.has_history else want
@@ -307,7 +317,7 @@ class Submission(Service):
         if task.has_history and worked:
             other = worked[0].id[:8]
             task.warning = f"this turn starts without the work of the later task {other}: --continue {other} has it"
-        elif not task.keeper and not task.has_history:
+        elif not (task.keeper or task.has_history or task.works_on):
             task.warning = no_history(last.id)
 
     def _check_room(self, tasks: Sequence[Task]) -> None:
@@ -343,11 +353,29 @@ def _continue(draft: Task, last: Task) -> None:
     """The demands of a conversation hold until a turn names others."""
     if draft.type not in ("", last.type):
         raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {draft.type}")
+    if last.works_on and draft.swarms not in ((), last.swarms):
+        raise Refused(FailureKind.USAGE, f"this conversation works on a project of {last.at}, and stays there")
+    draft.works_on = last.works_on
     draft.type, draft.continues, draft.conversation = last.type, last.id, last.conversation or last.id
     draft.swarms, draft.project = draft.swarms or last.swarms, last.project if draft.repo else None
     draft.origin, draft.repository = draft.origin or last.origin, draft.repository or last.repository
     draft.model, draft.effort = draft.model or last.model, draft.effort or last.effort
     draft.budget_milli = last.budget_milli if draft.budget_milli is None else draft.budget_milli
+
+
+def _limit_sent_back(draft: Task, last: Task) -> None:
+    """The borrower did not ask for this turn. So it gets only the rest of his limits, and no task socket."""
+    rules = {
+        "the task is a subtask": last.parent,
+        f"the task has used its {last.used_up}": last.used_up,
+        f"it was sent back {MAX_SENT_BACK} times in a row": last.sent_back >= MAX_SENT_BACK,
+        "the borrower has cancelled the conversation's last turn": last.state is TaskState.CANCELLED,
+    }
+    if why := next((rule for rule, broken in rules.items() if broken), ""):
+        raise Refused(FailureKind.REJECTED, why)
+    draft.max_tokens, draft.max_micro_usd = last.tokens_left, last.micro_usd_left
+    draft.memory_prefix, draft.subtask_depth, draft.sent_back = None, 0, last.sent_back + 1
+    draft.in_plan, draft.name, draft.retries = last.in_plan, last.name, last.retries
 
 
 def _project(draft: Task, options: TaskOptions) -> Project | None:

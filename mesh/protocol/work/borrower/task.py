@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -13,7 +14,7 @@ from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
-from mesh.protocol.work.messages import MAX_WAITING_S, Checkpoint, Choices, Remark, TaskOrder, TaskResult
+from mesh.protocol.work.messages import MAX_WAITING_S, Checkpoint, Choices, Remark, ReviewState, TaskOrder, TaskResult
 from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import sha256
@@ -57,6 +58,24 @@ class Line(Struct, frozen=True, array_like=True):
     seq: Natural
     kind: str
     text: str
+
+
+class Review(Struct, frozen=True, array_like=True, kw_only=True):
+    """What the borrower knows of the review of a task's change (`mesh.protocol.work.messages.Proposal`)."""
+
+    id: Bytes16
+    lender: str  # the peer that has it
+    expires_ms: Natural
+    files: Natural
+    added: Natural
+    removed: Natural
+    cut: bool
+    check: str
+    state: ReviewState = ReviewState.WAITING
+    comment: str = ""
+    branch: str = ""
+    commit: str = ""
+    note: str = ""  # why no turn follows a send-back
 
 
 class Task(Struct, array_like=True, kw_only=True):
@@ -166,6 +185,19 @@ class Task(Struct, array_like=True, kw_only=True):
     merges: bool = False  # it needs an agent only if their changes are in conflict
     given: After | None = None  # their outcomes, until it ends
     in_plan: str = ""  # the name of its plan
+    before_acceptance: bool = False  # it does not wait for their reviews
+    awaits: str = ""  # the review or later turn that holds it back, for people
+
+    # its change to the lender's project
+    works_on: bool = False  # it has been given to an agent that works on that, so it stays with this lender
+    review: Review | None = None
+    diff: str = ""
+    sent_back: Natural = 0  # so many turns in a row, up to this one, were made of the owner's comments
+
+    @property
+    def is_open(self) -> bool:
+        """True until it has ended, and its change no longer waits for a review."""
+        return not self.ended or (self.review is not None and self.review.state is ReviewState.WAITING)
 
     # best of several attempts
     comparison: Comparison | None = None
@@ -356,6 +388,7 @@ class Task(Struct, array_like=True, kw_only=True):
             choices=self.choices,
             remarks=self.remarks,
             after=(self.given or After()) if self.after else None,
+            works_on=self.works_on,
         )
 
 
@@ -367,6 +400,13 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     run: str
     number: Natural
     done: bool = False
+
+
+def judged_turn(turns: Sequence[Task]) -> Task:
+    """Of a task and its next turns, the one whose outcome counts: the last, or once that is done the last change."""
+    last = turns[-1]
+    changes = [turn for turn in turns if turn.review is not None]
+    return changes[-1] if changes and last.state is TaskState.DONE and not last.next_turn else last
 
 
 def no_history(turn: str) -> str:

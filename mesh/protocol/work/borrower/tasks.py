@@ -24,6 +24,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.task_events import Reviewed
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease
 from mesh.protocol.work.borrower.notices import (
@@ -41,12 +42,12 @@ from mesh.protocol.work.borrower.notices import (
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements
 from mesh.protocol.work.borrower.queue import Group, Queue, requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Task, no_history, task_of
+from mesh.protocol.work.borrower.task import ENDED, LAST, TASKS, Attempt, Effect, Review, Task, no_history, task_of
 from mesh.protocol.work.borrower.waiters import AttachedClients, Waiters
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, TaskCancel, TaskResult
+from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, Proposal, ReviewState, TaskCancel, TaskResult
 from mesh.protocol.work.permits import with_permit
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
@@ -433,14 +434,15 @@ class Tasks(Service):
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
         task.warning = self._offers.warning(task, [loan.lender]) or task.warning
+        if self._offers.works_on(loan.lender, task.type):
+            task.works_on, task.swarms = True, (context.swarm_of(loan.lender) or bytes(16),)
+            task.batch, task.conversation = False, task.conversation or task.id
         task.began_with, self._store.live(task).question = task.checkpoint, None
         self.borrowing.start(loan, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
-        if (
-            task.keeper or task.checkpoint or task.max_tokens or task.max_micro_usd
-        ):  # a forgotten attempt would repeat a turn or a cost
-            self._store.commit(now, out)
+        if task.keeper or task.checkpoint or task.max_tokens or task.max_micro_usd or task.works_on:
+            self._store.commit(now, out)  # a forgotten attempt would repeat a turn or a cost
         order = task.order(wall_ms, ahead=task.run != loan.run)
         order = replace(order, attached_s=self.attendance.left_s(task, now))
         order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
@@ -539,6 +541,9 @@ class Tasks(Service):
             self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
         else:
             _keep_result(task, stay, result)
+            if good and task.works_on and result.proposal is not None:
+                _keep_proposal(task, stay, result.proposal)
+                self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
             task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
             self._end(task, TaskState.DONE if good else TaskState.FAILED, result.error, now, out)
         if loan is not None:
@@ -660,6 +665,11 @@ class Tasks(Service):
             self.terminate(child, TaskState.CANCELLED, "its parent has ended", now, out)
         out.notify(TaskEnded(task))
         self.waiters.changed(task, now, out)
+
+
+def _keep_proposal(task: Task, attempt: Attempt, proposal: Proposal) -> None:
+    same = {name: getattr(proposal, name) for name in ("expires_ms", "files", "added", "removed", "cut", "check")}
+    task.review, task.diff = Review(id=proposal.review, lender=attempt.lender, **same), proposal.diff
 
 
 def _keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:

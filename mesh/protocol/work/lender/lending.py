@@ -168,6 +168,8 @@ class Lending(Service):
                 "abilities": list(abilities_of(agent.pool)),
                 "models": list(models_of(agent.pool)),
                 "efforts": list(efforts_of(agent.pool)),
+                "about": agent.pool.about or None,
+                "works_on": bool(agent.pool.works_on),
             }
             for agent in self._roster.present()
         ]

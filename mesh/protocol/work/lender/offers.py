@@ -15,12 +15,14 @@ from msgspec.structs import replace
 from mesh.protocol.agent_io import Pool, abilities_of, efforts_of, models_of
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.sendable import clipped
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.commands import PRIORITIES
 from mesh.protocol.work.lender.availability import Availability
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.roster import Roster
-from mesh.protocol.work.messages import MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
+from mesh.protocol.work.messages import MAX_ABOUT, MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
 from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import MessageType
@@ -28,6 +30,7 @@ from wire.types import MessageType
 HEAD_START = seconds(0.05)  # of a borrower over the next in rank
 OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools and models, in all offers together
+ABOUT_BYTES = 13 * 1024  # likewise
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
 
 
@@ -51,6 +54,7 @@ class OwnOffers:
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
         """The pools that `peer` may borrow from."""
         pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_borrow(peer, pool)]
+        pools = [pool for pool in pools if not pool.works_on or self._direct.knows(peer, Feature.REVIEWS)]
         return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
@@ -103,6 +107,8 @@ class OwnOffers:
             abilities=abilities_of(pool),
             models=_listing(models_of(pool), room),
             efforts=efforts_of(pool),
+            about=clipped(pool.about[:MAX_ABOUT], ABOUT_BYTES // max(1, len(self._roster.pools))),
+            works_on=bool(pool.works_on),
         )
 
     def _waiters(self, type_: str) -> list[PeerId]:

@@ -96,9 +96,7 @@ class Results:
         def write(then: Instant, late: Outbox) -> None:
             late.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
 
-        if (
-            result.conversation_s or result.checkpoint
-        ):  # the history has this turn now: it must not run again after a crash
+        if result.conversation_s or result.checkpoint or result.proposal:  # it must not run again after a crash
             write(now, out)
         else:
             self._context.timers.set(("write", name), now + WRITE_AFTER, write)

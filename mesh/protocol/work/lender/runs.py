@@ -223,7 +223,7 @@ class Runs(Service):
             return
         run.started, agent.ready, agent.worked = True, False, True
         before = self._lender.conversations.held(run.borrower, order.conversation) if order.resumes else None
-        run.confined |= bool(run.pool.knows or agent.pool.knows)
+        run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
         start = order.checkpoint or Checkpoint(run.pool.coding_agent)
         state = start.state or (None if before is None else before.state)
         turn, choices = self._open_turn(run, now, out), order.choices or Choices()
@@ -262,6 +262,7 @@ class Runs(Service):
             attachments=choices.attachments,
             attended=attended,
             words=words,
+            works_on=order.works_on,
         )
         out.add(Instruct(order=task))
 
@@ -356,6 +357,8 @@ class Runs(Service):
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
         pool, roots = loan.agent.pool, _directories(order)
+        if order.works_on:
+            order = self._lender.drafts.prepare(peer, order, pool, now, out)
         run = Run(order, loan, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
         # It inherits this now: a run can end or move before it starts, and its conversation is then written anew.
         before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
@@ -379,7 +382,10 @@ class Runs(Service):
             return TaskResult(order.run, None, stopped)
         if not self._lender.entitlement.may_keep(loan):
             return later("this agent is no longer lent to you")
-        if pool.coding_agent and order.conversation and self._roster.has_turn(peer, order.conversation):
+        if (instead := self._lender.reviews.instead(peer, order, pool)) is not None:
+            return _fitting(instead)
+        one_at_a_time = pool.coding_agent or pool.works_on
+        if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
             return later(ANOTHER_TURN)  # which may end last, and leave the older history
         needs_state = order.resumes and (order.checkpoint is None or order.checkpoint.state is None)
         absent = self._lender.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
@@ -498,7 +504,8 @@ class Runs(Service):
             result = replace(result, conversation_s=CONVERSATION_S)
         if turn.moved is not None:
             self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
-        self._results.keep(borrower, _fitting(_with_checkpoint(result, turn, ended)), now, out, turn.moved)
+        result = self._reviewed(ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
+        self._results.keep(borrower, result, now, out, turn.moved)
         self._unfinished.close(turn.name, out)
         if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # it must not start from its old copy
             arrived.ended(now, out)
@@ -519,6 +526,7 @@ class Runs(Service):
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
+        result = self._reviewed(ended, result, now, out)
         loan.room = result.room
         if result.lost or result.others_wait:
             self._backlogs.give_back(loan, now, out)
@@ -530,6 +538,11 @@ class Runs(Service):
             self._results.flush_soon(now)
         else:
             self._results.flush(now, out)
+
+    def _reviewed(self, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
+        """Hand a change to this node's project to its owner."""
+        result = self._lender.reviews.turn_ended(ended, result, now, out)
+        return result if result.proposal is None else _fitting(result)
 
     def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:
         availability = self._lender.availability
@@ -576,7 +589,7 @@ class Runs(Service):
         self._output.close(run, now, out)
         self._withdraw_saved(run, 0)
         self._questions.close(run)
-        self._steering.close(run, now)
+        self._lender.drafts.told(run, self._steering.close(run, now), out)
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.ended(now, out)
 

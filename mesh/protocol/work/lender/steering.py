@@ -38,7 +38,7 @@ class _Dialogue:
 
     def has_room_for(self, remark: Remark) -> bool:
         attached = sum(len(one.attachments) for one in (*self.remarks.values(), remark))
-        return len(self.remarks) < MAX_REMARKS and attached <= MAX_ATTACHED
+        return len(self.remarks) < MAX_REMARKS and attached <= (0 if self.run.order.works_on else MAX_ATTACHED)
 
 
 class Steering:
@@ -64,11 +64,13 @@ class Steering:
         dialogue.ends, dialogue.attended = now + duration_s * SECOND, self._plan_look(dialogue, now)
         return tuple(remark.words for remark in list(dialogue.remarks.values())[: dialogue.told]), dialogue.attended
 
-    def close(self, run: Run, now: Instant) -> None:
-        """The run is over here."""
-        if (dialogue := self._dialogues.pop(run.name, None)) is not None:
-            self._context.timers.cancel(("attended", run.name))
-            self._end_wait(dialogue, now)
+    def close(self, run: Run, now: Instant) -> list[Remark]:
+        """The run is over here. Return all that its borrower has said to it."""
+        if (dialogue := self._dialogues.pop(run.name, None)) is None:
+            return []
+        self._context.timers.cancel(("attended", run.name))
+        self._end_wait(dialogue, now)
+        return list(dialogue.remarks.values())
 
     def on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
         """Take the remarks that are new. An answer does not wait for the attachments of earlier words."""

@@ -60,6 +60,9 @@ class Departures:
 
     def immobile(self, work: Work) -> str:
         """Say why the work cannot move anywhere; empty if it can move."""
+        pool = work.pool if isinstance(work, Run) else self._roster.pools.get(work.type)
+        if pool is not None and pool.works_on:
+            return "it works on a project of this swarm"
         if not isinstance(work, Run):
             return ""
         if work.pool.mode is Mode.ONCE:

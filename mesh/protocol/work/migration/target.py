@@ -299,6 +299,8 @@ class Arrivals(Service):
             cost_milli, at_ms = entitlement.cost_milli(borrower, pool), self._context.chain_ms(now)
             if why := permit.objection(self._context.me.swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
                 return why
+        if pool.works_on or request.order.works_on:
+            return f"its agents of type {pool.type} take no work on another project"
         if request.order.project is not None and not pool.runs_commands:
             return f"its agents of type {pool.type} run no commands of a project"
         if lack := unmet_by(pool, request.order):

@@ -3,6 +3,9 @@
     blocked ──all earlier tasks are DONE──► ready ──CombineResults, if they changed files──► in the queue
        └──one has failed or was cancelled──► ends likewise, and says why
 
+An earlier task that has changed its lender's project counts once the owner has accepted the change, perhaps that of a
+later turn. If she does not, it counts as failed.
+
 To a client all of these are QUEUED. Only `Task.blocked` is stored: after a restart the rest is worked out again.
 """
 
@@ -19,15 +22,16 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import output_of
-from mesh.protocol.work.borrower.notices import TaskBlocked, TaskEnded
+from mesh.protocol.work.borrower.notices import TaskBlocked, TaskEnded, TaskReviewed
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import MAX_BYTES
-from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.task import Review, Task, judged_turn
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.messages import MAX_VALUE
 from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
+from mesh.protocol.work.messages import MAX_VALUE, ReviewState
 from wire.errors import StoreError
+from wire.ids import PeerId
 from wire.time import Instant, seconds
 
 COMBINING = 2  # tasks at once
@@ -60,7 +64,16 @@ class Dependencies(Service):
         self._combining: dict[str, tuple[Task, list[Task]]] = {}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {TaskBlocked: self._on_blocked, TaskEnded: self._on_ended, ResultsCombined: self._on_combined}
+        return {
+            TaskBlocked: self._on_blocked,
+            TaskEnded: self._on_ended,
+            TaskReviewed: lambda notice, now, out: self._look_again([notice.task], now, out),
+            ResultsCombined: self._on_combined,
+        }
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """The owner that a task waits for may have left."""
+        self._look_again([id_ for id_ in self._waiting if self._store.active(id_) is None], now, out)
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for task in self._store.all_active():
@@ -71,6 +84,12 @@ class Dependencies(Service):
         self._look(notice.task, now, out)
         self._release(now, out)
 
+    def _look_again(self, reviewed: list[str], now: Instant, out: Outbox) -> None:
+        if waiting := [task for id_ in reviewed for task in self._waiting.pop(id_, {}).values()]:
+            for task in waiting:
+                self._look(task, now, out)
+            self._release(now, out)
+
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         ended = notice.task
         for id_ in self._open.pop(ended.id, ()):
@@ -78,7 +97,7 @@ class Dependencies(Service):
         if waiting := self._waiting.pop(ended.id, None):
             for task in waiting.values():
                 (open_ := self._open.get(task.id, set())).discard(ended.id)
-                if not open_ or ended.state is not TaskState.DONE or ended.next_turn:
+                if not open_ or ended.state is not TaskState.DONE or ended.next_turn or ended.works_on:
                     self._look(task, now, out)
             self._release(now, out)
 
@@ -87,25 +106,48 @@ class Dependencies(Service):
         if not task.blocked or task.ended:
             return
         try:
-            open_ = [turn for turn in map(self._outcome, task.after) if not turn.ended]
+            open_ = [turn for turn in self._outcomes(task) if _holds_back(turn, task)]
         except Stopped as stopped:
             self._tasks.terminate(task, stopped.state, str(stopped), now, out)
             return
         self._open[task.id] = {turn.id for turn in open_}
+        if (awaits := next(map(_awaited, open_), "")) != task.awaits:
+            task.awaits = awaits
+            self._tasks.changed(task, now, out)
         for turn in open_:
             self._waiting.setdefault(turn.id, {})[task.id] = task
         if not open_ and task.id not in self._combining:
             self._ready[task.id] = task
 
+    def _outcomes(self, task: Task) -> list[Task]:
+        """Return the turns that a task needs. Raises Stopped if the change of one will never be accepted."""
+        turns = [self._outcome(id_) for id_ in task.after]
+        for turn in () if task.before_acceptance else turns:
+            if turn.review is not None and (why := self._unaccepted(turn.at, turn.review)):
+                raise Stopped(f"it needs the change of {turn.label}, which {why}")
+        return turns
+
+    def _unaccepted(self, owner: str, review: Review) -> str:
+        if review.state is ReviewState.WAITING and self._context.swarm_of(PeerId(review.lender)) is None:
+            return f"waits for {owner}, who has left the federation"
+        why = {
+            ReviewState.REJECTED: f"{owner} has rejected" + (f": {review.comment[:300]}" if review.comment else ""),
+            ReviewState.EXPIRED: f"{owner} has not reviewed in time",
+            ReviewState.SENT_BACK: f"{owner} has sent back; {review.note or 'the next turn left no change'}",
+            ReviewState.REPLACED: "a later turn has taken back",
+        }
+        return why.get(review.state, "")
+
     def _outcome(self, id_: str) -> Task:
         """Return the turn whose outcome counts for this id. Raises Stopped if that has failed or was cancelled."""
         try:
             task = self._store.get(id_)
-            task = task and self._store.with_next_turns(task)[-1]
+            turns = [] if task is None else self._store.with_next_turns(task)
         except StoreError as error:
             raise Stopped(f"it needs task {id_[:8]}, which cannot be read: {error}") from error
-        if task is None or task.next_turn:
+        if not turns or turns[-1].next_turn:
             raise Stopped(f"it needs task {id_[:8]}, which was removed")
+        task = judged_turn(turns)
         if task.state is TaskState.CANCELLED:
             raise Stopped(f"it needs {task.label}, which was cancelled", TaskState.CANCELLED)
         if task.state is TaskState.FAILED:
@@ -128,8 +170,8 @@ class Dependencies(Service):
         self._tasks.may_begin(now, out)
 
     def _prepare(self, task: Task, now: Instant, out: Outbox) -> None:
-        turns = [self._outcome(id_) for id_ in task.after]
-        if not all(turn.ended for turn in turns):  # one has got another turn meanwhile
+        turns = self._outcomes(task)
+        if any(_holds_back(turn, task) for turn in turns):  # one has got another turn meanwhile
             self._look(task, now, out)
             return
         results = tuple(filter(None, (self._files_of(turn, now) for turn in turns)))
@@ -203,11 +245,20 @@ class Dependencies(Service):
             raise Stopped(f"it needs {turn.label}, which cannot be read: {error}") from error
         if whole is None:
             raise Stopped(f"it needs {turn.label}, which was removed")
-        answer = output_of(whole)
+        answer, diff = output_of(whole), diff or whole.diff.encode()
         shown = _beginning(answer, max(room // 2, room - len(diff)))
         rest = room - len(shown.encode())
         cut = len(answer) > len(shown.encode()) or len(diff) > rest or turn.output_files is not None
+        cut |= turn.review is not None and turn.review.cut
         return Earlier(turn.id, turn.name, turn.at, shown, _beginning(diff, rest), cut)
+
+
+def _holds_back(turn: Task, task: Task) -> bool:
+    return not turn.ended if task.before_acceptance else turn.is_open
+
+
+def _awaited(turn: Task) -> str:
+    return f"{turn.at} to accept the change of {turn.label}" if turn.ended else turn.label
 
 
 def _room(task: Task) -> int:

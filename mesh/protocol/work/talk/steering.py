@@ -38,7 +38,15 @@ from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskAnswer, TaskSay, TaskState
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.messages import MAX_ATTACHED, MAX_REMARKS, MAX_REMARKS_BYTES, MAX_VALUE, Remark, TaskSteer
+from mesh.protocol.work.messages import (
+    MAX_ATTACHED,
+    MAX_REMARKS,
+    MAX_REMARKS_BYTES,
+    MAX_VALUE,
+    ONLY_WORDS,
+    Remark,
+    TaskSteer,
+)
 from wire import cbor
 from wire.errors import StoreError
 from wire.ids import PeerId, sha256
@@ -93,6 +101,12 @@ class Steering(Service):
             if task.lender == link.peer:
                 self._tell(task, now, out)
 
+    def send_back(self, task: Task, comment: str, now: Instant, out: Outbox) -> Task:
+        """Bring the owner's comment on a task's change to the agent, once. Return its turn. Raises Refused."""
+        turns = self._turns(task.id)
+        remark = Remark(self._id(task, f"review of {task.id}"), comment)
+        return self._known(turns, remark.id) or self._take(turns[0], remark, False, now, out, by_owner=True)
+
     # commands of the user
 
     def _say(self, request_id: int, operation: TaskSay, now: Instant, out: Outbox) -> None:
@@ -101,11 +115,15 @@ class Steering(Service):
         turns = self._turns(operation.task)
         id_ = self._id(turns[0], operation.key)
         remark = Remark(id_, operation.text, tuple(map(bytes.fromhex, operation.attachments)))
-        known = self._store.with_key(id_) or next((turn for turn in turns if turn.remark(id_)), None)
-        if known is not None and known.next_turn and id_ not in known.heard:
-            known = self._store.get(known.next_turn) or known
-        task = known or self._take(turns[0], remark, turns[0].plan, now, out)
+        task = self._known(turns, id_) or self._take(turns[0], remark, turns[0].plan, now, out)
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
+
+    def _known(self, turns: list[Task], id_: str) -> Task | None:
+        """The turn that has a remark already."""
+        known = self._store.with_key(id_) or next((turn for turn in turns if turn.remark(id_)), None)
+        if known is not None and known.next_turn and known.remark(id_) and id_ not in known.heard:
+            return self._store.get(known.next_turn) or known
+        return known
 
     def _answer(self, request_id: int, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
         turns = self._turns(operation.task)
@@ -147,14 +165,16 @@ class Steering(Service):
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} is one of a batch, and has no conversation")
         return self._store.search(Search(conversation=task.conversation or task.id), RECENT_TURNS) or [task]
 
-    def _take(self, turn: Task, remark: Remark, plan: bool, now: Instant, out: Outbox) -> Task:
+    def _take(
+        self, turn: Task, remark: Remark, plan: bool, now: Instant, out: Outbox, by_owner: bool = False
+    ) -> Task:
         """Add a remark to the last turn, or make it the next one. Raises Refused."""
         if turn.ended:
-            turn = self._submission.next_turn(turn, [remark], plan, now, out)
+            turn = self._submission.next_turn(turn, [remark], plan, now, out, by_owner)
             self._tasks.may_begin(now, out)
             return turn
         self._check(turn, remark)
-        turn.remarks, turn.plan = (*turn.remarks, remark), plan
+        turn.remarks, turn.plan = (*turn.remarks, remark), turn.plan if by_owner else plan
         for root in remark.attachments if turn.state is TaskState.RUNNING else ():
             self._files.offer(root, PeerId(turn.lender))
         self._store.save(turn, now)
@@ -167,6 +187,8 @@ class Steering(Service):
         """Refuse a remark that could reach neither this turn nor the next."""
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
         later = f"wait for its end, then use `zenmesh task submit --continue {short}`"
+        if task.works_on and remark.attachments:
+            raise Refused(FailureKind.REJECTED, f"the agent of task {short} {ONLY_WORDS}")
         if len(task.remarks) >= MAX_REMARKS or size > min(MAX_REMARKS_BYTES, MAX_VALUE - len(task.input)):
             limit = f"{MAX_REMARKS} words and answers, with {MAX_REMARKS_BYTES // 1024} KiB in all"
             raise Refused(FailureKind.REJECTED, f"task {short} takes no more than {limit}: {later}")

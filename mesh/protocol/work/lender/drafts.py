@@ -1,0 +1,200 @@
+"""Drafts: the work of a borrower's conversation on a project of this node (`Pool.works_on`).
+
+The borrower sends only words. This node adds the files: the base that the runtime packed for the first turn, and all
+changes since. Neither they nor the agent's history ever go to the borrower.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import BasePacked, Pool, RunEnded
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Bytes32, Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.conversations import Conversations
+from mesh.protocol.work.lender.roster import Roster, Run, run_name
+from mesh.protocol.work.messages import CONVERSATION_S, Checkpoint, Remark, TaskOrder, TaskResult
+from wire import cbor
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+
+MAX_DRAFTS = 50  # of one borrower; the one that ends first makes room, unless its change waits
+MAX_REQUEST = 16_000  # characters of one request that are kept
+MAX_REQUESTS = 64_000  # of all: the first one, and the newest
+LOOK_FOR_OLD = seconds(600)
+SENT_BACK = b"The owner of this project has reviewed your change, and sends it back with this comment:\n\n"
+ANEW = "it no longer had the earlier changes of this conversation, so this turn began from its project"
+
+
+class Request(Struct, frozen=True, array_like=True):
+    """Words to the agent: the prompt of a turn, or a remark."""
+
+    id: str
+    text: str
+    by_owner: bool = False
+
+
+class Draft(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of a DRAFT record. `task` and `run` are those of its last turn."""
+
+    borrower: PeerId
+    conversation: str
+    type: str
+    repo: str
+    coding_agent: str = ""
+    task: str = ""
+    run: str = ""
+    turn: Natural = 0
+    ends_ms: Natural = 0  # 0: it has ended
+    base: Bytes32 | None = None
+    changes: Bytes32 | None = None
+    requests: tuple[Request, ...] = ()
+    usage: Usage = NO_USAGE  # of all turns
+    comment: str = ""  # with which the owner has last sent it back
+    waits: bool = False  # for a review
+
+    @property
+    def key(self) -> tuple[PeerId, str]:
+        return self.borrower, self.conversation
+
+    def asked(self, id_: str, text: str) -> Draft:
+        """Add a request, unless an earlier attempt has brought it."""
+        request = Request(id_, text[:MAX_REQUEST] + "…" * (len(text) > MAX_REQUEST), text == self.comment != "")
+        requests = [*self.requests, *([] if request in self.requests else [request])]
+        while sum(len(one.text) + 256 for one in requests) > MAX_REQUESTS:
+            del requests[1]
+        return replace(self, requests=tuple(requests))
+
+
+class Drafts(Service):
+    """The drafts that this node keeps."""
+
+    name = "drafts"
+
+    def __init__(self, context: Context, roster: Roster, conversations: Conversations, files: Files) -> None:
+        self._context = context
+        self._roster = roster
+        self._conversations = conversations
+        self._drafts: dict[tuple[PeerId, str], Draft] = {}
+        files.keep_found(self.name, self._needed)
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {BasePacked: self._on_base}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.DRAFT:
+            self._put(cbor.decode_as(body, Draft))
+        return kind is RecordKind.DRAFT
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.DRAFT, cbor.encode_struct(draft)) for draft in self._drafts.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._expire(now, out)
+
+    def working(self, borrower: PeerId) -> set[str]:
+        """The conversations of a borrower that an agent works on."""
+        return {one.conversation for one in self._of(borrower) if self._roster.has_turn(*one.key)}
+
+    def prepare(self, borrower: PeerId, order: TaskOrder, pool: Pool, now: Instant, out: Outbox) -> TaskOrder:
+        """Note the request of a run. Return its order with this node's files."""
+        draft = self._drafts.get((borrower, order.conversation))
+        if draft is None or (draft.type, draft.repo) != (pool.type, pool.works_on):
+            draft = Draft(borrower=borrower, conversation=order.conversation, type=pool.type, repo=pool.works_on)
+            self._make_room(borrower, out)
+        has_history = not self._conversations.absent(borrower, order.conversation, pool.type)
+        draft = draft.asked(order.key, order.input.decode(errors="replace"))
+        turn = draft.turn + (order.task != draft.task)
+        draft = replace(draft, task=order.task, run=order.run, turn=turn, coding_agent=pool.coding_agent)
+        self._keep(draft, now, out)
+        is_comment = pool.coding_agent and draft.comment and order.input == draft.comment.encode()
+        return replace(
+            order,
+            input=SENT_BACK + order.input if is_comment else order.input,
+            files=draft.base,
+            repo=True,
+            want_files=True,
+            takes_checkpoints=True,
+            resumes=has_history and draft.base is not None,
+            checkpoint=Checkpoint(pool.coding_agent, draft.changes),
+        )
+
+    def told(self, run: Run, remarks: Iterable[Remark], out: Outbox) -> None:
+        """Note what the borrower has said to a run."""
+        if (before := self._of_run(run.name)) is None:
+            return
+        draft = before
+        for remark in remarks:
+            draft = draft.asked(remark.id, remark.text)
+        if draft != before:
+            self._save(draft, out)
+
+    def ended(
+        self, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
+    ) -> tuple[Draft | None, TaskResult]:
+        """Keep the work of a run. Return its draft, if it has one, and its result without this node's files."""
+        if (draft := self._of_run(ended.run)) is None:
+            return None, result
+        counts = draft.base is not None and (draft.coding_agent or not (result.error or result.lost))
+        changes = ended.files if counts and ended.files is not None else draft.changes
+        draft = replace(draft, changes=changes, usage=draft.usage + result.usage)
+        self._keep(draft, now, out)
+        anew = draft.turn == 1 and draft.task != draft.conversation
+        warning = ANEW if anew else result.warning
+        return draft, replace(result, files=None, checkpoint=None, conversation_s=0, room=0, warning=warning)
+
+    def reviewed(self, key: tuple[PeerId, str], waits: bool, comment: str, now: Instant, out: Outbox) -> None:
+        """A change begins or ceases to wait. `comment` is that of a send-back."""
+        if (draft := self._drafts.get(key)) is not None:
+            self._keep(replace(draft, waits=waits, comment=comment or draft.comment), now, out)
+
+    def _on_base(self, packed: BasePacked, now: Instant, out: Outbox) -> None:
+        if (draft := self._of_run(packed.run)) is not None and draft.base is None:
+            self._save(replace(draft, base=packed.root), out)
+
+    def _of(self, borrower: PeerId) -> list[Draft]:
+        return [draft for draft in self._drafts.values() if draft.borrower == borrower]
+
+    def _of_run(self, name: str) -> Draft | None:
+        return next((one for one in self._drafts.values() if run_name(one.borrower, one.run) == name), None)
+
+    def _make_room(self, borrower: PeerId, out: Outbox) -> None:
+        drafts = self._of(borrower)
+        idle = sorted(filter(self._is_idle, drafts), key=lambda draft: draft.ends_ms)
+        for draft in idle[: max(0, len(drafts) + 1 - MAX_DRAFTS)]:
+            self._save(replace(draft, ends_ms=0, requests=()), out)
+
+    def _is_idle(self, draft: Draft) -> bool:
+        return not (draft.waits or self._roster.has_turn(*draft.key))
+
+    def _expire(self, now: Instant, out: Outbox) -> None:
+        wall_ms = self._context.wall_ms(now)
+        for draft in [one for one in self._drafts.values() if one.ends_ms <= wall_ms and self._is_idle(one)]:
+            self._save(replace(draft, ends_ms=0, requests=()), out)
+        if self._drafts:
+            self._context.timers.set("drafts", now + LOOK_FOR_OLD, self._expire)
+
+    def _keep(self, draft: Draft, now: Instant, out: Outbox) -> None:
+        self._save(replace(draft, ends_ms=self._context.wall_ms(now) + CONVERSATION_S * 1000), out)
+        if self._context.timers.when("drafts") is None:
+            self._context.timers.set("drafts", now + LOOK_FOR_OLD, self._expire)
+
+    def _save(self, draft: Draft, out: Outbox) -> None:
+        self._put(draft)
+        out.persist(RecordKind.DRAFT, cbor.encode_struct(draft))
+
+    def _put(self, draft: Draft) -> None:
+        self._drafts.pop(draft.key, None)
+        if draft.ends_ms:
+            self._drafts[draft.key] = draft
+
+    def _needed(self, now: Instant) -> list[bytes]:
+        return [root for draft in self._drafts.values() for root in (draft.base, draft.changes) if root is not None]

@@ -1,0 +1,134 @@
+"""A review as the owner's node stores it, and the states that it may pass through."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+from msgspec import Struct
+
+from mesh.protocol.agent_io import Change, Check, check_shown
+from mesh.protocol.core.sendable import clipped
+from mesh.protocol.messages import Bytes16, Bytes32, Natural
+from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.lender.drafts import Draft
+from mesh.protocol.work.messages import MAX_VALUE, Proposal, ReviewDecision, ReviewState, TaskResult
+from mesh.protocol.work.transitions import Transitions
+from wire.ids import sha256
+
+MAX_ANSWER = 16_000  # characters of the agent's answer that the owner reads
+
+OPEN = (ReviewState.WAITING, ReviewState.ACCEPTING)
+REVIEWS = Transitions[ReviewState](
+    TraceKind.REVIEW,
+    {
+        None: (ReviewState.WAITING,),
+        ReviewState.WAITING: (
+            ReviewState.ACCEPTING,
+            ReviewState.REJECTED,
+            ReviewState.SENT_BACK,
+            ReviewState.EXPIRED,
+            ReviewState.REPLACED,
+        ),
+        ReviewState.ACCEPTING: (ReviewState.ACCEPTED, ReviewState.WAITING),  # WAITING: git made no branch
+    },
+)
+
+
+class Review(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of a REVIEW record. The fields before `state` say what the owner judges, and never change."""
+
+    id: Bytes16
+    swarm: str  # the borrower's name at that time
+    draft: Draft  # at the end of the turn
+    change: Change
+    digest: Bytes32  # of the change
+    answer: str
+    check: Check | None
+    since_ms: Natural
+    expires_ms: Natural
+    state: ReviewState = ReviewState.WAITING
+    result: TaskResult | None = None  # for a borrower that missed it; None once he has the decision
+    decided_ms: Natural = 0
+    comment: str = ""
+    branch: str = ""
+    commit: str = ""
+    next_task: str = ""  # the turn that replaced it
+    replaced_by: Bytes16 | None = None  # the review of that turn
+    note: str = ""  # of the borrower's node
+
+    @property
+    def is_open(self) -> bool:
+        return self.state in OPEN
+
+    @property
+    def is_owed(self) -> bool:
+        """True while the borrower lacks its decision."""
+        return not self.is_open and self.result is not None
+
+    @property
+    def decision(self) -> ReviewDecision:
+        return ReviewDecision(
+            self.id, self.draft.task, self.state, self.comment, self.branch, self.commit, self.next_task
+        )
+
+    @property
+    def subject(self) -> str:
+        """The first line of the first request."""
+        return self.draft.requests[0].text.strip().partition("\n")[0][:200]
+
+    def proposal(self, beside: TaskResult) -> Proposal:
+        """What the borrower gets. The diff takes the room that the answer leaves in the message."""
+        change, room = self.change, MAX_VALUE - len(beside.value or b"") - len(beside.output or b"")
+        diff = clipped(change.diff, room)
+        counts = change.files, change.added, change.removed
+        return Proposal(self.id, self.expires_ms, *counts, diff, change.cut or diff != change.diff, change.check)
+
+    def row(self, *, with_diff: bool = True) -> dict[str, object]:
+        """The review for people and programs (`zenmesh.results.Review`)."""
+        draft, change = self.draft, self.change
+        return {
+            "id": self.id.hex(),
+            "state": self.state.value,
+            "swarm": self.swarm,
+            "task": draft.task,
+            "conversation": draft.conversation,
+            "type": draft.type,
+            "repo": draft.repo,
+            "turn": draft.turn,
+            "requests": [{"by": "owner" if one.by_owner else "borrower", "text": one.text} for one in draft.requests],
+            "answer": self.answer,
+            "diff": change.diff if with_diff and change.diff else None,
+            "diff_cut": change.cut,
+            "files_changed": change.files,
+            "added": change.added,
+            "removed": change.removed,
+            "tests": list(change.tests),
+            "project_file": change.project_file,
+            "check": check_shown(change.check, self.check) if change.check else None,
+            "usage": draft.usage.tokens_shown() if draft.usage.total else None,
+            "cost": draft.usage.cost_shown() if draft.usage.total else None,
+            "base": draft.base.hex() if draft.base and self.is_open else None,
+            "files": draft.changes.hex() if draft.changes and self.is_open else None,
+            "since_ms": self.since_ms,
+            "expires_ms": self.expires_ms,
+            "decided_ms": self.decided_ms or None,
+            "comment": self.comment or None,
+            "branch": self.branch or None,
+            "commit": self.commit or None,
+            "replaced_by": self.replaced_by and self.replaced_by.hex(),
+            "told": not (self.is_open or self.is_owed),
+            "note": self.note or None,
+        }
+
+
+def digest_of(change: Change, files: bytes) -> bytes:
+    """The same change has the same digest, although the times of its files differ."""
+    return files if change.cut else sha256(change.diff.encode())
+
+
+def answer_of(value: bytes | None) -> str:
+    """The beginning of an agent's answer; of a JSON string, its text."""
+    with suppress(msgspec.MsgspecError, UnicodeError):
+        return msgspec.json.decode(value or b'""', type=str)[:MAX_ANSWER]
+    return (value or b"")[:MAX_ANSWER].decode(errors="replace")

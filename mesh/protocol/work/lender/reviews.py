@@ -1,0 +1,309 @@
+"""Reviews: changes to this node's projects wait for their owner.
+
+    a turn ends with a change ──► waiting ──review/accept──► accepting ──MakeBranch──► accepted
+                                     └──► rejected, sent back, expired, or replaced by a later turn
+
+A review is one change, and never another: the owner accepts exactly what she saw. Only her local commands decide.
+`accepting` is on disk before git is asked, and a start asks again, so a crash neither loses nor doubles the branch.
+REVIEW_DECISION is repeated until the borrower has it on his disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import MAX_DIFF, MAX_TESTS, REVIEW_DAYS, Change, Pool, RunEnded
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.sendable import clipped
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at_once
+from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.review_io import BranchMade, MakeBranch, NotifyReview
+from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.drafts import Draft, Drafts
+from mesh.protocol.work.lender.review import REVIEWS, Review, answer_of, digest_of
+from mesh.protocol.work.lender.roster import Roster
+from mesh.protocol.work.messages import ONLY_WORDS, ReviewAck, ReviewState, TaskOrder, TaskResult
+from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
+from mesh.protocol.work.senders import Sender, guarded
+from mesh.protocol.work.usage import DAY_MS
+from wire import cbor
+from wire.ids import PeerId
+from wire.time import MILLISECOND, SECOND, Instant, seconds
+from wire.types import MessageType
+
+MAX_WAITING = 20  # of one borrower; his further tasks wait
+MAX_DECIDED = 200  # of one borrower that are kept
+TELL_AGAIN = seconds(2)  # and twice as long each time
+LOOK_AT_CLOCK = seconds(600)
+
+
+class Reviews(Service):
+    """Keeps the reviews, and answers the `review/…` operations."""
+
+    name = "reviews"
+
+    def __init__(self, context: Context, direct: Direct, roster: Roster, drafts: Drafts, files: Files) -> None:
+        self._context = context
+        self._direct = direct
+        self._roster = roster
+        self._drafts = drafts
+        self._reviews: dict[bytes, Review] = {}  # the oldest first
+        self._accepting: dict[bytes, list[int]] = {}  # the requests that wait for a branch
+        files.keep_found(self.name, self._needed)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {MessageType.REVIEW_ACK: Heard(ReviewAck, self._on_ack)}
+        return self._direct.table(guarded(self._context, heard, {Sender.REVIEW_BORROWER: self._has_asked}))
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {
+            ListReviews: at_once(self._list),
+            ShowReview: at_once(self._show),
+            AcceptReview: self._accept,
+            RejectReview: at_once(partial(self._refuse, ReviewState.REJECTED)),
+            SendReviewBack: at_once(partial(self._refuse, ReviewState.SENT_BACK)),
+        }
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {BranchMade: self._on_branch}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.REVIEW:
+            self._put(cbor.decode_as(body, Review, len(body)))
+        return kind is RecordKind.REVIEW
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.REVIEW, cbor.encode_struct(review)) for review in self._reviews.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        for review in self._reviews.values():
+            if review.state is ReviewState.ACCEPTING:
+                _make_branch(review, out)
+        self._expire(now, out)
+        self._tell(self._context.me.peer, TELL_AGAIN, now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._tell(link.peer, TELL_AGAIN, now, out)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        return {"reviews": sum(review.is_open for review in self._reviews.values())}
+
+    # for runs
+
+    def instead(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
+        """Return the answer to an order that must not run: a refusal, or the result that its task has already."""
+        me, later = self._context.me.name, partial(TaskResult, order.run, None, lost=True, trouble=True)
+        if order.works_on != bool(pool.works_on):
+            return later(f"its {pool.type} agents {'now' if pool.works_on else 'no longer'} work on its project")
+        if not pool.works_on:
+            return None
+        if order.brings_files or not order.conversation:
+            return TaskResult(order.run, None, f"the {pool.type} agent of {me} {ONLY_WORDS}")
+        reviews = self._of(borrower)
+        for review in reviews:
+            if review.draft.task == order.task and review.result is not None:
+                return replace(review.result, run=order.run, proposal=review.proposal(review.result))
+        taken = {one.draft.conversation for one in reviews if one.is_open} | self._drafts.working(borrower)
+        if len(taken - {order.conversation}) >= MAX_WAITING:
+            return later(f"{MAX_WAITING} changes that you asked for wait for the review of {me}")
+        return None
+
+    def turn_ended(self, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
+        """Open the review of a good turn that worked on this node's project. Return what its borrower gets."""
+        draft, result = self._drafts.ended(ended, result, now, out)
+        if draft is None or draft.base is None or ended.files is None or result.error or result.lost:
+            return result
+        earlier = [one for one in self._reviews.values() if one.draft.key == draft.key]
+        new = None if ended.change is None else self._new(draft, ended.change, ended.files, result, now)
+        if new and any(one.digest == new.digest and one.state is ReviewState.ACCEPTED for one in earlier):
+            new = None
+        for old in earlier:
+            if old.state is ReviewState.WAITING:
+                self._step(old, ReviewState.REPLACED, now, out, next_task=draft.task, replaced_by=new and new.id)
+        if new is None:
+            return result
+        REVIEWS.step(new.id.hex(), None, new.state, out, task=draft.task, borrower=new.swarm)
+        self._drafts.reviewed(draft.key, True, "", now, out)
+        self._save(new, out)
+        self._expire(now, out)
+        out.add(Instruct(order=NotifyReview(type=draft.type, review=msgspec.json.encode(new.row(with_diff=False)))))
+        return replace(result, proposal=new.proposal(result))
+
+    def _new(self, draft: Draft, change: Change, files: bytes, result: TaskResult, now: Instant) -> Review:
+        wall_ms, pool = self._context.wall_ms(now), self._roster.pools.get(draft.type)
+        diff = clipped(change.diff, MAX_DIFF)
+        change = replace(change, diff=diff, cut=change.cut or diff != change.diff)
+        tests = tuple(clipped(path, 512) for path in change.tests[:MAX_TESTS])
+        return Review(
+            id=self._context.rng.bytes(16),
+            swarm=self._context.name_of_peer(draft.borrower),
+            draft=draft,
+            change=replace(change, tests=tests),
+            digest=digest_of(change, files),
+            answer=answer_of(result.value),
+            check=result.check,
+            since_ms=wall_ms,
+            expires_ms=wall_ms + (REVIEW_DAYS if pool is None else pool.review_days) * DAY_MS,
+            result=replace(result, usage=NO_USAGE, log="", output_files=None, others_wait=False),
+        )
+
+    # what the owner says
+
+    def _list(self, asked: ListReviews, now: Instant, out: Outbox) -> Outcome:
+        reviews = (review for review in self._reviews.values() if asked.all or review.is_open)
+        return Success(result={"reviews": [review.row(with_diff=False) for review in reviews]})
+
+    def _show(self, asked: ShowReview, now: Instant, out: Outbox) -> Outcome:
+        review = self._find(asked.review)
+        return review if isinstance(review, Failure) else Success(result=review.row())
+
+    def _accept(self, request_id: int, asked: AcceptReview, now: Instant, out: Outbox) -> None:
+        review = self._find(asked.review)
+        if isinstance(review, Failure):
+            out.reply(request_id, review)
+        elif review.is_open:
+            self._accepting.setdefault(review.id, []).append(request_id)
+            if review.state is ReviewState.WAITING:
+                wishes = {"branch": asked.branch or "", "comment": asked.comment or ""}
+                _make_branch(self._step(review, ReviewState.ACCEPTING, now, out, **wishes), out)
+        elif review.state is ReviewState.ACCEPTED and asked.branch in (None, review.branch):
+            out.reply(request_id, Success(result=review.row()))
+        else:
+            out.reply(request_id, _too_late(review))
+
+    def _on_branch(self, made: BranchMade, now: Instant, out: Outbox) -> None:
+        review = self._reviews.get(bytes.fromhex(made.review))
+        if review is None or review.state is not ReviewState.ACCEPTING:
+            return
+        outcome: Outcome
+        if made.error:
+            self._step(review, ReviewState.WAITING, now, out, branch="", comment="", note=made.error)
+            outcome = Failure(kind=FailureKind.FAILED, message=f"the change still waits: {made.error}")
+        else:
+            done = self._step(review, ReviewState.ACCEPTED, now, out, branch=made.branch, commit=made.commit, note="")
+            outcome = Success(result=done.row())
+        for request_id in self._accepting.pop(review.id, ()):
+            out.reply(request_id, outcome)
+
+    def _refuse(self, state: ReviewState, asked: RejectReview | SendReviewBack, now: Instant, out: Outbox) -> Outcome:
+        review, comment = self._find(asked.review), asked.comment or ""
+        if isinstance(review, Failure):
+            return review
+        if (review.state, review.comment) == (state, comment):
+            return Success(result=review.row())
+        if review.state is not ReviewState.WAITING:
+            return _too_late(review)
+        if state is ReviewState.SENT_BACK:
+            pool = self._roster.pools.get(review.draft.type)
+            if not comment.strip():
+                return Failure(kind=FailureKind.USAGE, message="say what must change: the comment is empty")
+            if pool is None or pool.works_on != review.draft.repo:
+                why = f"no {review.draft.type} agent works on {review.draft.repo} any more: accept or reject it"
+                return Failure(kind=FailureKind.REJECTED, message=why)
+        return Success(result=self._step(review, state, now, out, comment=comment, note="").row())
+
+    def _find(self, beginning: str) -> Review | Failure:
+        found = [review for id_, review in self._reviews.items() if id_.hex().startswith(beginning)]
+        if len(found) == 1:
+            return found[0]
+        several = f"several reviews begin with {beginning}: give more of the id"
+        message = several if found else f"there is no review {beginning}: see `zenmesh review`"
+        return Failure(kind=FailureKind.USAGE, message=message)
+
+    # the borrower
+
+    def _tell(self, borrower: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
+        owed = [review for review in self._of(borrower) if review.is_owed]
+        sent = [self._direct.send(borrower, MessageType.REVIEW_DECISION, one.decision, now, out) for one in owed]
+        if any(sent):
+            again = partial(self._tell, borrower, min(2 * pause, LOOK_AT_CLOCK))
+            self._context.timers.set(("decisions", borrower), now + pause, again)
+
+    def _has_asked(self, peer: PeerId, ack: ReviewAck) -> bool:
+        return ack.review in self._reviews and self._reviews[ack.review].draft.borrower == peer
+
+    def _on_ack(self, peer: PeerId, ack: ReviewAck, now: Instant, out: Outbox) -> None:
+        if (review := self._reviews[ack.review]).is_owed:
+            self._save(replace(review, result=None, change=replace(review.change, diff=""), note=ack.note), out)
+
+    # records
+
+    def _step(self, review: Review, state: ReviewState, now: Instant, out: Outbox, **fields: Any) -> Review:
+        REVIEWS.step(review.id.hex(), review.state, state, out, task=review.draft.task, borrower=review.swarm)
+        review = replace(review, state=state, **fields)
+        if review.is_open:
+            self._save(review, out)
+            return review
+        review = replace(review, decided_ms=self._context.wall_ms(now))
+        comment = review.comment if state is ReviewState.SENT_BACK else ""
+        self._drafts.reviewed(review.draft.key, False, comment, now, out)
+        self._save(review, out)
+        self._tell(review.draft.borrower, TELL_AGAIN, now, out)
+        return review
+
+    def _expire(self, now: Instant, out: Outbox) -> None:
+        """End the reviews whose time is over. A clock that has jumped ahead ends none."""
+        wall_ms = self._context.wall_ms(now)
+        for review in list(self._reviews.values()):
+            if review.state is ReviewState.WAITING and review.expires_ms <= wall_ms and self._context.clock_agrees():
+                self._step(review, ReviewState.EXPIRED, now, out)
+        if ends := [review.expires_ms for review in self._reviews.values() if review.is_open]:
+            wait = min(LOOK_AT_CLOCK, max(10 * SECOND, (min(ends) - wall_ms) * MILLISECOND))
+            self._context.timers.set("reviews", now + wait, self._expire)
+
+    def _of(self, borrower: PeerId) -> list[Review]:
+        return [review for review in self._reviews.values() if review.draft.borrower == borrower]
+
+    def _save(self, review: Review, out: Outbox) -> None:
+        self._put(review)
+        out.persist(RecordKind.REVIEW, cbor.encode_struct(review))
+
+    def _put(self, review: Review) -> None:
+        self._reviews[review.id] = review
+        decided = [one for one in self._of(review.draft.borrower) if not one.is_open]
+        for old in sorted(decided, key=lambda one: (one.is_owed, one.decided_ms))[:-MAX_DECIDED]:
+            del self._reviews[old.id]
+
+    def _needed(self, now: Instant) -> list[bytes]:
+        drafts = [review.draft for review in self._reviews.values() if review.is_open]
+        return [root for draft in drafts for root in (draft.base, draft.changes) if root is not None]
+
+
+def _make_branch(review: Review, out: Outbox) -> None:
+    draft = review.draft
+    assert draft.base is not None, "a review has a base"
+    assert draft.changes is not None, "a review has a change"
+    order = MakeBranch(
+        review=review.id.hex(),
+        repo=draft.repo,
+        base=draft.base,
+        files=draft.changes,
+        branch=review.branch,
+        subject=review.subject,
+        asker=review.swarm,
+        task=draft.task,
+    )
+    out.add(Instruct(order=order))
+
+
+def _too_late(review: Review) -> Failure:
+    newer = review.replaced_by and f"look at review {review.replaced_by.hex()[:8]}"
+    why = {
+        ReviewState.ACCEPTING: "is being accepted",
+        ReviewState.ACCEPTED: f"is accepted already, as the branch {review.branch}",
+        ReviewState.REJECTED: "is rejected already",
+        ReviewState.SENT_BACK: "was sent back already",
+        ReviewState.EXPIRED: "has expired",
+        ReviewState.REPLACED: f"was replaced by a later turn: {newer or 'that left no new change'}",
+    }[review.state]
+    return Failure(kind=FailureKind.REJECTED, message=f"review {review.id.hex()[:8]} {why}")

@@ -1,0 +1,154 @@
+"""The borrower's side of reviews: the owner's decision reaches the task that asked for the change.
+
+    TASK_RESULT with a proposal ──► DONE, its review waits ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
+                                                                  └──sent back──► her comment is the next turn
+
+That turn is the borrower's task, and gets only what is left of his limits (`Submission.next_turn`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import Reviewed, encode, escaped
+from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Line, Task, judged_turn
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.messages import ReviewAck, ReviewDecision, ReviewState
+from mesh.protocol.work.review_commands import TaskReview
+from mesh.protocol.work.senders import Sender, guarded
+from mesh.protocol.work.talk.steering import Steering
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import SECOND, Instant
+from wire.types import MessageType
+
+UNWANTED = "its borrower has cancelled or removed the task"
+
+
+class AskedReviews(Service):
+    """Takes REVIEW_DECISION, and answers `task/review`."""
+
+    def __init__(
+        self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, answers: Answers, steering: Steering
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+        self._steering = steering
+        self._waiting: dict[int, TaskReview] = {}  # by request
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        kind = MessageType.REVIEW_DECISION
+        heard, parties = {kind: Heard(ReviewDecision, self._on_decision)}, {Sender.REVIEW_LENDER: self._has_review}
+        return self._direct.table(guarded(self._context, heard, parties, {kind: self._turn_away}))
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskReview: refusable(self._show)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {TaskEnded: self._on_news, TaskReviewed: self._on_news}
+
+    # what the owner says
+
+    def _has_review(self, peer: PeerId, decision: ReviewDecision) -> bool:
+        with suppress(StoreError):
+            task = self._store.get(decision.task)
+            review = task and task.review
+            return review is not None and (review.lender, review.id) == (peer, decision.review)
+        return False
+
+    def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
+        """The result of a task that has not ended is still on its way, so its lender must say this again."""
+        with suppress(StoreError):
+            if (task := self._store.get(decision.task)) is None or task.ended:
+                self._store.commit(now, out)
+                self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
+                out.notify(TaskReviewed(decision.task))
+
+    def _on_decision(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
+        if decision.state in (ReviewState.WAITING, ReviewState.ACCEPTING):
+            return
+        with suppress(StoreError, Refused):  # without an answer, the lender repeats it
+            task = self._answers.whole(self._answers.find(decision.task))
+            assert task.review is not None, "the sender has its review"
+            if task.review.state is ReviewState.WAITING:
+                self._take(task, decision, now, out)
+            self._store.commit(now, out)
+            self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, task.review.note), now, out)
+
+    def _take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
+        """Note the decision. Raises Refused if the next turn finds no room for now."""
+        assert task.review is not None, "the sender has its review"
+        turn, note = self._store.get(decision.next_task), ""
+        if decision.state is ReviewState.SENT_BACK:
+            try:
+                turn = self._steering.send_back(task, decision.comment, now, out)
+            except Refused as refused:
+                if refused.failure.retry_after_s is not None:
+                    raise
+                turn, note = None, f"no next turn begins: {refused}"
+        texts = {name: escaped(getattr(decision, name)) for name in ("comment", "branch", "commit")}
+        task.review = review = replace(task.review, state=decision.state, note=note, **texts)
+        event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
+        task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
+        self._store.save(task, now)
+        if turn is not None:
+            self._link(task, turn, now)
+        self._tasks.changed(task, now, out)
+        out.notify(TaskReviewed(task.id))
+
+    def _link(self, task: Task, turn: Task, now: Instant) -> None:
+        """Let those who follow a task find a later turn. A lender may have named any task."""
+        last = self._store.whole(self._store.with_next_turns(task)[-1])
+        if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:
+            last.next_turn = turn.id
+            self._store.save(last, now)
+
+    # what the user asks
+
+    def _show(self, request_id: int, operation: TaskReview, now: Instant, out: Outbox) -> None:
+        self._waiting[request_id] = operation
+        self._context.timers.set(
+            ("review", request_id), now + operation.wait_s * SECOND, partial(self._answer, request_id)
+        )
+        if not (operation.wait_s and self._is_open(operation)):
+            self._answer(request_id, now, out)
+
+    def _on_news(self, notice: TaskEnded | TaskReviewed, now: Instant, out: Outbox) -> None:
+        for request_id, operation in list(self._waiting.items()):
+            if not self._is_open(operation):
+                self._answer(request_id, now, out)
+
+    def _turn(self, operation: TaskReview) -> Task:
+        task = self._answers.find(operation.task)
+        return judged_turn(self._store.with_next_turns(task)) if operation.follow else task
+
+    def _is_open(self, operation: TaskReview) -> bool:
+        with suppress(StoreError, Refused):
+            return self._turn(operation).is_open
+        return False
+
+    def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:
+        operation = self._waiting.pop(request_id)
+        self._context.timers.cancel(("review", request_id))
+
+        def row(then: Instant) -> Row:
+            turn = self._answers.whole(self._turn(operation))
+            diff = {"diff": turn.diff or None, "diff_cut": turn.review is not None and turn.review.cut}
+            return {"task": self._answers.row(turn, then), "open": turn.is_open, **diff}
+
+        self._answers.later(request_id, row)(now, out)
