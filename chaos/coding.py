@@ -12,10 +12,12 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from chaos.chunk_store import SimulatedChunks
-from mesh.protocol.agent_io import Mode, Pool, RunEnded, RunTask
+from mesh.protocol.agent_io import Change, Mode, Pool, RunEnded, RunTask
+from mesh.protocol.work.review_io import BranchMade, MakeBranch
 from wire.errors import ZenmeshError
 
 CODER = Pool(type="acp", command=("simulated",), count=2, mode=Mode.ACP)
+MAINTAINER = Pool(type="api", command=("simulated",), count=2, mode=Mode.ACP, works_on="/api", about="the API")
 HISTORY, EDITS = "history", "edits"
 
 Lines = tuple[str, ...]
@@ -29,6 +31,7 @@ class Work:
     history: Lines = ()
     edits: Lines = ()
     ended: RunEnded | None = None
+    works_on: bool = False  # on the project of its host
 
     @classmethod
     def of(cls, run: str, files: Mapping[str, bytes]) -> Work:
@@ -48,12 +51,15 @@ class Workspaces:
 
     last: dict[str, Work] = field(default_factory=dict)  # by agent
     packed: dict[bytes, Lines] = field(default_factory=dict)  # by root, for checkers: they must not use a disk
+    branches: dict[str, MakeBranch] = field(default_factory=dict)  # of the host's project, by name
+    reverts: bool = False  # its agents leave the project as it was
 
     def open(self, order: RunTask, shelf: SimulatedChunks) -> Work:
         """Begin with the directories that the order names. Raises as `SimulatedChunks.unpack` does."""
         roots = filter(None, (order.changes, order.state, order.checkpoint))
         files = {name: data for root in roots for name, data in shelf.unpack(root).items()}
         work = self.last[order.agent] = Work.of(order.run, files)
+        work.works_on = order.works_on
         return work
 
     def pack(self, work: Work, shelf: SimulatedChunks) -> tuple[bytes, bytes]:
@@ -71,7 +77,17 @@ class Workspaces:
             work.ended = replace(ended, value=None, error=f"its files cannot be sent: {error}")
         else:
             work.ended = replace(ended, files=ended.files or edits, state=ended.state or history)
+            if work.works_on and ended.value is not None and not self.reverts:
+                work.ended = replace(work.ended, change=Change(files=1, diff="\n".join(work.edits)))
         return work.ended
+
+    def make_branch(self, order: MakeBranch) -> BranchMade:
+        """Make the branch of a review, or find the one that it has."""
+        name = next((name for name, made in self.branches.items() if made.review == order.review), None)
+        name = name or order.branch or f"zenmesh/{order.review[:8]}"
+        if self.branches.setdefault(name, order).review != order.review:
+            return BranchMade(review=order.review, error=f"the branch {name} exists")
+        return BranchMade(review=order.review, branch=name, commit=order.files.hex())
 
 
 def step_at(host: str, now: int) -> str:

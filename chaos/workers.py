@@ -31,6 +31,7 @@ from mesh.protocol.agent_io import (
     AgentReady,
     AllowWarm,
     AnswerEffect,
+    BasePacked,
     CheckDependencies,
     CopyRun,
     DependenciesChecked,
@@ -51,6 +52,7 @@ from mesh.protocol.agent_io import (
     TellRun,
     ThawRun,
 )
+from mesh.protocol.work.review_io import MakeBranch
 from wire.errors import ZenmeshError
 from wire.ids import sha256
 from wire.rng import Rng
@@ -64,6 +66,7 @@ _QUICK = 0.98  # the share of those runs that are short; the others delay the qu
 _MEND = SECOND
 _DISK = 2_000  # the duration of a disk operation
 _COPY = SECOND // 50
+_GIT = SECOND // 4  # before a branch exists, and again before the node hears of it
 _STEP = SECOND  # of a coding agent
 _RECOVERY = SECOND // 2  # the time to recover its work after a start
 
@@ -231,6 +234,8 @@ class Workers:
             case LimitRun(run=name, max_tokens=max_tokens, quota=quota):
                 for run in self._of(name):
                     run.order = msgspec.structs.replace(run.order, max_tokens=max_tokens, quota=quota)
+            case MakeBranch():
+                site.later(_GIT, partial(self._make_branch, order))
             case AllowWarm():
                 pass  # a simulated agent starts anew for each turn
             case CheckDependencies(check=check, type=type_, dependencies=needed):
@@ -329,6 +334,8 @@ class Workers:
 
     def _open(self, run: Run) -> None:
         try:
+            if run.order.works_on and run.order.files is None:
+                self._site.tell(BasePacked(run=run.order.run, root=self.shelf.pack({"project": b"main"})))
             run.work = self._site.workspaces.open(run.order, self.shelf) if run.order.saves else None
         except ZenmeshError as error:
             self._end(run, RunEnded(run=run.order.run, error=str(error), lost=True))
@@ -355,6 +362,9 @@ class Workers:
         self._ready(self._behaviour.load, agent)
 
     # directories
+
+    def _make_branch(self, order: MakeBranch) -> None:
+        self._site.later(_GIT, partial(self._site.tell, self._site.workspaces.make_branch(order)))
 
     def _carry_out(self, order: msgspec.Struct) -> None:
         answer = self.shelf.carry_out(order)

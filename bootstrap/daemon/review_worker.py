@@ -1,4 +1,4 @@
-"""Carries out what a node orders for reviews (`mesh.protocol.review_io`): it makes branches, and tells the owner."""
+"""Carries out the orders for reviews (`mesh.protocol.work.review_io`): it makes branches, and tells the owner."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import trio
 
 from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Pool
-from mesh.protocol.review_io import BranchMade, MakeBranch, NotifyReview
+from mesh.protocol.work.review_io import BranchMade, MakeBranch, NotifyReview
 from mesh.runtime.hook import HookConfig, HookFailed, consult
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER

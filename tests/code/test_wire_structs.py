@@ -33,7 +33,7 @@ SEAM = tuple(
         "call_io",
         "peers.relay_io",
         "work.commands",
-        "review_io",
+        "work.review_io",
         "work.plan_commands",
         "work.review_commands",
         "work.borrower.notices",

@@ -84,6 +84,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.TASK_ACK: work_messages.TaskAck,
     MessageType.TASK_CANCEL: work_messages.TaskCancel,
     MessageType.TASK_STEER: work_messages.TaskSteer,
+    MessageType.REVIEW_DECISION: work_messages.ReviewDecision,
+    MessageType.REVIEW_ACK: work_messages.ReviewAck,
     MessageType.EFFECT: work_messages.EffectRequest,
     MessageType.EFFECT_ANSWER: work_messages.EffectAnswer,
     MessageType.MOVE_REQUEST: migration_messages.MoveRequest,

@@ -109,6 +109,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # by the page that has them
         MessageType.TASK_MOVED: "TaskMoved",
         MessageType.MOVE_OFFERS: "MoveOffers",
         MessageType.TASK_STEER: "TaskSteer",
+        MessageType.REVIEW_DECISION: "ReviewDecision",
+        MessageType.REVIEW_ACK: "ReviewAck",
     },
     "[Transfers](transfers.md)": {
         MessageType.CHUNK_REQUEST: "ChunkRequest",

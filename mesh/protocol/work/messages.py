@@ -382,7 +382,7 @@ class TaskSteer(Struct, frozen=True, array_like=True):
 
 
 class ReviewState(StrEnum):
-    """Where a change to the lender's project is. The first two never travel."""
+    """Where a change to the lender's project is."""
 
     WAITING = "waiting"
     ACCEPTING = "accepting"
@@ -393,12 +393,15 @@ class ReviewState(StrEnum):
     REPLACED = "replaced"
 
 
+DECIDED = frozenset(ReviewState) - {ReviewState.WAITING, ReviewState.ACCEPTING}
+
+
 class ReviewDecision(Struct, frozen=True, array_like=True):
     """A review has ended. Only the first decision counts. The comment of a send-back becomes the next turn."""
 
     review: Bytes16
     task: Run
-    state: ReviewState
+    state: Annotated[str, Meta(max_length=16)]  # one of DECIDED
     comment: Comment = ""
     branch: BranchName = ""
     commit: Annotated[str, Meta(max_length=64)] = ""

@@ -62,6 +62,9 @@ from mesh.protocol.work.messages import (
     OutputAck,
     OutputLine,
     Remark,
+    ReviewAck,
+    ReviewDecision,
+    ReviewState,
     TaskAck,
     TaskCall,
     TaskCancel,
@@ -298,6 +301,11 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
                 run, (Remark("w1", "use tabs"), Remark("q1", "Colour: red", (), Reply("q1", (("c", ("red",)),))))
             ),
         ],
+        MessageType.REVIEW_DECISION: [
+            ReviewDecision(lease, task.task, ReviewState.ACCEPTED, "", "currency", "ab" * 20),
+            ReviewDecision(lease, task.task, ReviewState.SENT_BACK, "add a test"),
+        ],
+        MessageType.REVIEW_ACK: [ReviewAck(lease)],
         MessageType.EFFECT: [EffectRequest(run, "mail-17", 1), EffectRequest(run, "mail-17", 0, True)],
         MessageType.EFFECT_ANSWER: [
             EffectAnswer(run, "mail-17", 1, True),

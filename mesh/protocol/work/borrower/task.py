@@ -185,24 +185,24 @@ class Task(Struct, array_like=True, kw_only=True):
     merges: bool = False  # it needs an agent only if their changes are in conflict
     given: After | None = None  # their outcomes, until it ends
     in_plan: str = ""  # the name of its plan
-    before_acceptance: bool = False  # it does not wait for their reviews
-    awaits: str = ""  # the review or later turn that holds it back, for people
-
-    # its change to the lender's project
-    works_on: bool = False  # it has been given to an agent that works on that, so it stays with this lender
-    review: Review | None = None
-    diff: str = ""
-    sent_back: Natural = 0  # so many turns in a row, up to this one, were made of the owner's comments
-
-    @property
-    def is_open(self) -> bool:
-        """True until it has ended, and its change no longer waits for a review."""
-        return not self.ended or (self.review is not None and self.review.state is ReviewState.WAITING)
 
     # best of several attempts
     comparison: Comparison | None = None
     is_attempt: bool = False  # of its parent
     prefers: str = ""  # the lender that an attempt waits for, for a while
+
+    # reviews of changes to a lender's project
+    works_on: bool = False  # it has been given to an agent that works on that, so it stays with this lender
+    review: Review | None = None
+    diff: str = ""
+    sent_back: Natural = 0  # so many turns in a row, up to this one, were made of the owner's comments
+    before_acceptance: bool = False  # it does not wait for the reviews of `after`
+    awaits: str = ""  # the review or later turn that holds it back, for people
+
+    @property
+    def is_open(self) -> bool:
+        """True until it has ended, and its change no longer waits for a review."""
+        return not self.ended or (self.review is not None and self.review.state is ReviewState.WAITING)
 
     @property
     def label(self) -> str:

@@ -8,13 +8,13 @@ from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.availability import Availability
 from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.lender.destinations import Destinations
-from mesh.protocol.work.lender.drafts import Drafts
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.history import History
 from mesh.protocol.work.lender.keys import Keys
 from mesh.protocol.work.lender.metering import Metering
 from mesh.protocol.work.lender.offers import OwnOffers
-from mesh.protocol.work.lender.reviews import Reviews
+from mesh.protocol.work.lender.project.drafts import Drafts
+from mesh.protocol.work.lender.project.reviews import Reviews
 from mesh.protocol.work.lender.roster import Roster
 from mesh.protocol.work.usage import Ledger
 

@@ -28,8 +28,8 @@ from mesh.protocol.work.borrower.submission import MAX_BYTES
 from mesh.protocol.work.borrower.task import Review, Task, judged_turn
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
 from mesh.protocol.work.messages import MAX_VALUE, ReviewState
+from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant, seconds

@@ -25,7 +25,7 @@ from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Line, Task, judged_turn
 from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.messages import ReviewAck, ReviewDecision, ReviewState
+from mesh.protocol.work.messages import DECIDED, ReviewAck, ReviewDecision, ReviewState
 from mesh.protocol.work.review_commands import TaskReview
 from mesh.protocol.work.senders import Sender, guarded
 from mesh.protocol.work.talk.steering import Steering
@@ -80,7 +80,7 @@ class AskedReviews(Service):
                 out.notify(TaskReviewed(decision.task))
 
     def _on_decision(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        if decision.state in (ReviewState.WAITING, ReviewState.ACCEPTING):
+        if decision.state not in DECIDED:
             return
         with suppress(StoreError, Refused):  # without an answer, the lender repeats it
             task = self._answers.whole(self._answers.find(decision.task))
@@ -94,7 +94,7 @@ class AskedReviews(Service):
         """Note the decision. Raises Refused if the next turn finds no room for now."""
         assert task.review is not None, "the sender has its review"
         turn, note = self._store.get(decision.next_task), ""
-        if decision.state is ReviewState.SENT_BACK:
+        if decision.state == ReviewState.SENT_BACK:
             try:
                 turn = self._steering.send_back(task, decision.comment, now, out)
             except Refused as refused:
@@ -102,7 +102,7 @@ class AskedReviews(Service):
                     raise
                 turn, note = None, f"no next turn begins: {refused}"
         texts = {name: escaped(getattr(decision, name)) for name in ("comment", "branch", "commit")}
-        task.review = review = replace(task.review, state=decision.state, note=note, **texts)
+        task.review = review = replace(task.review, state=ReviewState(decision.state), note=note, **texts)
         event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
         task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
         self._store.save(task, now)

@@ -11,14 +11,13 @@ from mesh.protocol.agent_io import Change, Check, check_shown
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.lender.drafts import Draft
-from mesh.protocol.work.messages import MAX_VALUE, Proposal, ReviewDecision, ReviewState, TaskResult
+from mesh.protocol.work.lender.project.drafts import Draft
+from mesh.protocol.work.messages import DECIDED, MAX_VALUE, Proposal, ReviewDecision, ReviewState, TaskResult
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import sha256
 
 MAX_ANSWER = 16_000  # characters of the agent's answer that the owner reads
 
-OPEN = (ReviewState.WAITING, ReviewState.ACCEPTING)
 REVIEWS = Transitions[ReviewState](
     TraceKind.REVIEW,
     {
@@ -59,7 +58,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def is_open(self) -> bool:
-        return self.state in OPEN
+        return self.state not in DECIDED
 
     @property
     def is_owed(self) -> bool:
@@ -69,7 +68,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     @property
     def decision(self) -> ReviewDecision:
         return ReviewDecision(
-            self.id, self.draft.task, self.state, self.comment, self.branch, self.commit, self.next_task
+            self.id, self.draft.task, self.state.value, self.comment, self.branch, self.commit, self.next_task
         )
 
     @property

@@ -26,14 +26,14 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.review_io import BranchMade, MakeBranch, NotifyReview
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.lender.drafts import Draft, Drafts
-from mesh.protocol.work.lender.review import REVIEWS, Review, answer_of, digest_of
+from mesh.protocol.work.lender.project.drafts import Draft, Drafts
+from mesh.protocol.work.lender.project.review import REVIEWS, Review, answer_of, digest_of
 from mesh.protocol.work.lender.roster import Roster
 from mesh.protocol.work.messages import ONLY_WORDS, ReviewAck, ReviewState, TaskOrder, TaskResult
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
+from mesh.protocol.work.review_io import BranchMade, MakeBranch, NotifyReview
 from mesh.protocol.work.senders import Sender, guarded
 from mesh.protocol.work.usage import DAY_MS
 from wire import cbor

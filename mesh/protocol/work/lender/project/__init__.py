@@ -1,0 +1,1 @@
+"""Work on a project of this node: its drafts, and the reviews of its changes."""
