@@ -14,6 +14,7 @@ import tomllib
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Any
@@ -64,7 +65,9 @@ _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at mos
 
 _NEWER = ("relays", "map_port")  # written as comments until they are set: older versions refuse these fields
 _SHOWN = 80  # characters of a line that is wrong
-_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
+_PATH = re.compile(r"~?/[^\0]*")
+_EFFORT = re.compile(r"[a-z][a-z0-9_-]{0,15}")
 _INDEX = re.compile(r"\w+=https?://[\w.:\[\]-]+(/[\w./:%~+-]*)?", re.ASCII)
 _HEADER = re.compile(r"[A-Za-z0-9_-]{1,100}: *[!-~][ -~]{0,4000}")
 _OWN_HEADER = re.compile(r"(host|connection|content-\w+|\w+-encoding|upgrade|expect):", re.IGNORECASE)
@@ -149,10 +152,13 @@ def _project_name(value: object) -> str:
     raise ValueError(_PROJECT_RULE)
 
 
-def _profile(value: object) -> ProfileName:
-    if value not in set(ProfileName):
-        raise ValueError("one of " + ", ".join(ProfileName))
-    return ProfileName(str(value))
+def _member(kind: type[StrEnum]) -> Callable[[object], StrEnum]:
+    def check(value: object) -> StrEnum:
+        if value not in list(kind):
+            raise ValueError("one of " + ", ".join(kind))
+        return kind(str(value))
+
+    return check
 
 
 def _switch(value: object) -> bool:
@@ -182,12 +188,35 @@ def _agent_type(value: object) -> str:
     return value
 
 
-def _names(value: object) -> tuple[str, ...]:
-    names = _texts(value, 64, "names")
-    for name in names:
-        if not _LABEL.fullmatch(name):
-            raise ValueError(f"{name!r}: {_LABEL_RULE}")
-    return tuple(names)
+def _each(most: int, what: str, fits: Callable[[str], object], rule: str) -> Callable[[object], tuple[str, ...]]:
+    """Return the check of a list of texts. `rule` is the error for a text that does not fit."""
+
+    def check(value: object) -> tuple[str, ...]:
+        texts = _texts(value, most, what)
+        for text in texts:
+            if not fits(text):
+                raise ValueError(f"{text!r}: {rule}")
+        return tuple(texts)
+
+    return check
+
+
+_names = _each(64, "names", _LABEL.fullmatch, _LABEL_RULE)
+_models = _each(64, "names of models", _MODEL.fullmatch, "the name of a model, as its server spells it")
+_efforts = _each(8, "efforts", _EFFORT.fullmatch, "an effort, such as low or high")
+_paths = _each(64, "paths", _PATH.fullmatch, "an absolute path, or one that begins with ~/")
+_variables = _each(
+    64,
+    "names of environment variables",
+    _VARIABLE.fullmatch,
+    "a name such as OPENAI_API_KEY; ZENMESH_… are the node's own",
+)
+_swarms = _each(
+    256,
+    'names of swarms, or ["*"] for every member',
+    lambda name: name == ANY_SWARM or is_name(name),
+    f'"{ANY_SWARM}", or a name: {NAME_RULE}',
+)
 
 
 def _listen(value: object) -> tuple[str, ...]:
@@ -278,40 +307,10 @@ def _command(value: object) -> tuple[str, ...]:
     return words
 
 
-def _mode(value: object) -> Mode:
-    if value not in set(Mode):
-        raise ValueError("one of " + ", ".join(Mode))
-    return Mode(str(value))
-
-
 def _cost(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_COST:
         raise ValueError(f"a number from 0 to {MAX_COST}, in steps of 0.001")
     return round(value * 1000)
-
-
-def _swarms(value: object) -> tuple[str, ...]:
-    names = _texts(value, 256, 'names of swarms, or ["*"] for every member')
-    for name in names:
-        if name != ANY_SWARM and not is_name(name):
-            raise ValueError(f'{name!r}: "{ANY_SWARM}", or a name: {NAME_RULE}')
-    return tuple(names)
-
-
-def _paths(value: object) -> tuple[str, ...]:
-    paths = _texts(value, 64, "paths")
-    for path in paths:
-        if not path.startswith(("/", "~/")) or "\0" in path:
-            raise ValueError(f"{path!r}: an absolute path, or one that begins with ~/")
-    return tuple(paths)
-
-
-def _variables(value: object) -> tuple[str, ...]:
-    names = _texts(value, 64, "names of environment variables")
-    for name in names:
-        if not _VARIABLE.fullmatch(name) or name.startswith("ZENMESH_"):
-            raise ValueError(f"{name!r}: a name such as OPENAI_API_KEY; ZENMESH_… are the node's own")
-    return tuple(names)
 
 
 def _optional(check: Callable[[list[str]], object], what: str) -> Callable[[object], str]:
@@ -343,22 +342,6 @@ def _model_url(value: object) -> str:
         raise ValueError("an address such as http://127.0.0.1:11434, without a key or a query")
     _hosts([value.split("/")[2]])
     return value
-
-
-def _models(value: object) -> tuple[str, ...]:
-    names = _texts(value, 64, "names of models")
-    for name in names:
-        if not _MODEL.fullmatch(name):
-            raise ValueError(f"{name!r}: the name of a model, as its server spells it")
-    return tuple(names)
-
-
-def _efforts(value: object) -> tuple[str, ...]:
-    names = _texts(value, 8, "efforts")
-    for name in names:
-        if not re.fullmatch(r"[a-z][a-z0-9_-]{0,15}", name):
-            raise ValueError(f"{name!r}: an effort, such as low or high")
-    return tuple(names)
 
 
 def _dollars(value: object) -> float:
@@ -426,12 +409,6 @@ def _branch(value: object) -> str:
     return value
 
 
-def _engine(value: object) -> Engine:
-    if value not in list(Engine):
-        raise ValueError("one of " + ", ".join(Engine))
-    return Engine(str(value))
-
-
 def _ray_address(value: object) -> str:
     found = _HOST.fullmatch(value.removeprefix("ray://")) if isinstance(value, str) else None
     if value not in ("", "auto") and not (found and 0 < int(found["port"] or 0) <= 0xFFFF):
@@ -454,7 +431,9 @@ POOL_FIELDS: dict[str, _Field] = {
     "preset": _Field(_one_of(PRESETS), "", "A known coding agent. It sets command, mode and model_api."),
     "command": _Field(_command, None, "The program and its arguments."),
     "count": _Field(_number(1, MAX_AGENTS), 1, "Agents that work at once."),
-    "mode": _Field(_mode, "once", "once: a plain program. lines: it stays, in JSON lines. acp: a coding agent."),
+    "mode": _Field(
+        _member(Mode), "once", "once: a plain program. lines: it stays, in JSON lines. acp: a coding agent."
+    ),
     "cost": _Field(_cost, 0, "Resource units for an hour of one agent."),
     "tags": _Field(_names, [], "Words for whoever chooses among agents."),
     "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "One task takes no longer, or is ended."),
@@ -502,7 +481,7 @@ POOL_FIELDS: dict[str, _Field] = {
     "disk_mib": _Field(_number(0, 2**30), 0, "Files of one agent; 0: no limit."),
     "keep_mib": _Field(_number(1, 2**30), KEEP_MIB, "Workspaces and histories that each borrower may leave."),
     "warm_s": _Field(_number(0, 24 * 3600), WARM_S, "Seconds that a coding agent waits for the next turn."),
-    "engine": _Field(_engine, "local", "local: on this machine. ray: on a Ray cluster."),
+    "engine": _Field(_member(Engine), "local", "local: on this machine. ray: on a Ray cluster."),
     "address": _Field(_ray_address, "", "The address of the Ray cluster."),
     "cpus": _Field(_processors, 1, "CPUs that Ray reserves for one agent."),
     "gpus": _Field(_processors, 0, "GPUs that Ray reserves for one agent."),
@@ -621,7 +600,9 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
 FIELDS: dict[str, _Field] = {
     "swarm": _Field(_swarm_name, None, "The name of this swarm, unique in its federation."),
     "project": _Field(_project_name, None, "The project that its agents work on."),
-    "profile": _Field(_profile, "lan", "Timing: lan (one building), wan (the internet) or spec (slow and frugal)."),
+    "profile": _Field(
+        _member(ProfileName), "lan", "Timing: lan (one building), wan (the internet) or spec (slow and frugal)."
+    ),
     "listen": _Field(
         _listen, list(DEFAULT_LISTEN), "Where to listen. Port 0 takes any free port, anew at each start."
     ),

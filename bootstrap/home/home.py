@@ -70,10 +70,35 @@ class HomeInUse(Busy):
 
 
 @dataclass(frozen=True, slots=True)
+class _Entry:
+    """An attribute of a home: the path of the file or directory `name` in it."""
+
+    name: str
+
+    def __get__(self, home: Home | None, kind: type) -> Path:
+        return Path(self.name) if home is None else home.path / self.name
+
+
+@dataclass(frozen=True, slots=True)
 class Home:
     """The home at `path` (absolute, links resolved)."""
 
     path: Path
+
+    format_file = _Entry(FILE)
+    config_file = _Entry("config.toml")
+    keys = _Entry("keys")
+    state = _Entry("state")
+    task_archive = _Entry("tasks.db")
+    chunks = _Entry("chunks")
+    agents = _Entry("agents")
+    genesis_file = _Entry("genesis")
+    certificate_file = _Entry("member.cert")
+    anchor_file = _Entry("anchor")
+    ticket_file = _Entry("join.ticket")
+    backup_file = _Entry("backup.request")
+    restored_file = _Entry("restored")
+    lock_file = _Entry(LOCK)
 
     @staticmethod
     def locate(option: str | None) -> Path:
@@ -169,64 +194,6 @@ class Home:
             return self.format == UNFINISHED
         except ConfigError:  # none is here, or another program's file
             return False
-
-    # where things are
-
-    @property
-    def format_file(self) -> Path:
-        return self.path / FILE
-
-    @property
-    def config_file(self) -> Path:
-        return self.path / "config.toml"
-
-    @property
-    def keys(self) -> Path:
-        return self.path / "keys"
-
-    @property
-    def state(self) -> Path:
-        return self.path / "state"
-
-    @property
-    def task_archive(self) -> Path:
-        return self.path / "tasks.db"
-
-    @property
-    def chunks(self) -> Path:
-        return self.path / "chunks"
-
-    @property
-    def agents(self) -> Path:
-        return self.path / "agents"
-
-    @property
-    def genesis_file(self) -> Path:
-        return self.path / "genesis"
-
-    @property
-    def certificate_file(self) -> Path:
-        return self.path / "member.cert"
-
-    @property
-    def anchor_file(self) -> Path:
-        return self.path / "anchor"
-
-    @property
-    def ticket_file(self) -> Path:
-        return self.path / "join.ticket"
-
-    @property
-    def backup_file(self) -> Path:
-        return self.path / "backup.request"
-
-    @property
-    def restored_file(self) -> Path:
-        return self.path / "restored"
-
-    @property
-    def lock_file(self) -> Path:
-        return self.path / LOCK
 
     # what is in them
 
