@@ -10,6 +10,7 @@ import codecs
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import zenmesh
@@ -97,6 +98,15 @@ def hand_over(result: Result, as_json: bool, show: Callable[[Result], None]) -> 
         print_json(result)
     else:
         show(result)
+
+
+def write_new(path: Path, text: str) -> None:
+    """Write a file that the user named. Raises UsageError if it exists."""
+    try:
+        with path.open("x", encoding="utf-8") as file:
+            file.write(text)
+    except FileExistsError:
+        raise UsageError(f"{path} is there already: name another file") from None
 
 
 def typed_text(text: str) -> str:

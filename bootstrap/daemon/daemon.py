@@ -312,12 +312,7 @@ class Daemon:
         config = self._config
         capabilities = config.capabilities
         if not capabilities.memory_available:
-            capabilities = type(capabilities)(
-                worker_types=capabilities.worker_types,
-                max_workers=capabilities.max_workers,
-                current_load_permille=capabilities.current_load_permille,
-                memory_available=free_memory(),
-            )
+            capabilities = msgspec.structs.replace(capabilities, memory_available=free_memory())
         return NodeConfig(
             profile=PROFILES[config.profile],
             capabilities=capabilities,

@@ -1,7 +1,10 @@
 """`zenmesh chaos live`: fault injection for real nodes in real processes, on namespaces or on loopback.
 
-| exit | | |---|---| | 0 | everything held | | 1 | something broke; homes, logs and traces are kept, and the directory
-is named | | 2 | there is no such scenario, or not with so many swarms, or not on the network that can be had here |
+| exit | |
+|---|---|
+| 0 | everything held |
+| 1 | something broke; homes, logs and traces are kept, and the directory is named |
+| 2 | there is no such scenario, or not with so many swarms, or not on the network that can be had here |
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """`zenmesh chaos`: test a federation under faults in a simulated world. Needs no home and no network.
 
-| exit | | |---|---| | 0 | every invariant held | | 1 | one broke; the last line is the command that does the same
-again | | 2 | what was asked for is wrong: no such scenario, no such file, a file that is no scenario |
+| exit | |
+|---|---|
+| 0 | every invariant held |
+| 1 | one broke; the last line is the command that does the same again |
+| 2 | what was asked for is wrong: no such scenario, no such file, a file that is no scenario |
 """
 
 from __future__ import annotations

@@ -38,14 +38,10 @@ def chat(
     repo: Annotated[
         str | None, typer.Option("--repo", metavar="DIR", help="Send this directory. Default: this whole repository.")
     ] = None,
-    plan: Annotated[bool, typer.Option("--plan", help="Change nothing until you approve a plan.")] = False,
-    model: Annotated[str | None, typer.Option("--model", metavar="NAME", help="One of the lender's models.")] = None,
-    effort: Annotated[
-        str | None, typer.Option("--effort", metavar="LEVEL", help="How long the model thinks, such as high.")
-    ] = None,
-    attach: Annotated[
-        list[Path] | None, typer.Option("--attach", metavar="FILE", help="Send an image or a document. Repeatable.")
-    ] = None,
+    plan: shared.PlanOption = False,
+    model: shared.ModelOption = None,
+    effort: shared.EffortOption = None,
+    attach: shared.AttachOption = None,
     history: shared.HistoryOption = False,
     exclude: shared.ExcludeOption = None,
     include: shared.IncludeOption = None,
@@ -76,10 +72,11 @@ def chat(
         check=check,
         max_usd=max_usd,
     )
-    for path in attach or ():
+    files = [Path(name) for name in attach or ()]
+    for path in files:
         if not path.is_file():
             raise UsageError(f"--attach {path}: this is no file")
-    wishes = Wishes(_directory(repo, needed=not (last or resume)), type_, options, plan, attach or [])
+    wishes = Wishes(_directory(repo, needed=not (last or resume)), type_, options, plan, files)
     text = " ".join(words)
     if print_ or as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
         from bootstrap.cli.work.tasks import wait

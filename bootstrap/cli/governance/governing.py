@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import typer
 
-from bootstrap.cli.asking import Result, hand_over, node_of, typed_text
+from bootstrap.cli.asking import Result, hand_over, node_of, typed_text, write_new
 from bootstrap.cli.console import facts, on_terminal, say, table
 from bootstrap.cli.governance.deciding import Asked, details_of, tell_decision
 from bootstrap.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
@@ -26,6 +26,7 @@ ACTIONS = (
     "allocate_agents, preempt_lease, set_priority, admit, expel, reinstate, set_weight, set_parameter, set_policy, "
     "set_protocol_version"
 )
+_COLUMNS = ("action", "details", "proposer", "approve", "reject", "abstain", "of")
 
 
 def propose(
@@ -66,21 +67,16 @@ def _show_proposals(result: Result, names: Names) -> None:
         say("nothing is open")
         return
     short = on_terminal()
-    table(
-        ["proposal", "action", "details", "proposer", "approve", "reject", "abstain", "of", "voted", "time left"],
+    rows = [
         [
-            [
-                shown_id(row["proposal"], short),
-                row["action"],
-                details_text(row["details"], names, short),
-                row["proposer"],
-                *(row["tally"][choice] for choice in ("approve", "reject", "abstain", "total")),
-                " ".join(sorted(row["ballots"])) or None,
-                duration_text(row["left_s"]),
-            ]
-            for row in result["proposals"]
-        ],
-    )
+            shown_id(row["proposal"], short),
+            *_cells(row, names, short),
+            " ".join(sorted(row["ballots"])) or None,
+            duration_text(row["left_s"]),
+        ]
+        for row in result["proposals"]
+    ]
+    table(["proposal", *_COLUMNS, "voted", "time left"], rows)
     say("`zenmesh vote PROPOSAL approve|reject|abstain` is how this queen votes; the beginning of the id is enough.")
 
 
@@ -125,20 +121,11 @@ def decisions(
         return
     found = client.call("decisions", {"proposal": _id(proposal)})
     if output is not None:
-        found = _write(found, output)
+        from bootstrap.client.verify import spelled
+
+        write_new(output, spelled(found))
+        found = {name: value for name, value in found.items() if name != "proof"} | {"file": str(output)}
     hand_over(found, as_json, lambda result: _show_decision(result, names_in(client)))
-
-
-def _write(document: Result, path: Path) -> dict[str, Any]:
-    """Write a decision file, and return the summary to print. Raises UsageError if the file exists."""
-    from bootstrap.client.verify import spelled
-
-    try:
-        with path.open("x", encoding="utf-8") as file:
-            file.write(spelled(document))
-    except FileExistsError:
-        raise UsageError(f"{path} is there already: name another file") from None
-    return {**{name: value for name, value in document.items() if name != "proof"}, "file": str(path)}
 
 
 def _show_decisions(result: Result, names: Names) -> None:
@@ -146,34 +133,17 @@ def _show_decisions(result: Result, names: Names) -> None:
         say("nothing was decided" + (f" from height {result['since']} on" if result["since"] else ""))
         return
     short = on_terminal()
-    table(
-        [
-            "height",
-            "proposal",
-            "status",
-            "action",
-            "details",
-            "proposer",
-            "approve",
-            "reject",
-            "abstain",
-            "of",
-            "void",
-        ],
-        [
-            [
-                row["height"],
-                shown_id(row["proposal"], short),
-                row["status"],
-                row["action"],
-                details_text(row["details"], names, short),
-                row["proposer"],
-                *(row["tally"][choice] for choice in ("approve", "reject", "abstain", "total")),
-                row["void"],
-            ]
-            for row in result["decisions"]
-        ],
-    )
+    rows = [
+        [row["height"], shown_id(row["proposal"], short), row["status"], *_cells(row, names, short), row["void"]]
+        for row in result["decisions"]
+    ]
+    table(["height", "proposal", "status", *_COLUMNS, "void"], rows)
+
+
+def _cells(row: Result, names: Names, short: bool) -> list[object]:
+    """Return the `_COLUMNS` of a proposal or a decision."""
+    tally = (row["tally"][choice] for choice in ("approve", "reject", "abstain", "total"))
+    return [row["action"], details_text(row["details"], names, short), row["proposer"], *tally]
 
 
 def _show_decision(result: Result, names: Names) -> None:

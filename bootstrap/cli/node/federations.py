@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from bootstrap.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn
+from bootstrap.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn, write_new
 from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
@@ -102,7 +102,7 @@ def genesis(
         raise NotMember(f"{found.path} belongs to no federation: create one, or join one")
     text = found.genesis_file.read_text()
     if out is not None:
-        _write_new(out, text)
+        write_new(out, text)
     result = {
         "federation_id": parsed.federation_id.hex(),
         "federation_name": parsed.name,
@@ -111,14 +111,6 @@ def genesis(
         "file": None if out is None else str(out),
     }
     hand_over(result, as_json, lambda _: print(text, end="") if out is None else print(f"the genesis is in {out}"))
-
-
-def _write_new(path: Path, text: str) -> None:
-    try:
-        with path.open("x") as file:
-            file.write(text)
-    except FileExistsError:
-        raise UsageError(f"{path} is there already: name another file") from None
 
 
 def invite(

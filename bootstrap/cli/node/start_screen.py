@@ -3,10 +3,12 @@
 The screen is a client of the node's own control socket, like any other: a thread asks for the status and prints the
 changes. So the node knows nothing of screens, and no screen can hold it up.
 
-| where | what is shown | |---|---| | a terminal | the story, above a progress bar while the node starts, for life; of
-the log only warnings | | anything else | the story as plain lines until the node is OPERATIONAL; the log tells the
-rest | | `--log-format` given | nothing: the log is what was asked for | | `--json` | one object once the node listens
-|
+| where | what is shown |
+|---|---|
+| a terminal | the story, above a progress bar while the node starts, for life; of the log only warnings |
+| anything else | the story as plain lines until the node is OPERATIONAL; the log tells the rest |
+| `--log-format` given | nothing: the log is what was asked for |
+| `--json` | one object once the node listens |
 """
 
 from __future__ import annotations
