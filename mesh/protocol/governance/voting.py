@@ -48,7 +48,7 @@ from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
 from mesh.protocol.core.versions import beyond_us, old_rules
-from mesh.protocol.effects import Conclude, Deliberate, RecordKind, Reply
+from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.replica_driver import Reach, ReplicaDriver
@@ -451,4 +451,4 @@ class Voting(Service):
             self._driver.submit(mine, now, out)
 
     def _fail(self, request_id: int, kind: FailureKind, message: str, out: Outbox) -> None:
-        out.add(Reply(request_id=request_id, outcome=Failure(kind=kind, message=message)))
+        out.reply(request_id, Failure(kind=kind, message=message))

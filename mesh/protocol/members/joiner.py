@@ -23,7 +23,7 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.discovery.relays import relay_list
 from mesh.protocol.discovery.state_sync import asked
-from mesh.protocol.effects import Dial, Disconnect, Effect, Instruct, Joined, RecordKind, Reply
+from mesh.protocol.effects import Dial, Effect, Instruct, Joined, RecordKind
 from mesh.protocol.events import (
     AddressesChanged,
     Command,
@@ -97,7 +97,7 @@ class Joiner:
             if isinstance(event, MessageReceived):
                 self._mistrust(event.peer)
                 self._retry(event.peer, error.detail, now)
-                out.add(Disconnect(peer=event.peer, reason=error.detail))
+                out.disconnect(event.peer, error.detail)
         return out.effects
 
     def tick(self, now: Instant) -> list[Effect]:
@@ -174,7 +174,7 @@ class Joiner:
             case WallClock(ms=ms):
                 self._wall = WallReading(ms, now)
             case Command(request_id=request_id, operation=operation):
-                out.add(Reply(request_id=request_id, outcome=self._execute(operation, now)))
+                out.reply(request_id, self._execute(operation, now))
                 out.effects += self.tick(now)
             case Notice(body=RelaysChanged(states=states)):
                 self._relays_changed(states, out)

@@ -24,7 +24,6 @@ from crdt.shared import COUNTS, SETS, VALUES, Kind
 from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.memory import page, parse_json
 from mesh.protocol.replication.writer import Finish, Write, Writer
@@ -188,7 +187,7 @@ class SharedMemory(Service):
         kind = self._shared.kind(key, self._context.latest_stamp(now))
         match kind:
             case None:
-                out.add(Reply(request_id=request_id, outcome=_missing(key)))
+                out.reply(request_id, _missing(key))
                 return
             case Kind.VALUE:
                 op, finish = self._shared.delete(author, key), None
@@ -233,7 +232,7 @@ class SharedMemory(Service):
         value: object
         match kind:
             case None:
-                out.add(Reply(request_id=request_id, outcome=_missing(key)))
+                out.reply(request_id, _missing(key))
                 return
             case Kind.VALUE:
                 value = _readable(self._shared.value(key, latest) or b"")
@@ -241,9 +240,7 @@ class SharedMemory(Service):
                 value = [_readable(element) for element in self._shared.elements(key, latest)]
             case Kind.COUNT:
                 value = self._count(key)
-        out.add(
-            Reply(request_id=request_id, outcome=Success(result={"key": key, "kind": kind.value, "value": value}))
-        )
+        out.reply(request_id, Success(result={"key": key, "kind": kind.value, "value": value}))
 
     def _list(self, request_id: int, operation: SharedList, now: Instant, out: Outbox) -> None:
         rows = self._shared.keys(operation.prefix, self._context.latest_stamp(now), operation.after)
@@ -273,7 +270,7 @@ def _answered(handler: OnCommand) -> OnCommand:
         try:
             handler(request_id, operation, now, out)
         except UsageError as error:
-            out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.USAGE, message=str(error))))
+            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=str(error)))
 
     return handle
 

@@ -131,7 +131,7 @@ class Writer(Service):
         """Queue one write; it is answered by a later flush."""
         if len(self._pending) >= self._context.config.max_pending_ops:
             message = "too many writes are waiting for the disk: try again shortly"
-            out.add(Reply(request_id=write.request_id, outcome=_failure(FailureKind.FAILED, message, 0.2)))
+            out.reply(write.request_id, _failure(FailureKind.FAILED, message, 0.2))
             return
         self._pending.append(write)
         self._pending_bytes += _weight(write.op)
@@ -160,7 +160,7 @@ class Writer(Service):
         while self._pending:
             message = f"nothing was written: {reason}"
             write = self._pending.popleft()
-            out.add(Reply(request_id=write.request_id, outcome=_failure(FailureKind.REJECTED, message)))
+            out.reply(write.request_id, _failure(FailureKind.REJECTED, message))
         self._pending_bytes = 0
 
     def flush_all(self, now: Instant, out: Outbox) -> None:
@@ -249,7 +249,7 @@ class Writer(Service):
             for write in writes:
                 self._write_batch([write], now, out)
             return
-        out.add(Reply(request_id=writes[0].request_id, outcome=_failure(FailureKind.REJECTED, str(error))))
+        out.reply(writes[0].request_id, _failure(FailureKind.REJECTED, str(error)))
 
     def _answer_durable(self, write: Write, author: Author, seq: int, now: Instant, out: Outbox) -> None:
         key = write.op.key
@@ -295,7 +295,7 @@ class Writer(Service):
         for waiting in done:
             self._context.timers.cancel(("replicated", waiting.request_id))
             self._waiting.remove(waiting)
-            out.add(Reply(request_id=waiting.request_id, outcome=Success(result=waiting.result)))
+            out.reply(waiting.request_id, Success(result=waiting.result))
 
     def acked_by_all(self, author: Author) -> int:
         """The sequence number of our own log that every active member holds."""

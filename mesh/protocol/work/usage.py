@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.effects import RecordKind, Reply
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, USD, Limits, Usage
@@ -117,7 +117,7 @@ class Ledger(Service):
             "lent": [_shown(row) for row in rows if row.account.lent],
             "borrowed": [_shown(row) for row in rows if not row.account.lent],
         }
-        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+        out.reply(request_id, Success(result=result))
 
 
 def _shown(row: Spent) -> dict[str, object]:

@@ -21,7 +21,7 @@ from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.effects import RecordKind, Reply
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
@@ -178,7 +178,7 @@ class History(Service):
         if asked.before is None:
             rows += [self.shown(run, now) for run in runs if fits(self._entry_of(run, now))]
         result = {"runs": rows, "next": page[-2].number if len(page) > asked.limit else None}
-        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+        out.reply(request_id, Success(result=result))
 
 
 def _summary(order: TaskOrder) -> str:

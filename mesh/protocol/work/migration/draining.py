@@ -16,7 +16,7 @@ from mesh.protocol.agent_io import AllowWarm, LocalTime, PoolsChanged
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
-from mesh.protocol.effects import Instruct, RecordKind, Reply
+from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.commands import Drain
 from mesh.protocol.work.lender.lending import Lending
@@ -195,4 +195,4 @@ class Draining(Service):
             "staying": staying,
             "results": self._runs.unfetched(),
         }
-        out.add(Reply(request_id=request_id, outcome=Success(result=result)))
+        out.reply(request_id, Success(result=result))

@@ -33,7 +33,7 @@ from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
-from mesh.protocol.effects import Instruct, RecordKind, Reply
+from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -563,15 +563,15 @@ class Moves(Service):
         work = self._departures.find(operation.agent)
         started = work if isinstance(work, Failure) else self.start(work, operation.swarm, now, out)
         if isinstance(started, Failure):
-            out.add(Reply(request_id=request_id, outcome=started))
+            out.reply(request_id, started)
         elif operation.wait and started.state is MoveState.MOVING:
             started.waiters.append(request_id)
         else:
-            out.add(Reply(request_id=request_id, outcome=Success(result=self.row(started))))
+            out.reply(request_id, Success(result=self.row(started)))
 
     def _tell(self, move: Move, out: Outbox) -> None:
         for request_id in move.waiters:
-            out.add(Reply(request_id=request_id, outcome=Success(result=self.row(move))))
+            out.reply(request_id, Success(result=self.row(move)))
         move.waiters.clear()
 
     def row(self, move: Move) -> dict[str, object]:
@@ -593,14 +593,14 @@ class Moves(Service):
     def _show(self, request_id: int, operation: GetMoves, now: Instant, out: Outbox) -> None:
         beginning = operation.move or ""
         rows = [self.row(move) for move in self._moves.values() if move.id.hex().startswith(beginning)]
-        out.add(Reply(request_id=request_id, outcome=Success(result={"migrations": rows})))
+        out.reply(request_id, Success(result={"migrations": rows}))
 
     def _find(self, request_id: int, beginning: str, out: Outbox) -> Move | None:
         found = [move for move in self._moves.values() if move.id.hex().startswith(beginning)]
         if len(found) == 1:
             return found[0]
         message = f"{len(found) or 'no'} migrations begin with {beginning}: see `zenmesh migration list`"
-        out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.USAGE, message=message)))
+        out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
         return None
 
     def _cancel(self, request_id: int, operation: CancelMove, now: Instant, out: Outbox) -> None:
@@ -609,10 +609,10 @@ class Moves(Service):
             return
         if move.state is not MoveState.MOVING or move.handoff is not None:
             message = f"it cannot be cancelled any more: {move.state} at {move.step}"
-            out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.REJECTED, message=message)))
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
             return
         self._abort(move, "it was cancelled", now, out)
-        out.add(Reply(request_id=request_id, outcome=Success(result=self.row(move))))
+        out.reply(request_id, Success(result=self.row(move)))
 
     def _reclaim(self, request_id: int, operation: ReclaimMove, now: Instant, out: Outbox) -> None:
         """Take the operator's word that the destination will never run the agent. The node cannot find that out."""
@@ -621,7 +621,7 @@ class Moves(Service):
             return
         if move.handoff is None or move.state is not MoveState.UNCERTAIN:
             message = f"there is nothing to reclaim: {move.state} at {move.step}"
-            out.add(Reply(request_id=request_id, outcome=Failure(kind=FailureKind.REJECTED, message=message)))
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
             return
         move.handoff = msgspec.structs.replace(move.handoff, over=True, back=True)
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
@@ -630,4 +630,4 @@ class Moves(Service):
         move.cause = f"{move.to} is lost; its task begins anew"
         self._enter(move, MoveState.ABORTED, out)
         self._over(move, now, out)
-        out.add(Reply(request_id=request_id, outcome=Success(result=self.row(move))))
+        out.reply(request_id, Success(result=self.row(move)))
