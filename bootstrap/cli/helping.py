@@ -12,7 +12,7 @@ from bootstrap.cli.values import validated_late
 SECTIONS = {
     "Get started": ("up", "invite", "chat", "status", "web", "demo"),
     "Get work done": ("task", "conversation", "plan", "agents", "memory", "usage", "request", "release", "leases"),
-    "Lend agents": ("lend", "lent", "reload", "drain", "migrate", "migration"),
+    "Lend agents": ("lend", "lent", "review", "reload", "drain", "migrate", "migration"),
     "Connect other programs": ("acp", "mcp", "hive", "access"),
     "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),
     "Run a node step by step": ("init", "federation", "join", "run", "relay", "discover", "peers", "leave"),

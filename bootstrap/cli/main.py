@@ -97,6 +97,11 @@ COMMANDS = _Commands(
         "lent list": "lending.lent.list_",
         "lent show": "lending.lent.show",
         "lent stop": "lending.lent.stop",
+        "review list": "lending.reviews.list_",
+        "review show": "lending.reviews.show",
+        "review accept": "lending.reviews.accept",
+        "review reject": "lending.reviews.reject",
+        "review send-back": "lending.reviews.send_back",
         "reload": "lending.lend.reload",
         "leases": "work.agents.leases",
         "request": "work.agents.request",
@@ -155,6 +160,7 @@ GROUPS = {
     "access": "Let programs on other hosts use this node.",
     "hive": "Connect a Hive Mind of claude-flow or ruflo.",
     "lent": "See what runs on your agents, and stop a task.",
+    "review": "Decide on changes that others ask for in your project.",
     "migration": "List, show and cancel moves of agents.",
     "task": "Submit tasks, follow them, and get their results.",
     "conversation": "List your conversations with coding agents, and read one.",
@@ -225,6 +231,8 @@ def _run(given: list[str]) -> int:
         given = [*given[1:], "--help"]
     if given[:1] == ["--version"]:  # what people type first
         given[0] = "version"
+    if given[:1] == ["review"] and _asked(given) is None and {*given}.isdisjoint(_HELP_OPTIONS["help_option_names"]):
+        given[1:1] = _short_review(given[1:])
     try:
         code = _parser(_asked(given))(given or ["--help"], prog_name=NAME, standalone_mode=False)
     except (KeyboardInterrupt, typer.Abort):
@@ -236,6 +244,13 @@ def _run(given: list[str]) -> int:
     except Exception as error:
         return failures.tell(failures.complaint_of(error), as_json="--json" in given)
     return code if isinstance(code, int) else 0
+
+
+def _short_review(words: Sequence[str]) -> list[str]:
+    """`review` alone lists, and `review ID` shows."""
+    if not words or words[0].startswith("-"):
+        return ["list"]
+    return [] if words[0].strip("0123456789abcdef") else ["show"]
 
 
 @functools.cache

@@ -75,6 +75,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
     problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
     return [
         *(_question(task) for task in activity.running if task.get("question")),
+        *_reviews(status),
         *_limits(status),
         *(f"{_count(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
         *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
@@ -144,6 +145,11 @@ def _question(task: Result) -> str:
     text = " ".join(question["text"].split())
     brief = text if len(text) <= BRIEF else f"{text[: BRIEF - 1]}…"
     return f'task {short} asks "{brief}": `zenmesh task answer {short}`'
+
+
+def _reviews(status: Result) -> Iterator[str]:
+    if count := status.get("reviews"):
+        yield f"{_count(count, 'change')} wait{'s' * (count == 1)} for your review: `zenmesh review`"
 
 
 def _limits(status: Result) -> Iterator[str]:

@@ -91,12 +91,18 @@ def _show_agents(result: Result) -> None:
             for row in result["offers"]
         ]
         table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
-    coders = {
-        (row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"]) if row.get("abilities")
-    }
-    if coders:
+    pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
+    if described := [row for row in pools.values() if row.get("about") or row.get("works_on")]:
         say("")
-        table(["coding agent", "of", "models", "efforts", "cannot"], map(_choices, coders.values()))
+        table(["type", "of", "changes", "about"], map(_purpose, described))
+    if coders := [row for row in pools.values() if row.get("abilities")]:
+        say("")
+        table(["coding agent", "of", "models", "efforts", "cannot"], map(_choices, coders))
+
+
+def _purpose(pool: Result) -> list[str | None]:
+    changes = f"the project of {pool['swarm']}" if pool.get("works_on") else "your files"
+    return [pool["type"], pool["swarm"], changes, pool.get("about") or None]
 
 
 def _choices(pool: Result) -> list[str | None]:

@@ -51,7 +51,7 @@ def diff(
         patch = found.diff(repo, include=patterns).decode(errors="surrogateescape")
         print_json({"id": found.id, "changes": _rows(found.changes(repo, include=patterns)), "diff": patch})
     else:
-        _show_patch(found.diff(repo, include=patterns))
+        show_patch(found.diff(repo, include=patterns))
 
 
 def apply(
@@ -165,16 +165,16 @@ def _rows(changes: Iterable[Change]) -> list[Result]:
     return [{"path": one.path, "status": one.status, "old_path": one.old_path} for one in changes]
 
 
-def _show_patch(patch: bytes) -> None:
-    """A pipe gets the exact bytes. A terminal gets colours, and nothing of the agent's that could steer it."""
+def show_patch(patch: bytes, *, exact: bool = True) -> None:
+    """Print a patch. A pipe gets the `exact` bytes. A terminal gets colours, and nothing that could steer it."""
     if not patch:
         warn("the agent changed nothing")
-    elif not on_terminal():
+    elif exact and not on_terminal():
         sys.stdout.buffer.write(patch)
     else:
         for line in patch.decode(errors="replace").removesuffix("\n").split("\n"):
             colour = next((code for start, code in _COLOURS.items() if line.startswith(start)), "")
-            _show_line("?".join(line.splitlines()), "" if os.environ.get("NO_COLOR") else colour)
+            _show_line("?".join(line.splitlines()), "" if os.environ.get("NO_COLOR") or not on_terminal() else colour)
 
 
 def _show_line(line: str, colour: str) -> None:

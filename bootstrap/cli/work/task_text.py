@@ -13,6 +13,7 @@ from bootstrap.cli.asking import Result, print_json, warn
 from bootstrap.cli.console import facts, say, show_text, table
 from bootstrap.cli.work.task_comparison import show_comparison
 from bootstrap.cli.work.task_questions import how_to_answer, question_lines
+from bootstrap.cli.work.task_reviews import review_lines, review_text
 from bootstrap.cli.work.usage import cost_text
 from zenmesh import Task
 
@@ -92,7 +93,8 @@ def show_task(task: Result) -> None:
             "error": task["error"],
             "exit": task.get("exit_status") or None,
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
-            "check": _check(task.get("check")),
+            "check": check_lines(task.get("check")),
+            "review": review_lines(task),
             "tokens": tokens(task),
             "cost": cost_text(task.get("cost")),
             "follows": task.get("continues"),
@@ -115,7 +117,8 @@ def _words(words: Result) -> str:
     return f"{' '.join(words['text'].split())[: 2 * BRIEF]}{'' if words['said'] else ' (not heard)'}"
 
 
-def _check(check: Result | None) -> list[str] | None:
+def check_lines(check: Result | None) -> list[str] | None:
+    """Return the outcome of a check, and the end of its output."""
     if check is None:
         return None
     status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
@@ -165,7 +168,7 @@ def show_tasks(result: Result, filtered: bool) -> None:
 def _brief(task: Result) -> str | None:
     """The beginning of why it waits or failed, of what its agent says, or of its input."""
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
-    said = "it waits for your answer" if task.get("question") else said or _input(task)
+    said = "it waits for your answer" if task.get("question") else said or review_text(task) or _input(task)
     return said if not said or len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"
 
 

@@ -1,0 +1,112 @@
+"""Reviews, written for the owner. Text of others is indented, so that it cannot pass for the node's own lines."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from bootstrap.cli.asking import Result
+from bootstrap.cli.console import facts, say, show_text, table
+from bootstrap.cli.node.health_text import duration_text
+from bootstrap.cli.work.task_reviews import size_text
+from bootstrap.cli.work.task_text import check_lines, tokens
+from bootstrap.cli.work.usage import cost_text
+from zenmesh._project import FILE
+
+BRIEF = 48  # characters of a request in the list
+
+
+def show_reviews(result: Result) -> None:
+    """Print reviews as a table."""
+    if not (reviews := result["reviews"]):
+        say("no change waits for your review")
+        return
+    rows = [
+        [
+            row["id"][:8],
+            row["swarm"],
+            row["type"],
+            state_text(row),
+            size_text(row),
+            _check(row),
+            _cost(row),
+            _brief(row),
+        ]
+        for row in reviews
+    ]
+    table(["review", "asked by", "type", "state", "change", "check", "cost", "request"], rows)
+    if waiting := [row for row in reviews if row["state"] == "waiting"]:
+        say("")
+        for row in waiting:
+            for warning in _warnings(row):
+                say(f"{row['id'][:8]} {warning}")
+        say(f"`zenmesh review show {waiting[0]['id'][:8]}` shows the diff")
+
+
+def show_review(row: Result) -> None:
+    """Print all of a review but its diff."""
+    left_s = max(0, row["expires_ms"] / 1000 - time.time()) if row["state"] == "waiting" else None
+    facts(
+        {
+            "review": row["id"],
+            "state": state_text(row) + ("" if left_s is None else f", expires in {duration_text(left_s)}"),
+            "asked by": f"{row['swarm']}, of your agents {row['type']}",
+            "project": row["repo"],
+            "change": size_text(row),
+            "warning": [f"it {warning}" for warning in _warnings(row)] or None,
+            "check": check_lines(row["check"]) or f"none: the base has no check in {FILE}",
+            "tokens": tokens(row),
+            "cost": cost_text(row.get("cost")),
+            "branch": row["branch"] and f"{row['branch']} ({row['commit'][:8]})" if row["commit"] else None,
+            "note": row.get("note") or None,
+        }
+    )
+    for request in row["requests"]:
+        _quote("you wrote" if request["by"] == "owner" else f"{row['swarm']} asked", request["text"])
+    _quote("the agent answered", row["answer"])
+    _quote("you wrote", row["comment"])
+    say("")
+
+
+def last_words(row: Result, is_cut: bool) -> Iterator[str]:
+    """Yield the lines that follow the diff."""
+    if is_cut:
+        yield "this is only the start of the diff"
+    if row["state"] == "waiting":
+        short = row["id"][:8]
+        yield from (f"warning: it {warning}" for warning in _warnings(row))
+        yield f"to decide: zenmesh review accept {short} | reject {short} | send-back {short} --comment TEXT"
+
+
+def state_text(row: Result) -> str:
+    """Return the state of a review in words."""
+    if row["state"] == "replaced" and row["replaced_by"]:
+        return f"replaced by {row['replaced_by'][:8]}"
+    return str(row["state"]).replace("_", " ")
+
+
+def _warnings(row: Result) -> Iterator[str]:
+    if row["project_file"]:
+        yield f"changes {FILE}. Your own set-up and check ran, not the new ones"
+    if row["tests"]:
+        yield f"changes tests, or how they run: {', '.join(row['tests'])}"
+
+
+def _check(row: Result) -> str:
+    return str(row["check"]["status"]) if row["check"] else "none"
+
+
+def _cost(row: Result) -> str | None:
+    return cost_text(row.get("cost"))
+
+
+def _brief(row: Result) -> str | None:
+    text = " ".join(row["requests"][0]["text"].split()) if row["requests"] else None
+    return text if not text or len(text) <= BRIEF else f"{text[: BRIEF - 1]}…"
+
+
+def _quote(title: str, text: str | None) -> None:
+    if text and text.strip():
+        say("")
+        say(f"{title}:")
+        show_text("\n".join(f"  | {line}".rstrip() for line in text.strip().splitlines()))
