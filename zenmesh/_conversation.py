@@ -97,6 +97,9 @@ class Conversation:
 
     def diff(self, *, limit: int | None = None, include: Patterns = ()) -> bytes:
         """Return the same as a patch, or only its first `limit` bytes."""
+        if self.task is not None and self.task.refresh().get("works_on"):
+            asked = [turn["id"] for turn in self.turns() if turn.get("review")]
+            return self._client.task(asked[-1]).diff(limit=limit) if asked else b""
         work = self._pending(include)
         return b"" if work is None else work.diff(self._directory, limit=limit, include=include)
 
@@ -125,7 +128,10 @@ class Conversation:
         """Return the last turn that has files. It has the work of all turns that were not applied before it."""
         if self.task is None:
             return None
-        self.task.refresh()
+        if self.task.refresh().get("works_on"):
+            raise UsageError(
+                f"this conversation changes a project of {self.task.info['swarm']}, and none of your files"
+            )
         self.task.wait_for_checkpoint()
         found = self.info()["last_work"]
         return None if found is None else self._client.task(found["id"])

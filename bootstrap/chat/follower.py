@@ -17,6 +17,7 @@ from bootstrap.chat.markdown import Markdown
 from bootstrap.chat.questions import ask
 from bootstrap.chat.transcript import Transcript
 from bootstrap.chat.view import View
+from bootstrap.cli.work.task_reviews import review_lines
 from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
 from zenmesh._async import in_thread
 
@@ -45,6 +46,7 @@ class Follower:
         self.offline = False
         self._spent: dict[str, tuple[int, float | None]] = {}  # tokens and dollars, by turn
         self._seq = 0
+        self._in_review: str | None = None  # the turn whose change waits for the owner of the project
         self._asked: tuple[str, asyncio.Task[None]] | None = None
         self._news = asyncio.Event()
         self._resumes = conversation.id is not None
@@ -101,7 +103,7 @@ class Follower:
             return
         if self.turn is not None and self.transcript is not None:
             await self._read(self.turn["id"], self.transcript)
-        while turns := await self._later_turns():
+        while turns := await self._news_of_turns():
             for turn in turns:
                 self._note_cost(turn)
             if self._resumes:
@@ -113,6 +115,21 @@ class Follower:
                 self._view.print(BLANK, prompt(turn["prompt"]))
                 self.turn, self.transcript, self._seq = turn, Transcript(), 0
                 await self._read(turn["id"], self.transcript)
+
+    async def _news_of_turns(self) -> list[Turn]:
+        """Return the later turns. A decision of the owner is shown first, since it may have begun one."""
+        turns = await self._later_turns()
+        if (asked := self._in_review) is not None:
+            turn = await in_thread(lambda: self._client.task(asked).info)
+            if turn["review"] and turn["review"]["state"] != "waiting":
+                self._show_review(turn)
+        return turns
+
+    def _show_review(self, turn: TaskInfo) -> None:
+        if (review := turn.get("review")) and (lines := review_lines(turn)):
+            self._in_review = turn["id"] if review["state"] == "waiting" else None
+            colour = "green" if review["state"] == "accepted" else "yellow"
+            self._view.print(BLANK, Marked("◆ ", plain("\n".join(lines)), colour))
 
     async def _later_turns(self) -> list[Turn]:
         fields = {"conversation": self._conversation.id} | ({"after": self.turn["id"]} if self.turn else {})
@@ -211,6 +228,7 @@ class Follower:
             view.tell("\n".join(check["output"].strip("\n").split("\n")[-CHECK_LINES:]), "")
         elif check and check["status"] == "passed":
             view.print(BLANK, Marked("✔ ", plain(f"{check['command']} passed"), "green"))
+        self._show_review(turn)
         if turn["state"] == "FAILED":
             view.print(BLANK, Marked("✘ ", plain(f"The turn failed: {turn['error']}", "red"), "red"))
         elif turn["state"] == "CANCELLED":

@@ -20,6 +20,7 @@ from zenmesh import Client, Conversation, Rejected, UsageError
 from zenmesh._async import in_thread
 from zenmesh._submission import several
 
+ONLY_WORDS = "It works on its lender's project, who reviews the change. None of your files are sent"
 RESUMABLE = 200  # conversations in the list
 
 
@@ -67,7 +68,9 @@ class Talk:
         if not isinstance(chosen, list) or not chosen:
             return False
         type_, where = options[chosen[0]]
-        self._open(self.wishes.new(self.client, type_), f"{type_} {where}", str(self.wishes.directory))
+        self.wishes.only_words = all(offer.works_on for offer in offers if offer.type == type_)
+        directory = ONLY_WORDS if self.wishes.only_words else str(self.wishes.directory)
+        self._open(self.wishes.new(self.client, type_), f"{type_} {where}", directory)
         return True
 
     async def resume(self, id_: str | None) -> bool:
@@ -77,6 +80,8 @@ class Talk:
         conversation = await in_thread(lambda: self.wishes.resumed(self.client, found))
         info = await in_thread(conversation.info)
         directory = conversation.options.get("repo") or info["directory"] or info["repository"] or "no files"
+        if info["last_turn"].get("works_on"):
+            directory = ONLY_WORDS
         self._open(conversation, f"{info['type']}, conversation {info['id'][:8]}", str(directory))
         return True
 
@@ -84,7 +89,7 @@ class Talk:
         """Send the user's words: as the next turn, or into the turn that runs."""
         steers, wishes = self.follower.runs, self.wishes
         plan, attach = self.plans and not steers, list(wishes.attach)
-        with self.view.busy("Sending" if steers else "Sending your files"):
+        with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):
             task = await in_thread(lambda: self.conversation.send(text, attach=attach, plan=plan))
         wishes.plan, wishes.attach = wishes.plan and not plan, []
         self.follower.expect(task, text)

@@ -17,11 +17,13 @@ class Wishes:
     options: TaskOptions = field(default_factory=TaskOptions)  # `repo` only if the user has named it
     plan: bool = False
     attach: list[Path] = field(default_factory=list)
+    only_words: bool = False  # the agents of `type` work on their lender's project
 
     def new(self, client: Client, type_: str) -> Conversation:
         """Return a conversation that has no turn yet."""
         options = self.options.copy()
-        options["repo"] = self.directory
+        if not self.only_words:
+            options["repo"] = self.directory
         return Conversation(client, type=type_, **options)
 
     def resumed(self, client: Client, id_: str) -> Conversation:

@@ -23,6 +23,7 @@ class Offer:
     abilities: tuple[str, ...]
     models: tuple[str, ...]
     efforts: tuple[str, ...]
+    works_on: bool = False  # its lender's project, and takes no files
 
 
 def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = ()) -> list[Offer]:
@@ -31,16 +32,27 @@ def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = 
         found = client.agents()
         rows: list[Any] = [*found["agents"], *found["offers"]]
         offers = [offer for offer in dict.fromkeys(map(_offer, rows)) if not to or offer.swarm in to]
-        if matching := [offer for offer in offers if (offer.type == type_ if type_ else offer.preset)]:
+        if matching := [offer for offer in offers if _fits(offer, type_)]:
             return matching
         if client.status()["uptime_s"] >= STARTING_S:
             raise Rejected(_nothing(offers, type_, to))
         time.sleep(_LOOK_S)
 
 
+def takes_only_words(client: Client, type_: str, to: Sequence[str] = ()) -> bool:
+    """Return True if all agents of this type work on their lender's project. Raises Rejected if there is none."""
+    return all(offer.works_on for offer in coding_offers(client, type_, to))
+
+
+def _fits(offer: Offer, type_: str | None) -> bool:
+    """An agent on another's project must be asked for by its type."""
+    return offer.type == type_ if type_ else bool(offer.preset) and not offer.works_on
+
+
 def _offer(row: dict[str, Any]) -> Offer:
     abilities, models, efforts = (tuple(row.get(name) or ()) for name in ("abilities", "models", "efforts"))
-    return Offer(row["type"], row["swarm"], row.get("coding_agent") or "", abilities, models, efforts)
+    preset, works_on = row.get("coding_agent") or "", row.get("works_on", False)
+    return Offer(row["type"], row["swarm"], preset, abilities, models, efforts, works_on)
 
 
 def _nothing(others: list[Offer], type_: str | None, to: Sequence[str]) -> str:

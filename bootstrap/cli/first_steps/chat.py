@@ -7,6 +7,8 @@ import re
 import select
 import stat
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -15,7 +17,7 @@ import typer
 from bootstrap.cli.asking import node_of, warn
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work import task_options as shared
-from zenmesh import Client, TaskOptions, UsageError
+from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
 from zenmesh._submission import several
 
 if TYPE_CHECKING:
@@ -76,7 +78,9 @@ def chat(
     for path in files:
         if not path.is_file():
             raise UsageError(f"--attach {path}: this is no file")
-    wishes = Wishes(_directory(repo, needed=not (last or resume)), type_, options, plan, files)
+    only_words = type_ is not None and _takes_only_words(home, credentials, type_, to or ())
+    directory = _directory(repo, needed=not (last or resume or only_words))
+    wishes = Wishes(directory, type_, options, plan, files, only_words)
     text = " ".join(words)
     if print_ or as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
         from bootstrap.cli.work.tasks import wait
@@ -98,6 +102,14 @@ def chat(
 
     asyncio.run(run())
     return 0
+
+
+def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
+    from bootstrap.client.offers import takes_only_words
+
+    with suppress(ZenmeshError):  # the chat says what is wrong
+        return takes_only_words(node_of(home, credentials), type_, to)
+    return False
 
 
 def _directory(repo: str | None, *, needed: bool) -> Path:

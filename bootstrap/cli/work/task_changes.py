@@ -16,6 +16,7 @@ from bootstrap.cli.console import on_terminal, say, show_text
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work.task_branches import make_branch, show_branch
 from bootstrap.cli.work.task_options import BranchOption, TaskArgument
+from bootstrap.cli.work.task_reviews import check_own_files
 from wire.errors import UsageError
 from zenmesh import OperationFailed, Task, ZenmeshError
 
@@ -45,7 +46,9 @@ def diff(
 ) -> None:
     """Print what `task apply` would take, as a patch for `git apply`."""
     found, patterns = node_of(home, credentials).task(task), include or ()
-    if names:
+    if found.info.get("works_on") and not names:
+        _show_proposed(found, as_json)
+    elif names:
         hand_over({"id": found.id, "changes": _rows(found.changes(repo, include=patterns))}, as_json, show_changes)
     elif as_json:
         patch = found.diff(repo, include=patterns).decode(errors="surrogateescape")
@@ -80,6 +83,8 @@ def apply(
     if undo and include:
         raise UsageError("--undo takes back the whole apply, so it has no --include")
     found = None if task is None else node_of(home, credentials).task(task)
+    if found is not None:
+        check_own_files(found)
     if undo:
         changes = _undo(found, repo, conflicts)
     elif found is None:
@@ -109,6 +114,18 @@ def has_changes(task: Task) -> bool:
     with suppress(ZenmeshError):  # `task diff` will say what is wrong
         return bool(task.changes())
     return True
+
+
+def _show_proposed(task: Task, as_json: bool) -> None:
+    """The change of a lender's project comes only as text."""
+    if not task.info["ended_ms"]:
+        raise UsageError(f"task {task.id[:8]} has not ended, and its diff comes with its answer: wait for it")
+    if as_json:
+        print_json({"id": task.id, "diff": task.diff().decode(), "review": task.info["review"]})
+    elif task.info["state"] != "DONE":
+        warn(f"task {task.id[:8]} {_UNFINISHED[task.info['state']]}, so it proposes no change")
+    else:
+        show_patch(task.diff())
 
 
 def _warn_if_unfinished(task: Task) -> None:

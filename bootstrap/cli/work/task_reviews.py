@@ -5,10 +5,11 @@ from __future__ import annotations
 import sys
 import time
 from contextlib import redirect_stdout
-from typing import Any
 
 from bootstrap.cli.asking import Result, warn
 from bootstrap.cli.console import show_text
+from bootstrap.cli.node.health_text import duration_text
+from zenmesh import Task, UsageError
 
 
 def size_text(review: Result) -> str:
@@ -17,36 +18,45 @@ def size_text(review: Result) -> str:
     return f"{count:,} file{'s' * (count != 1)}, +{review['added']:,} -{review['removed']:,}"
 
 
-def review_text(task: Any) -> str | None:
+def review_text(task: Result) -> str | None:
     """Return what has become of the change of a task, if it has a review."""
     if not (review := task.get("review")):
         return None
-    owner, until = task["swarm"], time.strftime("%Y-%m-%d %H:%M", time.localtime(review["expires_ms"] / 1000))
+    owner = task["swarm"]
     return {
-        "accepted": f"accepted by {owner}, as the branch {review['branch']}",
-        "rejected": f"rejected by {owner}",
-        "sent_back": f"sent back by {owner}",
-        "expired": f"expired: {owner} did not decide in time",
-        "replaced": "replaced by the change of a later turn",
-    }.get(review["state"], f"waits for the review of {owner}, until {until}")
+        "accepted": f"{owner} has accepted the change, as the branch {review['branch']}",
+        "rejected": f"{owner} has rejected the change",
+        "sent_back": f"{owner} has sent the change back",
+        "expired": f"{owner} has not reviewed the change in time",
+        "replaced": "a later turn has replaced the change",
+    }.get(review["state"], f"the change waits for the review of {owner}")
 
 
-def review_lines(task: Any) -> list[str] | None:
-    """Return the state of the review, and the owner's words."""
+def review_lines(task: Result) -> list[str] | None:
+    """Return the state of the review, and the owner's words. Those are marked, so that none passes for a state."""
     if (text := review_text(task)) is None:
         return None
-    return [f"{text} ({size_text(task['review'])})", *_quoted(task["review"])]
+    review = task["review"]
+    if review["state"] == "waiting":
+        left_s = max(0, review["expires_ms"] / 1000 - time.time())
+        text += f" for up to {duration_text(left_s)}: {size_text(review)}"
+    words = (review["comment"] or "").expandtabs().strip().splitlines()
+    return [text, *(f"  | {line}".rstrip() for line in words), *filter(None, [review.get("note")])]
 
 
-def tell_review(task: Any) -> None:
+def tell_review(task: Result) -> None:
     """Say on standard error what has become of the change."""
-    if (text := review_text(task)) is None:
-        return
-    verb = "" if text.startswith(("waits", "expired")) else "is "
-    warn(f"the change of task {task['id'][:8]} ({size_text(task['review'])}) {verb}{text}")
-    with redirect_stdout(sys.stderr):
-        show_text("\n".join(_quoted(task["review"])))
+    if lines := review_lines(task):
+        warn(lines[0])
+        with redirect_stdout(sys.stderr):
+            show_text("\n".join(lines[1:]))
 
 
-def _quoted(review: Result) -> list[str]:
-    return [f"  | {line}".rstrip() for line in (review["comment"] or "").expandtabs().strip().splitlines()]
+def check_own_files(task: Task) -> None:
+    """Raise UsageError for a task that changes a lender's project."""
+    if task.info.get("works_on"):
+        short, owner = task.id[:8], task.info["swarm"] or "its lender"
+        raise UsageError(
+            f"task {short} changes a project of {owner}, and none of your files. "
+            f"`zenmesh task diff {short}` shows the change, `zenmesh task wait {short} --review` the decision"
+        )

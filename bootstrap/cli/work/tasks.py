@@ -23,6 +23,7 @@ from bootstrap.cli.work.task_comparison import show_comparison
 from bootstrap.cli.work.task_options import PRIORITIES as PRIORITIES
 from bootstrap.cli.work.task_progress import Bar, follow, has_live_output, show_events
 from bootstrap.cli.work.task_questions import how_to_answer
+from bootstrap.cli.work.task_reviews import check_own_files, tell_review
 from bootstrap.cli.work.usage import cost_text
 from mesh.protocol.commands import FailureKind
 from wire.text import dump_json
@@ -151,16 +152,41 @@ def wait(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     branch: shared.BranchOption = None,
+    review: Annotated[
+        bool, typer.Option("--review", help="Also wait for the owner of the project. Exit 0 if she accepts.")
+    ] = False,
 ) -> int:
     """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
     delivery = _Delivery(out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json)
     with Bar() as bar:
-        found = node_of(home, credentials, bar.transfer).task(task)
+        node = node_of(home, credentials, bar.transfer)
+        found = node.task(task)
+        if apply or out is not None or branch is not None:
+            check_own_files(found)
         if (apply or out is not None) and not found.info.get("want_files", True):
             raise UsageError("its files were not asked for: `zenmesh task submit` needs --files or --repo")
         if branch is not None:
             check_branch(branch, None, found)
+        if review:
+            return _deliver_review(node, found, delivery, bar)
         return _deliver(found, delivery, bar, None)
+
+
+def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> int:
+    """Deliver each turn up to the owner's last decision. Programs get only the turn that counts."""
+    while not (delivery.as_json or delivery.raw):
+        _deliver(turn, delivery, bar, None, hints=False)
+        if (review := turn.info.get("review")) and review["state"] == "waiting":
+            tell_review(turn.review(follow=False).info)
+        if not (later := turn.info.get("next_turn")):
+            break
+        turn = node.task(later)
+    last = turn.review() if turn.wait().get("works_on") else turn
+    if delivery.as_json or delivery.raw:
+        _deliver(last, delivery, bar, None)
+    review = last.info.get("review")
+    is_good = last.info["state"] == "DONE" and (not review or review["state"] == "accepted")
+    return 0 if is_good else int(FailureKind.REJECTED)
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
@@ -328,7 +354,7 @@ def _exact_input(text: str | None, file: str | None, opened: ExitStack) -> bytes
     return piped
 
 
-def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -> int:
+def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *, hints: bool = True) -> int:
     """Wait for the task, print its outcome, and return the exit code."""
     short = task.id[:8]
     try:
@@ -355,6 +381,8 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None) -
         extra["branch"] = make_branch(task, delivery.branch, sent_from)
     if delivery.as_json:
         print_json({**task.info, "result": task.result() if done else None, **extra})
+    elif done and task.info.get("works_on"):
+        _show_review(task.info, hints)
     elif done:
         _show_next_steps(task, extra.get("applied"), extra.get("branch"))
     else:
@@ -372,8 +400,31 @@ def _on_screen(result: object, last_words: str) -> bool:
     )
 
 
+def _facts(task: Result) -> list[str]:
+    """What a task has cost, and whether its check passed."""
+    spent, cost, check = task_text.tokens(task), cost_text(task.get("cost")), task.get("check")
+    facts = [spent and ", ".join(filter(None, [f"tokens: {spent}", cost]))]
+    return list(filter(None, [*facts, check and check["status"] == "passed" and "its check passed"]))
+
+
+def _show_review(task: Result, hints: bool) -> None:
+    short, review = task["id"][:8], task["review"]
+    warn(
+        "; ".join([f"task {short} is done", *_facts(task), *([] if review else ["there is no new change to review"])])
+    )
+    tell_review(task)
+    if not hints:
+        return
+    if later := task.get("next_turn"):
+        warn(f"the conversation goes on: `zenmesh task wait {later[:8]} --review`")
+    elif task.get("plan"):
+        warn(f"no plan is approved yet: {how_to_answer(task)}")
+    elif review and review["state"] == "waiting":
+        warn(f"`zenmesh task diff {short}` shows it, `zenmesh task wait {short} --review` waits for the decision")
+
+
 def _show_next_steps(done: Task, applied: object, branch: object) -> None:
-    task, short, steps = done.info, done.id[:8], []
+    task, short, steps = done.info, done.id[:8], _facts(done.info)
     if applied is not None:
         with redirect_stdout(sys.stderr):
             show_changes({"changes": applied})
@@ -384,11 +435,6 @@ def _show_next_steps(done: Task, applied: object, branch: object) -> None:
         steps.append("it changed no files")
     elif task.get("repo"):
         steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
-    if (check := task.get("check")) and check["status"] == "passed":
-        steps.insert(0, "its check passed")
-    if spent := task_text.tokens(task):
-        cost = cost_text(task.get("cost"))
-        steps.insert(0, f"tokens: {spent}, {cost}" if cost else f"tokens: {spent}")
     if told := bool(steps or applied is not None or branch is not None):
         warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
     if later := task.get("next_turn"):
