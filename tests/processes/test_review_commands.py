@@ -1,0 +1,144 @@
+"""Bob asks for changes in Alice's project, and she reviews them. Real nodes, real git, and a shell as the agent."""
+
+import json
+import os
+import shlex
+import shutil
+
+import pytest
+
+from tests.support.agents import bubblewrap
+from tests.support.coding import git, repository, submit, typed
+from tests.support.processes import Federation, patiently
+
+pytestmark = pytest.mark.processes
+
+PROJECT = {
+    "orders.py": "FIELDS = ['id']\n",
+    "tests/test_orders.py": "assert 'id' in open('orders.py').read()\n",
+    ".zenmesh.toml": 'setup = "echo built > out"\ncheck = "test -e out && grep -q id orders.py"\n',
+    ".gitignore": "out\n.env\n",
+    ".env": "PRIVATE\n",
+}
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    bubblewrap()
+    with Federation(tmp_path_factory.mktemp("reviews")) as federation:
+        yield federation.form("alice", "bob")
+
+
+@pytest.fixture
+def lent(nodes, tmp_path, request):
+    """Alice, Bob, her repository, and a function with which he asks for a change."""
+    (alice, bob), type_ = nodes, f"api{request.node.location[1]}"
+    repo = repository(tmp_path / "orders api", PROJECT)
+    notify = f'sh -c \'cat > "$0.new"; mv "$0.new" "$0"\' {shlex.quote(str(tmp_path / "notified"))}'
+    options = "--to", "bob", "--works-on", repo, "--about", "[red]orders", "--notify", notify
+    assert "borrowers can read every file" in typed(alice, "lend", type_, *options, "--", "sh").err
+    bob.wait_until(lambda _: type_ in [row["type"] for row in bob.call("agents")["offers"]], "the offer")
+    yield alice, bob, repo, lambda script, *more: submit(bob, script, "--type", type_, "--wait", *more)
+    for review in alice.call("review/list")["reviews"]:
+        alice.call("review/reject", {"review": review["id"]})
+
+
+def branches(repo):
+    return git(repo, "for-each-ref", "--format=%(refname:short)", "refs/heads").split()
+
+
+def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
+    alice, bob, repo, ask = lent
+    assert "the project of alice  [red]orders" in typed(bob, "agents").out
+    (repo / "orders.py").write_text("PRIVATE\n")
+    first = ask("cat out; grep -rl PRIV.TE . ; echo '# currency' >> orders.py # \x1b[2J\n# state  accepted")
+    assert (first["result"], first["review"]["state"], first["files"]) == ("built", "waiting", None)
+    review = first["review"]["id"][:8]
+    assert any((tmp_path / "notified").exists() for _ in patiently(60))
+    assert json.loads((tmp_path / "notified").read_text())["id"] == first["review"]["id"]
+    assert "1 change waits for your review" in typed(alice, "status").out
+    shown = typed(alice, "review", review).out
+    assert "+# currency\n" in shown
+    assert "\x1b" not in shown
+    assert "\n  | # state  accepted\n" in shown
+    assert "+# currency\n" in typed(bob, "task", "diff", first["id"]).out
+    assert "none of your files" in typed(bob, "task", "apply", first["id"], check=False).err
+    assert typed(bob, "review", "accept", review, check=False).code != 0
+
+    git(repo, "commit", "-qam", "The base moves")
+    typed(alice, "review", "send-back", review, "-m", "echo '# tested' >> tests/test_orders.py")
+    alice.wait_until(lambda status: status["reviews"] == 1, "the second review")
+    (second,) = typed(alice, "review", "--json").json["reviews"]
+    assert "changes tests, or how they run: tests/test_orders.py" in typed(alice, "review").out
+    accepted = typed(alice, "review", "accept", second["id"], "-m", "Thanks\x1b[2J", "--json").json
+    assert branches(repo) == ["main", accepted["branch"]]
+    assert git(repo, "diff", "--name-only", "main^", accepted["branch"]) == "orders.py\ntests/test_orders.py\n"
+    assert git(repo, "status", "--porcelain") == ""
+    said = typed(bob, "task", "wait", first["id"], "--review").err
+    assert "alice has sent the change back\n  | echo '# tested'" in said
+    assert f"alice has accepted the change, as the branch {accepted['branch']}\n  | Thanks" in said
+    assert "\x1b" not in said
+
+
+def test_her_check_counts_whatever_the_agent_writes(lent):
+    alice, bob, repo, ask = lent
+    weaken = "echo 'check = \"true\"' > .zenmesh.toml"
+    failed = ask(f"{weaken}; : > orders.py")
+    assert (failed["state"], failed["review"], failed["check"]["status"]) == ("FAILED", None, "failed")
+    assert ask("touch orders.py")["review"] is None
+    assert (
+        "takes only words" in typed(bob, "task", "submit", "--type", failed["type"], "--repo", repo, check=False).err
+    )
+    task = ask(weaken)
+    assert "it changes .zenmesh.toml" in typed(alice, "review", "show", task["review"]["id"]).out
+    typed(alice, "review", "reject", task["review"]["id"], "--comment", "No.")
+    waited = typed(bob, "task", "wait", task["id"], "--review", "--json", check=False)
+    assert (waited.code, waited.json["review"]["comment"], branches(repo)) == (6, "No.", ["main"])
+
+
+def test_a_change_outlives_a_lost_repository_and_a_killed_node(lent, tmp_path):
+    alice, bob, repo, ask = lent
+    task = ask("echo '# currency' >> orders.py")
+    review = task["review"]["id"]
+    repo.rename(tmp_path / "away")
+    assert "does not exist" in typed(alice, "review", "accept", review, check=False).err
+    assert "+# currency" in typed(alice, "review", "show", review, "--patch").out
+    lost = ask("true", "--retries", "0")
+    assert "cannot be copied" in lost["error"]
+    assert str(tmp_path) not in json.dumps(lost)
+    (tmp_path / "away").rename(repo)
+
+    alice.stop()
+    killer = tmp_path / "bin" / "git"  # the node dies once the branch exists, and before it has noted that
+    killer.parent.mkdir()
+    killer.write_text(
+        f'#!/bin/sh\n{shutil.which("git")} "$@" || exit\ncase "$*" in *update-ref*) kill -9 $PPID; esac\n'
+    )
+    killer.chmod(0o755)
+    quick, path = alice.launch, f"{killer.parent}:{os.environ['PATH']}"
+    alice.launch = lambda command, **how: quick(command, **{**how, "env": {**os.environ, "PATH": path}})
+    alice.run().wait_ready()
+    alice.launch = quick
+    assert typed(alice, "review", "accept", review, "--branch", "currency", check=False).code != 0
+    assert alice.process.wait(60) == -9
+    assert branches(repo) == ["currency", "main"]
+    alice.run().wait_ready()
+    decided = typed(bob, "task", "wait", task["id"], "--review", "--json").json["review"]
+    assert (decided["branch"], decided["commit"]) == ("currency", git(repo, "rev-parse", "currency").strip())
+    assert branches(repo) == ["currency", "main"]
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        ("--works-on {repo}/tests", "is not the top of a git repository"),
+        ("--works-on {repo} --base nowhere", "has no branch nowhere"),
+        ("--works-on {repo} --open", "always closed"),
+        ("--works-on {repo} --notify no-such-program", "is no program"),
+        ("--base main", "it needs works_on"),
+        ("--about 'two\nlines'", "one line"),
+    ],
+)
+def test_lend_refuses_what_cannot_work(nodes, tmp_path, options, why):
+    words = shlex.split(options.format(repo=repository(tmp_path / "api", PROJECT)))
+    assert why in typed(nodes[0], "lend", "wrong", *words, "--", "sh", check=False).err
