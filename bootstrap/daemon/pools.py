@@ -109,6 +109,7 @@ class Pools:
     def warnings(self) -> list[str]:
         """Return the warnings for `status`."""
         failures = [f"agents of type {type_}: {failure}" for type_, failure in self.agents.upstream_errors().items()]
+        failures += self.agents.project_problems()
         return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *failures]
 
     def _row(self, pool: Pool) -> PoolStatus:

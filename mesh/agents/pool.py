@@ -171,6 +171,11 @@ class Agents:
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
+    def project_problems(self) -> list[str]:
+        """Return why the last task of a pool with `works_on` could not get its files."""
+        projects = (generation.shared.own for generation in self._current.values())
+        return [project.problem for project in projects if project and project.problem]
+
     def refused_hosts(self, type_: str) -> list[str]:
         """The hosts that the tasks of a pool asked for in vain."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None

@@ -312,13 +312,7 @@ class Run:
             return self.order
         if context.shared.own is None:
             raise ZenmeshError("its agents no longer work on a project of their lender")
-        try:
-            order = await context.shared.own.completed(self.order)
-        except (OSError, ZenmeshError) as error:
-            LOGGER.error(
-                "agents of type %s cannot get a copy of %s: %s", context.pool.type, context.pool.works_on, error
-            )
-            raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
+        order = await context.shared.own.completed(self.order)
         if self.order.files is None and order.files is not None:
             context.report(BasePacked(run=order.run, root=order.files))
         self.order, self._files, self._is_complete = order, RunFiles(order, context), True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from pathlib import Path
 
@@ -12,13 +13,15 @@ from msgspec.structs import replace
 from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import MAX_DIFF, MAX_TESTS, Change, Pool, Project, RunTask
 from mesh.storage.chunks import ChunkStore
-from wire.errors import UsageError
+from wire.errors import UsageError, ZenmeshError
 from zenmesh._manifest import shown
 from zenmesh._project import FILE, settings_in
 from zenmesh._test_files import touched_tests
 from zenmesh.files import Tell
 from zenmesh.files.commit_packing import CommitPacker, packed_file
 from zenmesh.files.proposal import Proposal
+
+LOGGER = logging.getLogger("zenmesh.agents")
 
 REVIEWED = (
     "This repository belongs to the swarm that lends you, and the request comes from another one. Its owner reviews "
@@ -30,17 +33,24 @@ class OwnProject:
     """The repository of one pool. No file in or below `hidden` reaches an agent."""
 
     def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...]) -> None:
-        self._store, self._branch = store, pool.base
+        self.problem = ""  # of the last attempt, for the owner
+        self._pool, self._store = pool, store
         self._packer = CommitPacker(Path(os.path.expanduser(pool.works_on)), store, hidden)
         self._packing = trio.Lock()
 
     async def completed(self, order: RunTask) -> RunTask:
-        """Return the order with the files and the commands of its base. Raises OSError and ZenmeshError."""
-        if (base := order.files) is None:
-            async with self._packing:
-                base = await in_thread(self._packer.pack, self._branch)
-        text = await in_thread(packed_file, base, self._store, FILE)
-        return replace(order, files=base, repo=True, project=project_in(text, lambda _: None))
+        """Return the order with the files and the commands of its base. Raises ZenmeshError, which names no path."""
+        try:
+            if (base := order.files) is None:
+                async with self._packing:
+                    base = await in_thread(self._packer.pack, self._pool.base)
+            project = project_in(await in_thread(packed_file, base, self._store, FILE), LOGGER.debug)
+        except (OSError, ZenmeshError) as error:
+            self.problem = f"agents of type {self._pool.type} cannot get a copy of your project: {error}"
+            LOGGER.error("%s", self.problem)
+            raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
+        self.problem = ""
+        return replace(order, files=base, repo=True, project=project)
 
 
 def project_in(text: bytes, warn: Tell) -> Project:

@@ -106,6 +106,7 @@ def test_a_change_outlives_a_lost_repository_and_a_killed_node(lent, tmp_path):
     lost = ask("true", "--retries", "0")
     assert "cannot be copied" in lost["error"]
     assert str(tmp_path) not in json.dumps(lost)
+    assert "cannot get a copy of your project" in typed(alice, "status").out
     (tmp_path / "away").rename(repo)
 
     alice.stop()

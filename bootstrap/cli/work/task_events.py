@@ -114,6 +114,11 @@ class EventView:
                 self._cost += [f"about {usd}"] if (usd := usd_text(event["usd"])) else []
             case "said" | "question" | "plan" | "answered":
                 yield from self._talk(event)
+            case "review":
+                yield from self._begin(event["seq"])
+                state = " ".join(filter(None, [event["state"].replace("_", " "), event["branch"]]))
+                yield self._remark("review", state)
+                yield from self._below([(line, "") for line in text.splitlines()])
             case "restart":
                 yield from self.close()
                 yield from self._begin(event["seq"])
