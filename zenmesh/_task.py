@@ -209,13 +209,14 @@ class Task:
             self._session.warn(f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact")
         return value
 
-    def review(self, timeout: float | None = None) -> Task:
+    def review(self, timeout: float | None = None, *, follow: bool = True) -> Task:
         """Wait until the owner has decided on this task's change to her project, through her send-backs.
 
         Returns the turn that counts. Its `info["review"]` has the decision, or is None without a change.
+        Without `follow`, it waits only for the decision on this turn.
         """
         deadline = Deadline(timeout, f"the change of task {self.id[:8]} was not reviewed")
-        answers = self._session.poll("task/review", lambda: {"task": self.id}, deadline)
+        answers = self._session.poll("task/review", lambda: {"task": self.id, "follow": follow}, deadline)
         row = next(answer["task"] for answer in answers if not answer["open"])
         turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
         turn._update(row)
