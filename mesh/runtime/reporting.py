@@ -54,6 +54,7 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.CHAIN_FORKED: logging.ERROR,
     TraceKind.TASK: logging.INFO,
     TraceKind.LEASE: logging.INFO,
+    TraceKind.REVIEW: logging.INFO,
     TraceKind.MOVE: logging.INFO,
     TraceKind.UNSENDABLE: logging.ERROR,
 }
