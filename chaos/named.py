@@ -161,7 +161,7 @@ NAMED: dict[str, Named] = {
         hostile=1,
     ),
     "high-load": Named(
-        what=f"{LOAD_PER_S} writes and {TASKS_PER_S} tasks a second over slow, lossy ways",
+        what=f"{LOAD_PER_S} writes and {TASKS_PER_S} tasks a second over slow, lossy links",
         swarms=10,
         story=_high_load,
         per_s=LOAD_PER_S,

@@ -67,7 +67,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if not 1 <= self.swarms <= MAX_SWARMS:
             raise ValueError(f"swarms: {self.swarms} is not within 1 to {MAX_SWARMS}")
         if self.faults_s < 0 or self.settle_s < 0:
-            raise ValueError("faults_s and settle_s are not negative")
+            raise ValueError("faults_s and settle_s must not be negative")
         self._check_council()
         known = {name for number in range(1, self.swarms + 1) for name in (f"s{number}", f"s{number}'")}
         known |= {spare for spares in spares_of(self.backups).values() for spare in spares}
@@ -93,11 +93,11 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if not self.govern and (self.handover or self.late or self.backups):
             raise ValueError("handover, late and backups are for federations that govern themselves: govern is false")
         if self.backups and self.handover:
-            raise ValueError("backups: who hands over names nobody yet")
+            raise ValueError("backups: they cannot be combined with handover")
         if any(self.backups.count(host) > len(SPARES) for host in self.backups):
             raise ValueError(f"backups: a queen has {len(SPARES)} at most")
         if "s1" in self.late or (self.late and self.handover):
-            raise ValueError("late: s1 founds the federation, and who hands over founds it with all")
+            raise ValueError("late: s1 cannot be late, and with handover no swarm can")
         for action in self.actions:
             if isinstance(action, Propose) and action.action not in ACTIONS:
                 raise ValueError(f"no action is called {action.action!r}: there are {', '.join(ACTIONS)}")
@@ -130,4 +130,4 @@ def load(text: bytes) -> Scenario:
     try:
         return msgspec.json.decode(text, type=Scenario)
     except (msgspec.DecodeError, ValueError) as error:
-        raise UsageError(f"this is no scenario: {error}") from error
+        raise UsageError(f"not a scenario: {error}") from error

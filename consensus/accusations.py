@@ -65,7 +65,7 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
     if accuser is None or key != accuser.key:
         raise BadSignature("an accusation that no voting queen signed")
     if accused is None or accused is accuser or accused.term != body.term:
-        raise ProtocolViolation("an accusation of itself, or of one who does not vote in this term")
+        raise ProtocolViolation("an accusation against the accuser itself, or against a non-voter of this term")
     return body
 
 
@@ -87,7 +87,7 @@ def open_certificate(
     bodies = [open_accusation(raw, voters, federation, verify) for raw in raws]
     accusers = dict.fromkeys(SwarmId(body.accuser) for body in bodies)
     if len({body.charge for body in bodies}) != 1 or len(accusers) != len(bodies):
-        raise ProtocolViolation("accusations of several charges, or twice of one accuser")
+        raise ProtocolViolation("accusations with different charges, or two from one accuser")
     if not confirmed(SwarmId(bodies[0].accused), accusers, voters):
-        raise ProtocolViolation("accusations of too little weight")
+        raise ProtocolViolation("accusations with too little weight")
     return bodies

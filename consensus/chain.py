@@ -307,7 +307,7 @@ class Chain(Reader):
         core = self.core(digest, view=0)
         certifiers, content = takeover.certifiers(self, block, self._verify)
         if len(certifiers) > 1:
-            raise ProtocolViolation("a block that nobody decides alone", Offence.CHAIN)
+            raise ProtocolViolation("a block that needs consensus", Offence.CHAIN)
         certificate = certifiers.certify(core, {certifiers.validators[0].swarm: sign_core(core, key, content)})
         self._check_certificate(self, block, digest, certificate)
         return raw, certificate
@@ -384,7 +384,7 @@ class Chain(Reader):
         if self._last is not None and block.time_ms <= self._last.time_ms:
             raise ProtocolViolation("a block whose time does not advance", Offence.CHAIN)
         if block.prev_state_hash != self.state_hash:
-            raise ProtocolViolation("a block over another state than ours at its height", Offence.CHAIN)
+            raise ProtocolViolation("a block whose state differs from ours at its height", Offence.CHAIN)
 
     def _known(self, block: Block, raw: bytes, certificate: bytes) -> bool:
         """Handle a block at a decided height: return False, or raise Equivocation if it proves a fork.

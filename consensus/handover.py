@@ -69,5 +69,5 @@ def _supporter(view: View, raw: bytes) -> SwarmId:
     if member is None or (statement.term, envelope.kid) != (member.term, member.queen_key):
         raise BadSignature("a support that the member's queen did not sign")
     if statement.federation != view.federation or member.state is not MemberState.ACTIVE:
-        raise ProtocolViolation("a support of another federation, or of one who has no weight")
+        raise ProtocolViolation("a support for another federation, or from a member without weight")
     return member.swarm

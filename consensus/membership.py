@@ -215,7 +215,7 @@ class Membership:
         """Activate a member that is a learner, is suspended or is taking over."""
         member = self._require(swarm)
         if member.state not in _RETURNS:
-            raise Stale(f"{member.name} is no learner")
+            raise Stale(f"{member.name} is not a learner")
         return self._with(replace(member, state=MemberState.ACTIVE, certified_weight=max(member.certified_weight, 1)))
 
     def bump(self, cert: MemberCert, close: tuple[int, bytes]) -> Membership:

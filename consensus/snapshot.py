@@ -205,7 +205,7 @@ def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -
     if whole and snapshot.history != ZERO_DIGEST and len(snapshot.outcomes or ()) < MAX_OUTCOMES:
         raise DecodeError("a snapshot without outcomes that its state remembers")
     if encode(state, whole=whole) != raw:
-        raise DecodeError("a snapshot that is not spelled as its state is")
+        raise DecodeError("a snapshot that is not in canonical form")
     return state, whole or not state.standing.governed
 
 

@@ -79,7 +79,7 @@ class State:
             step.transact(raw)
         step.tally()
         if not block.txs and not step.decided:
-            raise ProtocolViolation("a block with nothing in it", Offence.CHAIN)
+            raise ProtocolViolation("an empty block", Offence.CHAIN)
         return step.done()
 
     def overdue(self, time_ms: int) -> bool:
@@ -205,11 +205,10 @@ class Step:
             return
         voters = membership.weighed().validators(self.before.epoch)
         if not voters.validators:
-            raise ProtocolViolation("nobody would be left who has a vote, and so nothing could be decided any more")
+            raise ProtocolViolation("no voter would be left, so nothing could be decided any more")
         if not voters.is_quorum(voter.swarm for voter in voters.validators):
             raise Stale(  # no offence: it may be valid on a node that is one block apart
-                "those who would be left with a vote could decide nothing any more: first bring back, or expel, who"
-                " is suspended or expired"
+                "the remaining voters would have no quorum: first reinstate or expel suspended and expired members"
             )
 
     def _within(self, membership: Membership) -> bool:

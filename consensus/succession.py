@@ -52,7 +52,9 @@ def fail_over(view: View, tx: FailoverTx) -> Membership:
         raise Stale("a failover into a term that does not come next: another queen took over, or it left")
     backup = next((backup for backup in member.backups if backup.key == key), None)
     if backup is None:
-        raise Stale(f"a failover by who is no backup of {member.name}: not any more, or not yet as far as we know")
+        raise Stale(
+            f"a failover by a node that is not a backup of {member.name}: not any more, or not yet as far as we know"
+        )
     if backup.not_after_ms <= view.time_ms:
         raise Stale(f"a failover by a backup of {member.name} whose time has passed")
     _check_fresh(view, statement.made_ms, FAILOVER_FOR_MS, "a failover")

@@ -111,10 +111,10 @@ def parse_ticket(text: str) -> Ticket:
     if len(text) <= MAX_PASTED:
         text = "".join(filter(str.isalnum, text))
     if len(text) > MAX_TEXT:
-        raise UsageError(f"this is no ticket: it has {len(text)} characters, and a ticket at most {MAX_TEXT}")
+        raise UsageError(f"this is not a ticket: it has {len(text)} characters, and a ticket at most {MAX_TEXT}")
     if not text.startswith(PREFIX):
         raise UsageError(
-            f"this is no ticket: a ticket begins with {PREFIX}; copy the whole line `zenmesh invite` printed"
+            f"this is not a ticket: a ticket begins with {PREFIX}; copy the whole line `zenmesh invite` printed"
         )
     try:
         raw = base58.b58decode(text[len(PREFIX) :])

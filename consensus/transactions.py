@@ -119,7 +119,7 @@ def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
     claimed = tickets.peek_grant(tx.grant)
     inviter = view.membership.member(SwarmId(claimed.inviter))
     if inviter is None:
-        raise ProtocolViolation("the ticket's inviter is no member (any more): ask a member for a new ticket")
+        raise ProtocolViolation("the ticket's inviter is not a member (any more): ask a member for a new ticket")
     if claimed.inviter_term != inviter.term:  # a stolen key of an ended term must not be able to invite
         raise ProtocolViolation("the ticket was made in another term of its inviter: ask for a new one")
     grant = tickets.open_grant(tx.grant, inviter.queen_key, view.federation, view.verify)
@@ -154,7 +154,7 @@ def _check_allowance(view: View, inviter: Member, *, approved: bool) -> None:
 def _promote(view: View, tx: PromoteTx) -> Membership:
     member = view.membership.member(SwarmId(tx.swarm))
     if member is None:
-        raise Stale("a promotion of a swarm that is no member: not any more, or not yet as far as we know")
+        raise Stale("a promotion of a swarm that is not a member: not any more, or not yet as far as we know")
     envelope = cose.open_as(
         tx.statement, ContentType.PROMOTE, view.federation, limit=MAX_STATEMENT, verify=view.verify
     )
@@ -215,7 +215,7 @@ def restorer(voters: ValidatorSet, tx: RestoreTx, federation: bytes, verify: key
     if not others and voters.is_quorum([cert.swarm]):
         return Validator(swarm=cert.swarm, term=cert.term, key=PublicKey(cert.body.root_key), weight=1)
     if len(voters) != 2 or len(others) != 1 or voters.is_quorum([others[0].swarm]):
-        raise ProtocolViolation("only one of two that vote is restored by the other alone")
+        raise ProtocolViolation("a restore needs exactly two voters, one of which restores the other")
     return others[0]
 
 
@@ -307,7 +307,7 @@ def _quarantine(view: View, tx: QuarantineTx) -> Membership:
     key = evidence.convicted(tx.first, tx.second, view.federation, view.verify)
     culprits = [member for member in view.membership.members() if member.queen_key == key]
     if not culprits:
-        raise Stale("evidence against a key that speaks for nobody (any more)")
+        raise Stale("evidence against a key that is not a current queen's")
     if all(culprit.state is MemberState.QUARANTINED for culprit in culprits):
         raise Stale(f"{culprits[0].name} is in quarantine already")
     membership = view.membership

@@ -49,7 +49,7 @@ def parse(raw: bytes) -> ForkProof:
         case _:
             raise DecodeError("not a fork proof [header, header] in ascending order")
     if first.author != second.author or first.header.seq != second.header.seq:
-        raise ProtocolViolation("a fork proof about two different places")
+        raise ProtocolViolation("a fork proof about two different positions")
     if first.hash == second.hash:
         raise ProtocolViolation("a fork proof with two equal headers")
     return ForkProof(first, second, raw)

@@ -187,9 +187,9 @@ def read_root(chunk: bytes) -> Root:
 def check_size(entries: int, size: int) -> None:
     """Raises ManifestError for a directory that is too large to travel."""
     if entries > MAX_ENTRIES:
-        raise ManifestError(f"it has {entries} entries; at most {MAX_ENTRIES} are taken")
+        raise ManifestError(f"it has {entries} entries; at most {MAX_ENTRIES} are allowed")
     if size > MAX_SIZE:
-        raise ManifestError(f"it has {size / GIB:.1f} GiB; at most {MAX_SIZE // GIB} GiB are taken")
+        raise ManifestError(f"it has {size / GIB:.1f} GiB; at most {MAX_SIZE // GIB} GiB are allowed")
 
 
 def read_page(chunk: bytes) -> tuple[Entry, ...]:
@@ -215,9 +215,9 @@ def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
     for entry in entries:
         parts = entry.path.split(b"/")
         if parts <= last:
-            raise ManifestError(f"{shown(entry.path)} is not in its place")
+            raise ManifestError(f"{shown(entry.path)} is out of order")
         if parts[:-1] != last[: len(parts) - 1] or len(parts) - 1 > parents:
-            raise ManifestError(f"{shown(entry.path)} is in no directory")
+            raise ManifestError(f"{shown(entry.path)} has no parent directory")
         last, parents = parts, len(parts) - (entry.kind is not Kind.DIRECTORY)
         yield entry
 
@@ -231,7 +231,7 @@ def check_path(path: bytes) -> None:
     """Raises ManifestError unless `path` names something inside a directory."""
     parts = path.split(b"/")
     if 0 in path or not _NO_NAMES.isdisjoint(parts) or len(parts) > MAX_DEPTH or len(path) > MAX_PATH:
-        raise ManifestError(f"{shown(path)} is no path inside a directory")
+        raise ManifestError(f"{shown(path)} is not a path inside a directory")
 
 
 def _check(entry: Entry) -> None:

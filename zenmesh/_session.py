@@ -148,4 +148,4 @@ def _loads(body: bytes) -> Any:
 
 
 def _unreadable(status: int) -> ZenmeshError:
-    return OperationFailed(f"the node answered HTTP {status} and no JSON that we know")
+    return OperationFailed(f"the node answered HTTP {status} without valid JSON")

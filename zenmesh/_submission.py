@@ -184,7 +184,7 @@ def text_bytes(text: str) -> bytes:
     try:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError as error:
-        raise UsageError(f"the text holds half a character at position {error.start}") from None
+        raise UsageError(f"the text holds an unpaired surrogate at position {error.start}") from None
 
 
 def _project_fields(session: Session, repo: StrPath | None) -> dict[str, object]:

@@ -96,7 +96,7 @@ class SocketTransport:
         except TimeoutError as error:
             raise Busy(f"the node runs, but did not answer within {self._timeout_s:.0f} s", 5.0) from error
         except (OSError, ValueError) as error:
-            raise NotRunning(f"the node ended the conversation without an answer ({error})") from error
+            raise NotRunning(f"the node closed the connection without an answer ({error})") from error
         finally:
             if keep:
                 self._idle.append(_Idle(sock, time.time(), os.getpid()))

@@ -49,7 +49,9 @@ async def run(name: str, argument: str, editor: Editor, conversation: Conversati
     """Run a command about the agent's work. Raises ZenmeshError."""
     if name == "undo":
         undone = await in_thread(lambda: conversation.undo(conflicts=bool(argument)))
-        editor.note(f"Taken back:\n\n{patches.listed(undone)}" if undone else "Your files had none of it left.")
+        editor.note(
+            f"Taken back:\n\n{patches.listed(undone)}" if undone else "Your files no longer had any of these changes."
+        )
     elif name == "branch":
         branch = await in_thread(lambda: conversation.branch(argument))
         lines = [f"- `{id_[:8]}` {markdown.label(subject)}" for id_, subject in branch.commits]

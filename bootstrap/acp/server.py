@@ -83,7 +83,7 @@ class Agent:
 
         with _told():
             if cursor and not (cursor.isdecimal() and len(cursor) < 10):
-                raise UsageError("this is no cursor of zenmesh")
+                raise UsageError("this cursor is not from zenmesh")
             rows = await in_thread(lambda: page(int(cursor or 0)))
         sessions = [
             schema.SessionInfo(

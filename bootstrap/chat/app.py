@@ -94,7 +94,7 @@ class Chat:
         if (id_ := self._talk.conversation.id) is not None:
             if left := self._talk.follower.changes:
                 self._view.tell(f"The changes of {files_text(len(left))} are not applied", "yellow")
-            goes_on = "The agent works on. " * self._talk.follower.runs
+            goes_on = "The agent is still working. " * self._talk.follower.runs
             self._view.tell(f"{goes_on}To go on: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
         self._screen.finish()
 

@@ -137,7 +137,7 @@ def _file(name: str) -> Path:
     for spelling in (name, name.strip("'\""), name.replace("\\ ", " ")):
         if (path := Path(spelling).expanduser()).is_file():
             return path
-    raise UsageError(f"{name} is no file")
+    raise UsageError(f"{name} is not a file")
 
 
 async def _new(talk: Talk, text: str) -> None:

@@ -45,8 +45,8 @@ class _HomeTransport(SocketTransport):
             holder = holder_of(self._home)
             if holder is None:
                 raise
-            what = "its node starts or stops, or another command works on it"
-            raise NotRunning(f"process {holder} has {self._home} and answers nobody: {what}", 2.0) from None
+            what = "its node is starting or stopping, or another command is using it"
+            raise NotRunning(f"process {holder} has {self._home} and does not answer: {what}", 2.0) from None
 
 
 def node_of(
@@ -119,7 +119,7 @@ def typed_text(text: str) -> str:
     try:
         given = sys.stdin.read() if piped is None else saved_text(piped.read())
     except UnicodeError as error:
-        raise UsageError(f"standard input is no text ({error})") from None
+        raise UsageError(f"standard input is not text ({error})") from None
     if not given.strip():
         raise UsageError("nothing came on standard input")
     return given

@@ -81,7 +81,7 @@ def complaint_of(error: Exception) -> Complaint:
     if os.environ.get(DEBUG):
         raise error
     return Complaint(
-        kind=FailureKind.FAILED, message=unforeseen(error, f"set {DEBUG}=1 and run it again to see where")
+        kind=FailureKind.FAILED, message=unforeseen(error, f"set {DEBUG}=1 and run it again for a traceback")
     )
 
 
@@ -102,7 +102,7 @@ def is_foreseen(error: Exception) -> bool:
 def unforeseen(error: Exception, where: str) -> str:
     """Return the sentence for an internal error; `where` tells how to see more."""
     what = f"{type(error).__name__}: {error}".strip(": ")
-    return f"an error that zenmesh did not foresee ({what}); {where}, and report it"
+    return f"an unexpected error ({what}); {where}, and report it"
 
 
 def tell(complaint: Complaint, as_json: bool) -> int:

@@ -171,7 +171,7 @@ GROUPS = {
     "takeover": "Replace the lost creator of an old federation.",
     "memory": "Read and write the memory that the swarms share.",
     "home": "Export this node's files, or restore them.",
-    "chaos": "Test a federation under faults, and replay what breaks. In a simulated world, or live.",
+    "chaos": "Test a federation under faults, and replay the failures. It runs simulated or live.",
 }
 
 _HELP = "A federation of AI-agent swarms with no central coordinator."

@@ -24,7 +24,7 @@ def _sentence(error: TyperException, command: str) -> str:
     if hasattr(error, "possibilities"):
         option = getattr(error, "option_name", "")
         if command == "zenmesh" and option in _OF_COMMANDS:
-            return f"{option} stands behind the command, as in `zenmesh status {option}`"
+            return f"{option} goes after the command, as in `zenmesh status {option}`"
         hint = f", did you mean {' or '.join(error.possibilities)}?" if error.possibilities else ""
         return f"{command} has no option {option}{hint}"
     parameter = getattr(error, "param", None)

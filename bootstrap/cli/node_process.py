@@ -70,10 +70,10 @@ def _crashed(error: Exception, home: Path) -> failures.Complaint:
     happened = "".join(traceback.format_exception(error))
     try:
         file.write_text(happened, errors="backslashreplace")
-        where = f"where it happened is in {file}: keep that file"
+        where = f"the traceback is in {file}: keep that file"
     except OSError as refused:  # a full disk may be the original cause
         sys.stderr.write(happened)
-        where = f"where it happened stands above ({file} cannot be written: {refused.strerror}): keep it"
+        where = f"the traceback is above ({file} cannot be written: {refused.strerror}): keep it"
     return failures.Complaint(kind=FailureKind.FAILED, message=failures.unforeseen(error, where))
 
 

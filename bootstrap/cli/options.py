@@ -49,12 +49,12 @@ MapPortOption = Annotated[
     bool | None,
     typer.Option("--map-port/--no-map-port", help="Ask the router to forward the port, by NAT-PMP or UPnP."),
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="One JSON object on standard output, failures included.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON object, also on failure.")]
 WaitOption = Annotated[
     bool, typer.Option("--wait", help="Return once it is decided: exit 0 if it was approved, 6 if it was not.")
 ]
 DeadlineOption = Annotated[
-    str, typer.Option("--deadline", metavar="DURATION", help="How long the others may take, 7d at most.")
+    str, typer.Option("--deadline", metavar="DURATION", help="How long the others have to vote, 7d at most.")
 ]
 
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,6})?)(ms|s|m|h|d)")
@@ -65,7 +65,7 @@ def duration(text: str) -> float:
     """Parse a duration such as 90s, 24h or 7d into seconds. Raises ValueError."""
     found = _DURATION.fullmatch(text.strip())
     if found is None:
-        raise ValueError("no duration: write a number with its unit (ms, s, m, h, d), such as 90s or 24h")
+        raise ValueError("not a duration: write a number with its unit (ms, s, m, h, d), such as 90s or 24h")
     return float(found[1]) * _SECONDS[found[2]]
 
 
@@ -76,5 +76,5 @@ def between(option: str, text: str, low: str, high: str) -> float:
     except ValueError as error:
         raise UsageError(f"{option} {text}: {error}") from None
     if not duration(low) <= seconds <= duration(high):
-        raise UsageError(f"{option} {text}: out of bounds, from {low} to {high} is taken")
+        raise UsageError(f"{option} {text}: out of range: give a value from {low} to {high}")
     return seconds

@@ -73,7 +73,7 @@ def _parsed(text: bytes) -> dict[str, Any]:
     try:
         said = json.loads(text)
     except (ValueError, RecursionError):
-        raise NotProven("it is no JSON: it was cut, or changed") from None
+        raise NotProven("it is not JSON: it was cut or changed") from None
     if not isinstance(said, dict) or not {"federation_id", "proposal", "proof"} <= said.keys():
         raise NotProven(
             "it holds no decision with its proof: take one with `zenmesh decisions --id ID --output FILE`"
@@ -84,18 +84,18 @@ def _parsed(text: bytes) -> dict[str, Any]:
 def _replayed(genesis: bytes, proof: object) -> tuple[Chain, ValidatorSet]:
     """Return the replayed chain and the voters for its last block."""
     if not isinstance(proof, list) or not proof:
-        raise NotProven("its proof is no list of blocks")
+        raise NotProven("its proof is not a list of blocks")
     chain = proofs.replay(genesis, ())
     voters = chain.validators()
     for height, row in enumerate(proof, 1):
         if not isinstance(row, dict) or row.keys() not in _ENTRIES:
-            raise NotProven(f"entry {height} of its proof is no block with its certificate")
+            raise NotProven(f"entry {height} of its proof is not a block with its certificate")
         parts = {name: _bytes(text, f"the {name} of entry {height}") for name, text in row.items()}
         voters = chain.validators()
         try:
             grew = chain.append(parts["block"], parts["certificate"], parts.get("state"))
         except RemoteError as error:
-            raise NotProven(f"block {height} of its proof does not stand: {error.detail}") from None
+            raise NotProven(f"block {height} of its proof is invalid: {error.detail}") from None
         if not grew:
             raise NotProven(f"block {height} of its proof comes twice")
     return chain, voters
@@ -123,8 +123,8 @@ def _difference(said: Document, proven: Document) -> str:
             return f"it says {name} = {_short(said.get(name))}, and its blocks say {_short(value)}"
     added = sorted(said.keys() - proven.keys())
     if added:
-        return f"it says {added[0]!r}, of which its blocks say nothing"
-    return "its text was changed or formatted anew: a decision file holds byte for byte as zenmesh wrote it"
+        return f"it says {added[0]!r}, which is not in its blocks"
+    return "its text was changed or reformatted: a decision file must stay exactly as zenmesh wrote it"
 
 
 def _short(value: object) -> str:

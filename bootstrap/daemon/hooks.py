@@ -29,6 +29,6 @@ def find_program(config: Config) -> str:
     name = config.hook.program[0]
     found = shutil.which(name) if "/" not in name or os.path.isabs(name) else None
     if found is None:
-        rule = "no program that this user can run: an absolute path, or a name that the PATH knows; is it executable?"
+        rule = "not a program that this user can run: give an executable's path, or a name on the PATH"
         raise ConfigError("voting.hook", name, rule)
     return found

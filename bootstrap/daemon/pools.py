@@ -129,7 +129,7 @@ class Pools:
 def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
     if not sandbox.problem or all(pool.engine is Engine.RAY for pool in pools):
         return []
-    return [f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To mend it: {sandbox.remedy}"]
+    return [f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To fix it: {sandbox.remedy}"]
 
 
 def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:

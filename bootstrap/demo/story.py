@@ -132,7 +132,7 @@ def _play(story: _Story, swarms: list[Swarm]) -> None:
         (_shop(bob) / name).write_text(text)
     if missing := _missing():
         with story.step(f"no coding agent can run here, so a plain program takes its place: {'; '.join(missing)}"):
-            story.say("Mend that and run the demo again, to see a failing test become a branch.")
+            story.say("Fix that and run the demo again, to see a failing test become a branch.")
         _index(story, bob, alice, others)
     else:
         _code(story, bob, alice, others)

@@ -156,7 +156,7 @@ def _extract(file: Path, directory: Path) -> None:
             name, target = member.name, directory / PurePosixPath(member.name)
             is_link = member.issym() and name.startswith(_AGENTS)
             if not (member.isreg() or is_link) or not _SAFE.fullmatch(name) or name in found or manifest is not None:
-                raise _bad(file, f"{name!r} does not belong into the archive of a home")
+                raise _bad(file, f"{name!r} does not belong in the archive of a home")
             content = None if is_link else archive.extractfile(member)
             data = b"" if content is None else content.read()
             if name == MANIFEST:
@@ -177,7 +177,7 @@ def _extract(file: Path, directory: Path) -> None:
         raise _bad(file, "its end is missing")
     for name in sorted(found.keys() | manifest.keys()):
         if found.get(name) != manifest.get(name):
-            raise _bad(file, f"{name!r} in it is not what was exported")
+            raise _bad(file, f"{name!r} in it was changed after the export")
 
 
 @contextlib.contextmanager

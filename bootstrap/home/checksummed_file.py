@@ -50,7 +50,7 @@ def parse(kind: str, raw: bytes) -> dict[str, str]:
     if title == _TITLE + kind and raw == render(kind, fields):
         return fields
     if title.startswith(_TITLE) and raw == render(title.removeprefix(_TITLE), fields):
-        raise ValueError(f"it is a {title.removeprefix(_TITLE)!r} file where a {kind!r} file belongs")
+        raise ValueError(f"it is a {title.removeprefix(_TITLE)!r} file, not a {kind!r} file")
     raise ValueError("its checksum does not match: it was changed or damaged")
 
 
@@ -106,4 +106,4 @@ def to_bytes(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except binascii.Error:
-        raise ValueError("it holds no base64 where it should") from None
+        raise ValueError("its body is not base64") from None

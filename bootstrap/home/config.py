@@ -287,7 +287,7 @@ def _rules(value: object) -> dict[str, Choice | None]:
 def _program(value: object) -> tuple[str, ...]:
     words = _texts(value, 64, "words: a program and its arguments")
     if (words and not words[0]) or any("\0" in word for word in words):
-        raise ValueError("the first word is a program: an absolute path, or a name that the PATH knows")
+        raise ValueError("the first word is a program: an absolute path, or a name on the PATH")
     return tuple(words)
 
 
@@ -427,18 +427,18 @@ def _processors(value: object) -> float:
 
 
 POOL_FIELDS: dict[str, _Field] = {
-    "type": _Field(_agent_type, None, "What others ask for."),
+    "type": _Field(_agent_type, None, "The name that borrowers ask for."),
     "preset": _Field(_one_of(PRESETS), "", "A known coding agent. It sets command, mode and model_api."),
     "command": _Field(_command, None, "The program and its arguments."),
     "count": _Field(_number(1, MAX_AGENTS), 1, "Agents that work at once."),
     "mode": _Field(
-        _member(Mode), "once", "once: a plain program. lines: it stays, in JSON lines. acp: a coding agent."
+        _member(Mode), "once", "once: a plain program. lines: a resident one, in JSON lines. acp: a coding agent."
     ),
     "cost": _Field(_cost, 0, "Resource units for an hour of one agent."),
-    "tags": _Field(_names, [], "Words for whoever chooses among agents."),
-    "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "One task takes no longer, or is ended."),
+    "tags": _Field(_names, [], "Tags that borrowers see."),
+    "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "The time limit of one task."),
     "memory_mib": _Field(_number(0, 2**30), 0, "Memory of an agent with all that it starts; 0: no limit."),
-    "standby": _Field(_number(0, MAX_AGENTS), 0, "Processes beyond count that wait loaded (lines)."),
+    "standby": _Field(_number(0, MAX_AGENTS), 0, "Spare processes that start in advance (lines)."),
     "lend_to": _Field(
         _swarms, [ANY_SWARM], 'Swarms that may borrow them; "*" is every member, [] keeps them at home.'
     ),
@@ -465,7 +465,9 @@ POOL_FIELDS: dict[str, _Field] = {
     "models": _Field(_models, [], "The models that it may use, its default first; []: all."),
     "efforts": _Field(_efforts, [], "The efforts that a task may choose, the default first; []: all."),
     "model_headers": _Field(_headers, [], 'Headers for the model server, each as "name: value".'),
-    "context_window": _Field(_number(0, 10**8), 0, "Tokens that its models can read; 0: the agent knows it."),
+    "context_window": _Field(
+        _number(0, 10**8), 0, "The context window of its models, in tokens; 0: the agent's default."
+    ),
     "vendor_tools": _Field(_switch, False, "Allow tools that run at the vendor, such as web search."),
     "allow_hosts": _Field(_hosts, [], "Hosts that it may reach through the gateway, such as package registries."),
     "indexes": _Field(_indexes, [], 'Package indexes of your own, each as "KIND=URL". Their hosts are allowed.'),
@@ -475,7 +477,7 @@ POOL_FIELDS: dict[str, _Field] = {
         _number(0, 10**15), 0, "Beside usd_per_day: tokens of models without a price; 0: they are refused."
     ),
     "prices": _Field(_prices, [], 'Dollars for a million tokens: "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE]]".'),
-    "premium_tiers": _Field(_switch, False, "Let requests choose the vendor's faster and dearer tiers."),
+    "premium_tiers": _Field(_switch, False, "Let requests choose the vendor's faster, more expensive tiers."),
     "available": _Field(_schedule, "", 'When others may borrow it, such as "Mon-Fri 19:00-07:00".'),
     "max_processes": _Field(_number(0, 2**22), 0, "Processes of one agent; 0: no limit."),
     "disk_mib": _Field(_number(0, 2**30), 0, "Files of one agent; 0: no limit."),
@@ -545,7 +547,10 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     """Yield each field that does not fit the others, with its rule."""
     confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
-        yield "standby", 'only agents with mode = "lines" can wait loaded, and none that executes what others send'
+        yield (
+            "standby",
+            'only agents with mode = "lines" can have standbys, and only if they do not execute what others send',
+        )
     if pool.engine is Engine.RAY and not pool.address:
         yield "address", 'name the Ray cluster: "auto", "HOST:PORT" or "ray://HOST:PORT"'
     if pool.engine is Engine.RAY and pool.standby:
@@ -603,9 +608,7 @@ FIELDS: dict[str, _Field] = {
     "profile": _Field(
         _member(ProfileName), "lan", "Timing: lan (one building), wan (the internet) or spec (slow and frugal)."
     ),
-    "listen": _Field(
-        _listen, list(DEFAULT_LISTEN), "Where to listen. Port 0 takes any free port, anew at each start."
-    ),
+    "listen": _Field(_listen, list(DEFAULT_LISTEN), "Where to listen. Port 0 takes any free port at each start."),
     "bootstrap": _Field(_bootstrap, [], "Members to dial at start, with /p2p/PEER_ID at the end."),
     "announce": _Field(_announce, [], "Addresses to tell others instead of those of this machine (NAT, proxies)."),
     "relays": _Field(_relays, [], "Relays for members that cannot dial each other. Their addresses are secret."),
@@ -621,20 +624,22 @@ FIELDS: dict[str, _Field] = {
     "voting.default": _Field(
         _choice,
         ASK,
-        "On others: approve, reject, abstain, or ask: the hook, else `zenmesh vote`. Agents need no vote.",
+        "For other actions: approve, reject, abstain, or ask (the hook, else `zenmesh vote`).",
     ),
     "voting.hook": _Field(
         _program, [], "A program that is asked: the proposal as JSON on its input, its choice as JSON on its output."
     ),
-    "voting.hook_timeout_s": _Field(_number(1, 3600), 30, "How long it may take; then it is left to `zenmesh vote`."),
+    "voting.hook_timeout_s": _Field(
+        _number(1, 3600), 30, "The hook's time limit. After it, vote with `zenmesh vote`."
+    ),
     "capabilities.worker_types": _Field(_names, [], "What this swarm's agents can do."),
     "capabilities.max_workers": _Field(
         _number(0, 1_000_000), 0, "Agents that it can run at once; both follow from [[agents]], if any."
     ),
     "capabilities.memory_mib": _Field(_number(0, 2**30, MIB), 0, "Memory it offers them, in MiB; 0: what is free."),
     "limits.max_links": _Field(_number(8, 4096), 256, "Open connections at most."),
-    "limits.max_strangers": _Field(_number(1, 1024), 16, "Of these, connections of nodes that are no members."),
-    "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "Journal size at which the state is written anew."),
+    "limits.max_strangers": _Field(_number(1, 1024), 16, "How many of these may come from non-members."),
+    "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "The journal size that starts a compaction."),
     "limits.task_archive_mib": _Field(_number(1, 1 << 20, MIB), 4096, "Room for ended tasks and their results."),
     "limits.task_archive_days": _Field(_number(1, 36500), 90, "How long ended tasks are kept."),
     "agents": _Field(_pools, [], "Agents that work here, for this swarm and for others."),
@@ -647,13 +652,13 @@ def load_config(path: Path) -> Config:
     Raises:
         ConfigError: names the file and line, or the field, its value and the rule.
     """
-    remedy = "mend it, or put back a backup"
+    remedy = "fix it, or restore a backup"
     text = ""
     try:
         text = saved_text(path.read_bytes())
         values = tomllib.loads(text)
     except FileNotFoundError:
-        rule = 'put back a backup, or write two lines into it: swarm = "NAME" and project = "NAME"'
+        rule = 'restore a backup, or write two lines into it: swarm = "NAME" and project = "NAME"'
         raise ConfigError(str(path), "missing", rule) from None
     except OSError as error:
         raise ConfigError(str(path), "unreadable", error.strerror or str(error)) from None
@@ -673,11 +678,11 @@ def _where(error: str, text: str) -> str:
     line = text.split("\n")[int(found[1]) - 1].strip()
     shown = clean(line, escape)
     if shown != line:
-        hint = " (what begins with \\u here is a character that looks like a space or like nothing: remove it)"
+        hint = " (the \\u escape here marks an invisible character: remove it)"
     elif "\\" in line:
         hint = " (in a text, a backslash is written twice)"
     elif "Invalid value" in error:
-        hint = ' (text stands in straight quotes: "text"; true and false are written small)'
+        hint = ' (text needs straight quotes: "text"; true and false are lower case)'
     else:
         hint = ""
     return f": {shown[:_SHOWN]}{hint}"
@@ -719,7 +724,7 @@ def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -
     near = difflib.get_close_matches(name.lower(), known, n=1)
     last = name.rpartition(".")[2]
     if last in FIELDS and place != last:  # written at the end of the file, it belongs to the table before it
-        hint = f"{last} stands above the first [table] of the file"
+        hint = f"{last} belongs above the first [table] of the file"
     else:
         hint = f"did you mean {near[0]}?" if near else "known are " + ", ".join(known)
     return ConfigError(place, value, f"no such field; {hint}")

@@ -14,7 +14,7 @@ UNFINISHED = 0  # a home that is being made
 FILE = "format"
 LOCK = "lock"
 DEFAULT_HOME = "~/.zenmesh"
-RESTORE = "put back a backup with `zenmesh home restore`"
+RESTORE = "restore a backup with `zenmesh home restore`"
 
 
 def locate(option: str | None) -> Path:

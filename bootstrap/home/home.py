@@ -239,7 +239,7 @@ class Home:
         """The block that the ticket of this swarm named, None when it came without one. Raises ConfigError."""
         if not self.anchor_file.exists():
             return None
-        remedy = f"{RESTORE}; if there is none, remove it: the chain is then believed from its genesis on"
+        remedy = f"{RESTORE}; if there is none, remove it: the node then trusts the chain from its genesis"
         fields = checksummed_file.read(self.anchor_file, "anchor", remedy)
         try:
             return cbor.decode_as(_data(self.anchor_file, fields, remedy), Anchor)

@@ -48,10 +48,10 @@ MAX_KEY_FILE = 1 << 16  # bytes; it has some hundred
 _ROOT_KEY = re.compile(rb"zenmesh root key\r?\nnote: secret")
 
 _REMEDIES = {
-    Role.ROOT: "put back the copy that you keep offline",
-    Role.NODE: "put back this file from a backup (`zenmesh home restore`)",
-    Role.QUEEN: "put back this file from a backup, or run `zenmesh recover --new-term` with the root key",
-    Role.BACKUP: "put back this file from a backup (`zenmesh home restore`), or make another backup",
+    Role.ROOT: "restore your offline copy",
+    Role.NODE: "restore this file from a backup (`zenmesh home restore`)",
+    Role.QUEEN: "restore this file from a backup, or run `zenmesh recover --new-term` with the root key",
+    Role.BACKUP: "restore this file from a backup (`zenmesh home restore`), or make another backup",
 }
 
 

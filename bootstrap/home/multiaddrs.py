@@ -68,7 +68,7 @@ def _check_host(family: str, host: str) -> None:
         try:
             IPv4Address(host) if family == "ip4" else IPv6Address(host)
         except ValueError:
-            raise ValueError(f"{host!r} is no {family} address") from None
+            raise ValueError(f"{host!r} is not an {family} address") from None
     elif family in (*_NAMES, "dnsaddr"):
         if not _HOST_NAME.fullmatch(host):
             raise ValueError(f"{host!r} is not a host name")

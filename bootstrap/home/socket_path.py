@@ -60,7 +60,7 @@ def find_socket(home: Path) -> Path:
         return direct
     if not (home / RECORD).exists():
         raise NotRunning(f"no zenmesh daemon serves {home}: start one with `zenmesh run`")
-    fields = checksummed_file.read(home / RECORD, _KIND, "start the daemon again, it writes this file anew")
+    fields = checksummed_file.read(home / RECORD, _KIND, "restart the node, which rewrites this file")
     path = Path(fields.get("path", ""))
     if not path.parent.exists():
         raise NotRunning(f"no zenmesh daemon serves {home}: start one with `zenmesh run`")

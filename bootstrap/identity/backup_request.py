@@ -48,4 +48,4 @@ def read_request(path: Path) -> Request:
             key=PublicKey(bytes.fromhex(fields["key"])),
         )
     except (KeyError, ValueError):
-        raise ConfigError(str(path), "damaged", f"it is no whole request; {remedy}") from None
+        raise ConfigError(str(path), "damaged", f"the request is incomplete; {remedy}") from None

@@ -72,7 +72,7 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
     if (request.federation.hex(), request.swarm.hex()) != (federation, row["swarm_id"]):
         raise UsageError(
             f"the ticket with which this backup was made is not of {row['swarm']}: take one of its own "
-            "(`zenmesh invite` on this node), and make the backup's home anew"
+            "(`zenmesh invite` on this node), and make the backup's home again"
         )
     if request.name != row["swarm"]:
         raise UsageError(f"the backup was made with `--swarm {request.name}`, this swarm is {row['swarm']}")

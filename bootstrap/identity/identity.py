@@ -24,7 +24,7 @@ from mesh.protocol.members.intent import JoinIntent, parse_intent
 from wire.errors import ConfigError, RemoteError
 from wire.ids import PeerId, SwarmId, peer_id_of, swarm_id_of
 
-_RESTORE = "put back this file from a backup (`zenmesh home restore`)"
+_RESTORE = "restore this file from a backup (`zenmesh home restore`)"
 
 
 @dataclass(frozen=True, slots=True)

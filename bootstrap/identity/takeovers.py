@@ -169,4 +169,4 @@ def _read(path: Path, kind: str) -> tuple[Request, dict[str, str]]:
 
 
 def _damaged(path: Path, kind: str) -> ConfigError:
-    return ConfigError(str(path), "damaged", f"it is no whole {kind}; {_REMEDIES[kind]}")
+    return ConfigError(str(path), "damaged", f"it is not a complete {kind}; {_REMEDIES[kind]}")

@@ -216,8 +216,8 @@ class LiveCluster:
     def agree(self) -> None:
         """Wait until all honest nodes are operational, are linked to each other, and hold the same state."""
         honest = [swarm.name for swarm in self.honest]
-        self.until(lambda looks: _agreed(looks, honest, len(self.swarms)), "everyone holds the same", self.honest)
-        self.say(f"everyone{' honest' if self.evidence.hostile else ''} is operational and holds the same")
+        self.until(lambda looks: _agreed(looks, honest, len(self.swarms)), "all nodes have converged", self.honest)
+        self.say(f"everyone{' honest' if self.evidence.hostile else ''} is operational and has converged")
 
     @property
     def honest(self) -> list[Swarm]:
@@ -265,7 +265,7 @@ class LiveCluster:
             ended = [f"{name} {what}" for name, what in self._ended()]
             if ended or time.monotonic() > end:
                 raise Stuck(
-                    f"waited for: {what}; " + (", ".join(ended) or f"it was not so within {PATIENCE_S:.0f} s")
+                    f"waited for: {what}; " + (", ".join(ended) or f"it did not happen within {PATIENCE_S:.0f} s")
                 )
             time.sleep(POLL_S)
 

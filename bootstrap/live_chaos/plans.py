@@ -19,9 +19,9 @@ class FaultKind(StrEnum):
     PAUSE = "hangs"
     KILL = "is killed"
     CUT = "is cut off"
-    FAR = "is far from all"
-    LOSS = "is on lossy ways"
-    NARROW = "is on narrow ways"
+    FAR = "has high latency"
+    LOSS = "has lossy links"
+    NARROW = "has slow links"
 
 
 WORSE = {

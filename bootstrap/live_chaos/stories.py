@@ -143,12 +143,15 @@ STORIES: dict[str, Story] = {
     "recovery": Story(swarms=5, what="all are killed while they write, and start from their disks", play=_recovery),
     "random": Story(
         swarms=4,
-        what="one after another hangs, is killed, cut off, far, or on bad ways, as the seed says",
+        what="one after another hangs, is killed, cut off, or gets bad links, as the seed chooses",
         play=_faults,
         faults=one_after_another,
     ),
     "degraded": Story(
-        swarms=4, what="all ways are far, lossy, narrow, one after another", play=_faults, faults=all_ways_worse
+        swarms=4,
+        what="all links get high latency, then loss, then low bandwidth",
+        play=_faults,
+        faults=all_ways_worse,
     ),
     "lans": Story(
         swarms=6,

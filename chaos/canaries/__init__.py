@@ -160,57 +160,66 @@ CANARIES: dict[str, Canary] = {
     for canary in (
         Canary(
             name="send-before-persist",
-            what="messages overtake the records that they rest on",
+            what="messages are sent before their records are durable",
             rules=SendBeforePersist,
         ),
-        Canary(name="unwritten-records", what="records are said to be durable, and are not", rules=UnwrittenRecords),
         Canary(
-            name="torn-tail-accepted", what="where a journal is damaged it is said to end", rules=TornTailAccepted
+            name="unwritten-records",
+            what="records are reported as durable, but never written",
+            rules=UnwrittenRecords,
         ),
-        Canary(name="lost-wake-up", what="what a node missed it never asks for", rules=LostWakeUp),
-        Canary(name="merge-forgets-remove", what="what a batch removes stays", rules=MergeForgetsRemove),
-        Canary(name="dedupe-missing", what="what comes again counts again", rules=DedupeMissing),
+        Canary(name="torn-tail-accepted", what="a damaged journal is treated as complete", rules=TornTailAccepted),
+        Canary(name="lost-wake-up", what="a node never asks for batches that it missed", rules=LostWakeUp),
+        Canary(name="merge-forgets-remove", what="removals in a batch are ignored", rules=MergeForgetsRemove),
+        Canary(name="dedupe-missing", what="a duplicate batch is applied again", rules=DedupeMissing),
         Canary(name="unbounded-buffer", what="old samples of a link's clock are kept", rules=UnboundedBuffer),
-        Canary(name="clock-from-the-future", what="a stamp far ahead is taken for now", rules=ClockFromTheFuture),
+        Canary(
+            name="clock-from-the-future",
+            what="the clock follows timestamps that are far ahead",
+            rules=ClockFromTheFuture,
+        ),
         Canary(
             name="version-vector-ignores-hash",
-            what="logs of one length are taken for one log",
+            what="logs of equal length are treated as equal",
             rules=VectorIgnoresHash,
             swarms=WITH_A_LIAR,
         ),
         Canary(
             name="signature-not-checked",
-            what="whatever is signed at all is believed",
+            what="every signature is accepted",
             rules=SignatureNotChecked,
             swarms=WITH_MUCH_TO_SAY,
         ),
-        Canary(name="vote-before-fsync", what="votes overtake their records", rules=VoteBeforeFsync, govern=True),
+        Canary(
+            name="vote-before-fsync",
+            what="votes are sent before they are durable",
+            rules=VoteBeforeFsync,
+            govern=True,
+        ),
         Canary(
             name="new-view-ignores-prepared",
-            what="a new view forgets what may have been decided",
+            what="a new view ignores the prepared block",
             rules=NewViewIgnoresPrepared,
             swarms=WITH_A_FORK,
             govern=True,
         ),
-        Canary(
-            name="quorum-less-one", what="one weight less than a quorum decides", rules=QuorumLessOne, govern=True
-        ),
+        Canary(name="quorum-less-one", what="a quorum needs one vote too few", rules=QuorumLessOne, govern=True),
         Canary(
             name="commit-after-leaving",
-            what="COMMIT is said in a view that was left",
+            what="COMMIT is sent in a view that was left",
             rules=CommitAfterLeaving,
             swarms=WITH_A_LIAR,
             govern=True,
         ),
         Canary(
             name="certificate-of-another-epoch",
-            what="who voted before decides now",
+            what="a certificate of the previous epoch is accepted",
             rules=CertificateOfAnotherEpoch,
             govern=True,
         ),
         Canary(
             name="quorum-of-the-reachable",
-            what="who is out of reach does not count",
+            what="the quorum counts only reachable members",
             rules=QuorumOfTheReachable,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -223,18 +232,21 @@ CANARIES: dict[str, Canary] = {
             govern=True,
         ),
         Canary(
-            name="weight-from-the-message", what="ballots weigh what they say", rules=WeightFromMessage, govern=True
+            name="weight-from-the-message",
+            what="a ballot counts with the weight that it claims",
+            rules=WeightFromMessage,
+            govern=True,
         ),
         Canary(
             name="timer-never-resets",
-            what="views that failed make all later ones longer",
+            what="the view timeout is never reset",
             rules=TimerNeverResets,
             swarms=WITH_A_LIAR,
             govern=True,
         ),
         Canary(
             name="old-term-after-failover",
-            what="who was replaced is believed all the same",
+            what="a replaced queen's writes are still accepted",
             rules=OldTermAfterFailover,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -296,11 +308,11 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(name="agent-lent-twice", what="a lender forgets who has an agent", rules=AgentLentTwice, agents=True),
         Canary(
-            name="granted-again", what="what was granted is forgotten by a restart", rules=GrantedAgain, agents=True
+            name="granted-again", what="a restart forgets which effects were granted", rules=GrantedAgain, agents=True
         ),
         Canary(
             name="handoff-before-fsync",
-            what="an agent is given away before that is written",
+            what="HANDOFF is sent before it is durable",
             rules=HandoffBeforeFsync,
             agents=True,
             plot=MOVED,
@@ -308,7 +320,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="started-before-handoff",
-            what="an agent is started where it may not come",
+            what="the destination starts an agent before HANDOFF",
             rules=StartedBeforeHandoff,
             agents=True,
             plot=MOVED,
@@ -326,7 +338,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="stale-chunk",
-            what="a copy that goes on keeps a chunk of the one before",
+            what="an incremental copy keeps a stale chunk",
             rules=StaleChunk,
             agents=True,
             plot=MOVED,
@@ -334,7 +346,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="old-epoch-accepted",
-            what="a restart brings agents back that had gone on",
+            what="a restart resumes agents that had moved away",
             rules=OldEpochAccepted,
             agents=True,
             plot=MOVED,
@@ -345,13 +357,13 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="waits-for-the-dead",
-            what="a lender that is gone is waited for",
+            what="a borrower waits forever for a lost lender",
             rules=WaitsForDeadLender,
             agents=True,
         ),
         Canary(
             name="claims-bind-for-ever",
-            what="who is said to have forgotten something never signs again",
+            what="an unproven claim keeps a queen from signing",
             rules=ClaimsBindForever,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -361,7 +373,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="blame-by-what-is-known",
-            what="ballots on what a node was not shown are offences",
+            what="a ballot on an unknown proposal counts as an offence",
             rules=BlamesUnknownBallot,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -370,7 +382,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="votes-over-direct-links",
-            what="queens that need a carrier do not hear each other's votes",
+            what="votes are not sent over relayed links",
             rules=DirectVotesOnly,
             swarms=WITH_A_FORK,
             govern=True,
@@ -378,28 +390,28 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="connection-to-a-dead-link",
-            what="who connects anew is answered on the connection that is lost",
+            what="a new connection does not replace a dead one",
             rules=KeepsDeadLink,
             swarms=WITH_A_LIAR,
             scattered=True,
         ),
         Canary(
             name="carrier-never-replaced",
-            what="a carrier that is gone is asked for ever",
+            what="a relayed link never changes its carrier",
             rules=CarrierNeverReplaced,
             swarms=WITH_A_FORK,
             scattered=True,
         ),
         Canary(
             name="probes-behind-bulk-data",
-            what="on a busy line probes come too late",
+            what="probes wait behind bulk data",
             rules=ProbesBehindData,
             plot=BUSY,
             plain=True,
         ),
         Canary(
             name="one-staging-area",
-            what="what several peers send of a log is taken for one peer's",
+            what="entries from several peers share one staging area",
             rules=OneStagingArea,
             plot=AWAY,
             plain=True,

@@ -80,7 +80,7 @@ def _stubborn(normal_case: NormalCase, now: Instant) -> None:
 
 
 class CommitAfterLeaving(Rules):
-    """COMMIT is said in a view that was left."""
+    """COMMIT is sent in a view that was left."""
 
     def booted(self, process: Running) -> None:
         replica = process.node.services.find(ReplicaDriver).replica

@@ -74,5 +74,5 @@ class Certified(Checker):
         voters = voters_of(world, process, core.epoch)
         why = "nobody has reached its epoch" if voters is None else wrong_with(world, raw, content, voters)
         if why:
-            yield f"it sends a certificate for height {core.height} that is none: {why}"
+            yield f"it sends an invalid certificate for height {core.height}: {why}"
         self._good[raw] = None

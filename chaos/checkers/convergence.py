@@ -59,7 +59,7 @@ class Convergence(Checker):
         hosts = expected(world, core)
         for host in hosts:
             if host.process is None:
-                yield f"{host.name} is down although nothing is wrong with it"
+                yield f"{host.name} is down although it has no fault"
             elif not in_service(world, host):
                 node = host.process.node
                 unsigned = node.services.find(Signing).read_only_reason(host.clocks.monotonic(world.now))
@@ -69,7 +69,7 @@ class Convergence(Checker):
                 yield f"{host.name} has no link to {', '.join(missed)}"
         if len(_held(hosts)) > 1:
             held = ", ".join(f"{names} hold {what}" for what, names in sorted(_held(hosts).items()))
-            yield f"the core does not hold the same: {held}"
+            yield f"the core has not converged: {held}"
 
 
 def in_service(world: World, host: Host) -> bool:

@@ -83,7 +83,7 @@ class DurableAcks(Checker):
             end = ends.get(Author(SwarmId(row.swarm), row.term), _End(0, b""))
             whose = world.owner(row.swarm).name
             if row.seq > end.seq:
-                yield f"it says that it holds batch {row.seq} of {whose}, and what is durable ends with {end.seq}"
+                yield f"it says that it holds batch {row.seq} of {whose}, but its durable data ends with {end.seq}"
             elif row.seq and row.seq == end.seq and row.head != end.hash:
                 yield f"it says that it holds another batch {row.seq} of {whose} than it wrote"
 

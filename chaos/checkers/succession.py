@@ -103,7 +103,7 @@ class Succession(Checker):
             bound = WITHIN[world.scenario.profile]
             limit = bound.active if vacancy.fenced else bound.fenced
             if world.now > since + limit + more:
-                what = "her successor is not ACTIVE" if vacancy.fenced else "nobody took over for her"
+                what = "its successor is not ACTIVE" if vacancy.fenced else "no backup took over"
                 waited = (world.now - since) / SECOND
                 yield f"the queen of {vacancy.name} is gone, and after {waited:.1f} s {what}"
 

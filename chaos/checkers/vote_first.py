@@ -95,7 +95,7 @@ class VoteFirst(Checker):
             limit = REGISTRY[MessageType.CHAIN_BLOCKS].limit
             news = cbor.decode_as(unpack_message(effect.message)[1], ChainBlocks, limit)
             if news.height > kept.height:
-                yield f"it speaks of block {news.height}, and what is durable ends with {kept.height}"
+                yield f"it speaks of block {news.height}, but its durable data ends with {kept.height}"
         elif code == MessageType.TX_SUBMIT:
             ballot = ballot_in(effect.message)
             mine = ballot is not None and ballot.voter == process.node.context.me.swarm
@@ -109,7 +109,7 @@ class VoteFirst(Checker):
                 if said.kind is MessageType.NEW_VIEW:
                     self._public[said.body] = None
                 if said.height > kept.height + 1:
-                    yield f"it votes on height {said.height}, and what is durable ends with {kept.height}"
+                    yield f"it votes on height {said.height}, but its durable data ends with {kept.height}"
 
     def _finds(self, process: Running) -> None:
         """What the process read from its disk."""

@@ -79,7 +79,7 @@ class Judge:
             blocks = [block for block, _ in chain.all_blocks()]
             shared = min(len(blocks), len(longest))
             if blocks[:shared] != longest[:shared]:
-                raise Broken("agreement", "two honest queens decide two blocks at one height")
+                raise Broken("agreement", "two honest queens decide different blocks at one height")
             longest = max(blocks, longest, key=len)
 
     def _certified(self, process: int, certificate: bytes, phase: Phase) -> None:

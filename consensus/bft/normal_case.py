@@ -45,7 +45,7 @@ class NormalCase:
         leader = state.validators.leader(core.view, core.height)
         check_vote(Phase.PRE_PREPARE, message.core, leader.key, message.signature, state.federation, state.verify)
         if block_hash(message.block) != core.block_hash:
-            raise ProtocolViolation("a PRE_PREPARE with another block than it names")
+            raise ProtocolViolation("a PRE_PREPARE whose block does not match its hash")
         state.book(Phase.PRE_PREPARE, core, leader.swarm, message.signature)
         if state.round.proposal is None and self._acceptable(core, message.block, now, wall_ms):
             self._accept(core, message.block, now)
@@ -60,7 +60,7 @@ class NormalCase:
             return
         voter = state.validators.validator(swarm)
         if voter is None:
-            raise BadSignature("a vote by nobody who votes")
+            raise BadSignature("a vote from a non-validator")
         if state.votes.known(phase, core, swarm):
             return
         check_vote(phase, message.core, voter.key, message.signature, state.federation, state.verify)
@@ -71,7 +71,7 @@ class NormalCase:
         """Handle a certificate that the leader collected. Raises RemoteError unless a quorum signed it."""
         state = self._state
         if message.phase is Phase.PRE_PREPARE:
-            raise ProtocolViolation("a certificate of a phase that has none")
+            raise ProtocolViolation("a certificate for a phase that has no certificates")
         claimed = open_core(cbor.decode_as(message.certificate, Certificate, MAX_CERTIFICATE).core, state.federation)
         if not state.place(sender, claimed.epoch, claimed.height):
             return
@@ -106,10 +106,10 @@ class NormalCase:
         state = self._state
         forced = state.forced()
         if forced is not None and core.block_hash != forced:
-            raise ProtocolViolation("a leader proposes another block than its view is bound to")
+            raise ProtocolViolation("a leader proposes a block other than the one that its view is bound to")
         judged = state.chain.check_block(block)
         if any(isinstance(decode_tx(tx), RestoreTx) for tx in judged.txs):
-            raise ProtocolViolation("a leader proposes to restore a member, which one alone decides")
+            raise ProtocolViolation("a leader proposes a restore, which is decided without consensus")
         ahead, behind = judged.time_ms - state.chain.clock(now, wall_ms), wall_ms - judged.time_ms
         if forced is None and max(ahead, behind) > state.config.clock_window_ms:
             skew = ahead if ahead > 0 else -behind

@@ -73,7 +73,7 @@ class Pool:
             raise Overloaded("too many transactions wait to be decided: try again later")
         body = decode_tx(tx)
         if isinstance(body, RestoreTx):
-            raise ProtocolViolation("a member is restored by one alone, not by agreement")
+            raise ProtocolViolation("a restore is decided by one member, not by consensus")
         if max(wall_ms, self._chain.time_ms + 1) < self._next.time_ms:  # the clock was ahead and has been corrected
             self.renew(wall_ms)
         awaited = self._judge(tx, body, wall_ms)
@@ -118,7 +118,7 @@ class Pool:
         """Validate `tx`, or raise RemoteError. For a ballot on an unknown proposal, return that proposal's id."""
         self._next.time_ms = max(self._next.time_ms, wall_ms)
         if self._chain.replays.within([tx]):
-            raise Stale("a proposal that was decided, and a while ago")
+            raise Stale("a proposal that was decided long ago")
         self._check_growth(tx, body, wall_ms)
         try:
             self._next.transact(tx)

@@ -97,7 +97,7 @@ class ViewChangeRules:
         if header.prepared_view == NOTHING:
             return
         if change.certificate is None or change.block is None:
-            raise ProtocolViolation("a change of view that does not show what it is locked on")
+            raise ProtocolViolation("a VIEW_CHANGE without proof of its lock")
         self._check_prepared(header, change.certificate, change.block)
 
     def plan(self, changes: Iterable[Change]) -> Plan:
@@ -132,7 +132,7 @@ class ViewChangeRules:
         plan = self.plan(changes)
         leader = self._validators.leader(header.view, plan.base + 1)
         if leader.key != key:
-            raise ProtocolViolation("a new view by another than its leader")
+            raise ProtocolViolation("a new view that its leader did not sign")
         if plan.forced is None:
             return ValidNewView(view=header.view, base=plan.base, leader=leader.swarm, forced=None, block=None)
         if message.certificate is None or message.block is None:
@@ -152,14 +152,14 @@ class ViewChangeRules:
         core = self._validators.open(certificate, ContentType.PREPARE, self._federation, self._verify)
         claimed = (header.prepared_view, header.committed_height + 1, header.prepared_hash)
         if (core.view, core.height, core.block_hash) != claimed or core.view >= header.new_view:
-            raise ProtocolViolation("a change of view whose certificate is of another block or view")
+            raise ProtocolViolation("a VIEW_CHANGE whose certificate is for another block or view")
         if block_hash(block) != header.prepared_hash:
-            raise DecodeError("a change of view with another block than it is locked on")
+            raise DecodeError("a VIEW_CHANGE whose block is not its locked block")
 
     def _voter(self, key: PublicKey) -> Validator:
         voter = self._validators.by_key(key)
         if voter is None:
-            raise BadSignature("a change of view by nobody who votes")
+            raise BadSignature("a VIEW_CHANGE from a non-validator")
         return voter
 
 

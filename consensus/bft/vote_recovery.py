@@ -24,7 +24,7 @@ def remembered(raw: bytes, rules: SafetyRules, chain: Chain, verify: keys.Verify
     A statement signed by another key, such as that of an earlier term, does not bind it.
 
     Raises:
-        RemoteError: malformed, forged, or neither a vote nor a change of view.
+        RemoteError: malformed, forged, or neither a vote nor a VIEW_CHANGE.
     """
     envelope = cose.parse(raw, MAX_HEADER)
     cose.check(envelope, chain.federation_id, verify)
@@ -38,5 +38,5 @@ def remembered(raw: bytes, rules: SafetyRules, chain: Chain, verify: keys.Verify
         bound = core.epoch >= chain.epoch and core.height > chain.height
         known = core.epoch == chain.epoch and rules.voted(phase, core.view, core.height) == core.block_hash
     else:
-        raise ProtocolViolation("HEARD shows a statement that is neither a vote nor a change of view")
+        raise ProtocolViolation("HEARD shows a statement that is neither a vote nor a VIEW_CHANGE")
     return known or not bound or envelope.kid != rules.public

@@ -52,7 +52,7 @@ def choice_named(text: str) -> Choice:
     try:
         return Choice[text.upper()]
     except KeyError:
-        raise UsageError(f"{text!r} is no choice: approve, reject or abstain") from None
+        raise UsageError(f"{text!r} is not a choice: use approve, reject or abstain") from None
 
 
 class ProposalBody(Statement, frozen=True):

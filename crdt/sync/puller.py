@@ -303,7 +303,7 @@ class Puller:
             self._answered(message.answered)
             if signed is not None:
                 if signed.author not in self._replica.logs:
-                    raise ProtocolViolation("the header of a log that cannot part: none is held here")
+                    raise ProtocolViolation("a header of a log that this node does not hold")
                 if signed.author in self._wanted and signed.author not in self._shown:
                     self._shown[signed.author] = None
                     self._parted.append(signed)

@@ -88,7 +88,7 @@ class Repair:
         """The nodes that were asked for; raises ProtocolViolation when they are others, or not the promised ones."""
         prefixes, paths = self._asked
         if [node.prefix for node in tree.nodes] != [bytes(prefix) for prefix in prefixes]:
-            raise ProtocolViolation("a tree answer to another question")
+            raise ProtocolViolation("a tree answer that does not match the request")
         self._asked = ([], paths)
         for prefix, node in zip(prefixes, tree.nodes, strict=True):
             self._on_node(prefix, node)

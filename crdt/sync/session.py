@@ -166,7 +166,7 @@ class SyncSession:
         if self._peer_nonce:
             self._restarts += 1
             if self._restarts > MAX_RESTARTS:
-                raise ProtocolViolation("a session that is started over again and again", Offence.FLOOD)
+                raise ProtocolViolation("a session that restarts too often", Offence.FLOOD)
             self.end()
             self._reset()
         self._peer_nonce = hello.nonce

@@ -57,7 +57,7 @@ class ORSet(Causal[DotMap[bytes, DotSet]]):
         check_ascending([element for element, _ in rows])
         entries = {element: DotSet.parse(dots) for element, dots in rows}
         if not all(entries.values()):
-            raise DecodeError("an element that no dot stands for")
+            raise DecodeError("an element without a dot")
         return DotMap(entries)
 
 

@@ -183,7 +183,7 @@ class Causal(ABC, Generic[StoreT]):
         context, store = CausalContext.parse(vector, cloud), cls.parse_store(plain)
         places = Counter(store.dots())
         if any(count > 1 or dot not in context for dot, count in places.items()):
-            raise DecodeError("a dot that its context does not know, or that stands at two places")
+            raise DecodeError("a dot that its context does not know, or that appears twice")
         return cls(store, context)
 
     @abstractmethod

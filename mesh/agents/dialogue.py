@@ -390,7 +390,7 @@ class Dialogue:
     def _on_error(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is not None:
             wait_s = said.retry_after_s if isinstance(said.retry_after_s, int | float) else 0
-            message = _text(said.message) or "it says that it failed, and not why"
+            message = _text(said.message) or "it reported a failure without a reason"
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
 
     def _ended_by(self, said: _Line) -> Run | None:

@@ -280,9 +280,9 @@ class Agents:
         except* (OSError, ZenmeshError) as group:
             reason = f"its directory cannot be used: {first_error(group)}"
         except* Exception as group:  # agents are untrusted, and nothing that one does may end the node
-            LOGGER.error("agent %s met an error that zenmesh did not foresee", name, exc_info=group)
+            LOGGER.error("agent %s met an unexpected error", name, exc_info=group)
             kind = type(first_error(group)).__name__
-            reason = f"an error that zenmesh did not foresee ({kind}): see the node's log"
+            reason = f"an unexpected error ({kind}): see the node's log"
         return reason
 
     # the machine
@@ -377,7 +377,7 @@ class Agents:
         elif not agent.ready:
             error = f"agent {order.agent} is not free"
         elif order.epoch < self._epochs.get(order.agent, 0):
-            error = f"agent {order.agent} has moved on: this order is of an earlier owner"
+            error = f"agent {order.agent} has moved: this order comes from an earlier owner"
         else:
             self._epochs[order.agent] = order.epoch
             agent.begin(order)

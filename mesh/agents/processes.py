@@ -91,9 +91,9 @@ def obstacle(program: str, *arguments: str) -> str:
     if script := _FIRST_LINE.match(_beginning(found)):
         interpreter, from_windows = os.fsdecode(script[1]), script[2]
         if from_windows:  # its name would end in "\r"
-            return f"{program!r} has the line ends of Windows, and cannot run: save it with those of Unix"
+            return f"{program!r} has Windows line endings, and cannot run: save it with Unix line endings"
         if not interpreter.startswith("-") and "=" not in interpreter and shutil.which(interpreter) is None:
-            return f"{program!r} needs {interpreter!r}, which is not here: install that, or mend its first line"
+            return f"{program!r} needs {interpreter!r}, which is not here: install that, or fix its first line"
     command = (program, *arguments)
     if (place := script_of(command)) and os.path.isabs(command[place]) and not os.path.exists(command[place]):
         return f"there is no {command[place]!r}: put it there, or name another place in config.toml"
@@ -280,7 +280,7 @@ class Launcher:
                     await self._end_fork_server()
                 else:
                     return
-        raise ConnectionError("the program that starts agents ends at once")
+        raise ConnectionError("the process that starts agents exits immediately")
 
     async def close(self) -> None:
         """Start nothing more, and return once every process that was closed has gone."""

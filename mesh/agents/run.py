@@ -39,7 +39,7 @@ from zenmesh import files
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # and at least this many times as long as the last one took
-FIX_THE_CAUSE = "Mend the cause, and do not weaken the check. Then answer the whole request again."
+FIX_THE_CAUSE = "Fix the cause, and do not weaken the check. Then answer the whole request again."
 
 
 class Run:
@@ -175,7 +175,7 @@ class Run:
             if not await self._files.take_over(last._files):
                 return False
         except (ZenmeshError, OSError) as error:
-            LOGGER.info("agent %s starts anew for task %s: %s", self._context.name, self.order.task, error)
+            LOGGER.info("agent %s restarts for task %s: %s", self._context.name, self.order.task, error)
             return False
         self._git.take_over(last._git)
         self.has_files, self._has_begun = True, False

@@ -144,7 +144,7 @@ def _value(field: _Field, raw: bytes) -> object:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(_explain(field, raw, error)) from error
     if isinstance(value, str) and len(value) > MAX_TEXT and not any(one.max_length for one in field.constraints):
-        raise BadRequest(f"{field.name} has {len(value)} characters, at most {MAX_TEXT} are taken")
+        raise BadRequest(f"{field.name} has {len(value)} characters, and the limit is {MAX_TEXT}")
     return value
 
 

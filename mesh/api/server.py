@@ -175,7 +175,7 @@ class _ControlSocket:
                 try:
                     self._open()
                 except (OSError, ZenmeshError) as error:
-                    _LOGGER.debug("the control socket has gone and cannot be opened anew: %s", error)
+                    _LOGGER.debug("the control socket is gone and cannot be reopened: %s", error)
                     continue
                 _LOGGER.warning("the control socket had been removed: it is at %s again", self._path)
                 nursery.start_soon(_accept, self._opened[-1], listener)
@@ -384,7 +384,7 @@ class _Listener:
                         case _:
                             return None
             except h11.RemoteProtocolError as error:
-                return refusal(error.error_status_hint, f"not HTTP as we know it: {error}")
+                return refusal(error.error_status_hint, f"invalid HTTP: {error}")
         if patience.cancelled_caught:
             return None if request is None else refusal(408, f"the request took over {self._limits.idle_s:.0f} s")
         assert request is not None, "h11 gives the request before its end"
@@ -397,7 +397,7 @@ class _Listener:
             return replace(await self._answer(method, target, body), bodiless=method == "HEAD")
         except Exception as error:
             _LOGGER.exception("%s %s could not be answered", method, target)
-            message = f"an error that zenmesh did not foresee ({type(error).__name__}: {error}); see the node's log"
+            message = f"an unexpected error ({type(error).__name__}: {error}); see the node's log"
             return _encoded(500, routes.answer(Failure(kind=FailureKind.FAILED, message=message))[1])
 
     async def _next_event(self, stream: trio.SocketStream, connection: h11.Connection) -> h11.Event | type:

@@ -35,7 +35,7 @@ def one_of(*words: str) -> Meta:
 
 def at_most(characters: int) -> Meta:
     """Return the rule for a long text."""
-    return rule(f"{{name}} has {{length}} characters, at most {characters} are taken", max_length=characters)
+    return rule(f"{{name}} has {{length}} characters, and the limit is {characters}", max_length=characters)
 
 
 def seconds(most: int, remark: str = "") -> Meta:

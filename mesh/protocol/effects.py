@@ -126,9 +126,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
         """Return the outcome to deliver at `now`."""
         if self.until is None or now <= self.until:
             return self.outcome
-        message = (
-            "this node stood still before it could answer, and a backup may have taken over meanwhile: look there"
-        )
+        message = "this node stalled before it could answer, and a backup may have taken over: check on the backup"
         return Failure(kind=FailureKind.NO_QUORUM, message=message, retry_after_s=1.0)
 
 

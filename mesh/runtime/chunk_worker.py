@@ -92,7 +92,7 @@ class ChunkWorker:
         except MissingChunk as error:
             return MissingFound(root=root, names=(error.name,))
         except DecodeError as error:
-            return MissingFound(root=root, error=f"it is no directory that can be taken: {error}")
+            return MissingFound(root=root, error=f"it is not a valid directory: {error}")
         except StoreError as error:
             return MissingFound(root=root, error=f"it cannot be stored: {error.detail}")
 

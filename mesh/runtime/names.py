@@ -63,7 +63,7 @@ class Hosts:
         if (host, family) in self._searches:
             return self._searches[host, family]
         if len(self._searches) >= MAX_SEARCHES:
-            raise socket.gaierror(socket.EAI_AGAIN, "too many searches are under way")
+            raise socket.gaierror(socket.EAI_AGAIN, "too many name lookups are running")
         search = self._searches[host, family] = _Search()
         token = trio.lowlevel.current_trio_token()
 

@@ -193,5 +193,5 @@ def _cause(error: Exception, admitted: bool) -> str:
     if admitted:
         return "the connection was lost"
     if type(error).__name__ == "StreamFailure":
-        return "what answers there is no relay"
+        return "the server at that address is not a relay"
     return dial_cause(error, CONNECT_S).replace("no node answers", "no relay answers")

@@ -237,7 +237,7 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
             return [root]
         top = read_root(store.get(root))
         if (size := top.size + top.git.size) > limit:
-            raise DecodeError(f"it has {size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are taken")
+            raise DecodeError(f"it has {size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are allowed")
         pages = top.page_hashes()
         lacking = [page for page in pages if page not in store]
         if lacking:
@@ -248,7 +248,7 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
             count, names = store.named_by(page)
             left -= count
             if left < 0:
-                raise DecodeError("it names more contents than it has")
+                raise DecodeError("it lists more contents than it has")
             found |= dict.fromkeys(name for name in names if name not in store)
             if len(found) >= most:
                 break

@@ -273,5 +273,5 @@ def unseal(name: str, raw: bytes) -> bytes:
     if zlib.crc32(memoryview(raw)[:end]) != _TRAILER.unpack_from(raw, end)[0]:
         raise ValueError("the checksum does not match")
     if not raw.startswith(sealed_header(name, end - start)):
-        raise ValueError("it is whole, but of another version or of another name")
+        raise ValueError("it is intact, but has another version or name")
     return raw[start:end]

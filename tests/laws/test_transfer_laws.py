@@ -59,7 +59,7 @@ def test_a_liar_is_noticed_and_another_source_helps(seed: int, chunks: int, hone
         nodes[source].transfers.offer(root, receiver.peer)
     receiver.fetch(root, *sources)
     nodes.run(lambda: receiver.ended)
-    assert receiver.ended == ([""] if honest else ["liar sent something else than it offered"])
+    assert receiver.ended == ([""] if honest else ["liar sent something other than it offered"])
     assert receiver.whole(root) == honest
     assert set(receiver.blamed) == {"liar"}
 

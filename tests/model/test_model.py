@@ -20,7 +20,7 @@ HONEST: dict[str, object] = {"Quorum": 3, "Bound": "TRUE", "LeavesVotes": "TRUE"
 FAULTS: dict[str, dict[str, object]] = {
     "a new view ignores what may have been decided": {"Bound": "FALSE"},
     "one less than a quorum decides": {"Quorum": 2},
-    "COMMIT is said in a view that was left": {"LeavesVotes": "FALSE"},
+    "COMMIT is sent in a view that was left": {"LeavesVotes": "FALSE"},
 }
 CONFIG = """SPECIFICATION Spec
 INVARIANT Agreement

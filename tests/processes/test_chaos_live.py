@@ -59,7 +59,7 @@ def test_bad_ways_of_all_kinds_without_root(tmp_path: Path) -> None:
 @pytest.mark.netns
 def test_bad_ways_on_namespaces_and_what_cannot_be_had_there(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "3s", "--root")
-    assert [text.partition(" for ")[0] for text in told["left_out"]] == ["everyone is far from all"]
+    assert [text.partition(" for ")[0] for text in told["left_out"]] == ["everyone has high latency"]
 
 
 @pytest.mark.netns

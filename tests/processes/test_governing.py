@@ -112,7 +112,7 @@ def test_of_three_two_go_on_without_the_one_that_was_killed_and_one_alone_refuse
             error = refused.json["error"]
             assert (refused.code, error["code"], error["kind"]) == (FailureKind.NO_QUORUM, 5, "no_quorum")
             assert "1 of 3 weight is in reach and a decision takes 2: waiting for " in error["message"]
-            assert "start their nodes or mend the network: see `zenmesh peers`" in error["message"]
+            assert "start their nodes or repair the network: see `zenmesh peers`" in error["message"]
         alone = alpha.cli("members").json
         conforms(alone, "members")
         assert alone["quorum"]["can"] == ["own"]
@@ -187,7 +187,7 @@ def test_a_program_that_is_not_there_keeps_the_node_from_starting(tmp_path: Path
     home.create_federation()
     ran = home.cli("run", check=False)
     assert ran.code == FailureKind.USAGE
-    assert "voting.hook = '/no/such/judge': no program that this user can run" in ran.json["error"]["message"]
+    assert "voting.hook = '/no/such/judge': not a program that this user can run" in ran.json["error"]["message"]
 
 
 def test_a_member_is_sent_away_and_taken_back_and_goes(tmp_path: Path) -> None:

@@ -66,5 +66,5 @@ def test_an_error_in_the_config_does_not_show_a_token(tmp_path: Path) -> None:
     with (home / "config.toml").open("a") as file:
         file.write(f'relays = ["/ip4/192.0.2.1/tcp/4151/p2p/PEER/token/{"s" * 32}"]\n')
     said = command("doctor", "--home", str(home)).out
-    assert "relays stands above the first [table]" in said
+    assert "relays belongs above the first [table]" in said
     assert "s" * 32 not in said

@@ -62,7 +62,7 @@ async def test_strangers_are_not_carried() -> None:
             for asker, target in ((one, other), (other, one)):
                 asker.network.dial(target.peer, (through(carrier.peer),))
                 failed = await asker.until(DialFailed, peer=target.peer)
-                assert failed.cause == "it carries between members that are linked with it directly"
+                assert failed.cause == "it relays only between members that have a direct link to it"
 
 
 async def _linked(one: Station, other: Station) -> PeerId:

@@ -149,7 +149,7 @@ async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
         assert [(await use(station, address)).error for station in (one, other, third, fourth)] == ["", "", "", FULL]
         await link(one, other, address)
         third.network.dial(one.peer, (through(address.peer),))
-        assert (await third.until(DialFailed, peer=one.peer)).cause == "it carries as much as it can"
+        assert (await third.until(DialFailed, peer=one.peer)).cause == "it is at its limit of relayed links"
 
 
 async def test_bytes_beyond_the_budget_of_the_day_wait() -> None:

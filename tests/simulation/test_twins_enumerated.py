@@ -63,7 +63,7 @@ def test_a_vote_that_is_bound_by_no_lock_splits_the_council() -> None:
     """Queen 2 alone sees the decision of the first view; the next leader proposes another block, and none objects."""
     plan = {"views": 2, "grain": Grain.PHASE, "among": (OPEN, APART, ALONE)}
     found = hunted("new-view-ignores-prepared", **plan)
-    assert str(found.violation) == "agreement: two honest queens decide two blocks at one height"
+    assert str(found.violation) == "agreement: two honest queens decide different blocks at one height"
     assert found.path == tuple(map(spelled, (OPEN, ALONE, APART, OPEN)))
     assert explore(Plan(doubled=0, **plan)).violation is None  # type: ignore[arg-type]
 

@@ -130,7 +130,7 @@ def _write(tree: WorkingTree, writes: Mapping[bytes, Blob | None], back: Journal
         journal.write(tree.directory, back)
     except OSError as error:
         tell(
-            f"warning: this cannot be undone, because {origins.state_directory()} takes no journal: {error.strerror}"
+            f"warning: this cannot be undone, because {origins.state_directory()} refuses a journal: {error.strerror}"
         )
     try:
         tree.change(writes)

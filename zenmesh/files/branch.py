@@ -49,7 +49,7 @@ def check_branch(directory: Path, name: str, conversation: str = "") -> str:
         or "\0" in name
         or git.run(directory, "check-ref-format", ref, codes=(0, 1)).returncode
     ):
-        raise DirectoryError(f"'{told}' is no valid name for a branch")
+        raise DirectoryError(f"'{told}' is not a valid branch name")
     if os.fsencode(f"branch {ref}") in git.run(directory, "worktree", "list", "--porcelain").stdout.splitlines():
         raise DirectoryError(
             f"the branch {told} is checked out: name another one, or apply the task without --branch"

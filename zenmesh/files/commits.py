@@ -149,7 +149,7 @@ class GitData:
         self.entries: dict[str, Entry] = {}
         for entry in listed(read_root(store.get(root)).git, store):
             if entry.kind not in FILES or not FILE_NAME.fullmatch(name := entry.path.decode("latin-1")):
-                raise ManifestError(f"{shown(entry.path)} is no part of git data")
+                raise ManifestError(f"{shown(entry.path)} is not part of git data")
             self.entries[name] = entry
 
     def sent(self) -> Sent | None:

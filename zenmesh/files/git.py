@@ -126,7 +126,7 @@ def known_in(directory: Path) -> Known:
             untracked = row.startswith(b"? ")
             path = prefix + (row[2:] if untracked else row.partition(b"\t")[2])
             if path.endswith(b"/"):
-                known.foreign[path] = "is a repository of its own, and no submodule: left out"
+                known.foreign[path] = "is a nested repository, not a submodule: left out"
             elif untracked or not row.startswith(b"160000", 2):
                 (known.untracked if untracked else known.tracked).add(path)
             elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():

@@ -109,7 +109,7 @@ def _check_name(repository: OwnRepository, name: str) -> None:
         and repository.run("check-ref-format", "--normalize", f"refs/heads/{name}", may_fail=True).strip()
         == b"refs/heads/" + own
     ):
-        raise DirectoryError(f"'{told}' is no valid name for a branch")
+        raise DirectoryError(f"'{told}' is not a valid branch name")
     taken = repository.run("for-each-ref", "--format=%(refname:strip=2)", "refs/heads").splitlines()
     if own in taken:
         raise DirectoryError(f"the branch {told} exists: name another one with --branch")

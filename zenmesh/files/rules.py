@@ -21,7 +21,7 @@ from zenmesh.files.paths import IGNORE_FILE, parents
 
 EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
 IGNORED = "is ignored by your git rules"
-HELD = "stayed at home in an earlier task"
+HELD = "was not sent in an earlier task"
 
 T = TypeVar("T")
 

@@ -49,9 +49,9 @@ class Caps:
     def check(self, entries: int, size: int) -> None:
         """Raise ManifestError if that is too much."""
         if entries > self.entries or entries > MAX_ENTRIES:
-            raise ManifestError(f"it has {entries} entries; at most {min(self.entries, MAX_ENTRIES)} are taken")
+            raise ManifestError(f"it has {entries} entries; at most {min(self.entries, MAX_ENTRIES)} are allowed")
         if size > self.size or size > MAX_SIZE:
-            raise ManifestError(f"it has {size} bytes; at most {min(self.size, MAX_SIZE)} are taken")
+            raise ManifestError(f"it has {size} bytes; at most {min(self.size, MAX_SIZE)} are allowed")
 
 
 class Contents:

@@ -184,7 +184,7 @@ class WorkingTree:
         if stat.S_ISLNK(status.st_mode):
             return Blob.of(Kind.LINK, os.readlink(name, dir_fd=parent))
         if not stat.S_ISREG(status.st_mode):
-            raise Conflict({path: "it is no regular file"})
+            raise Conflict({path: "it is not a regular file"})
         kind, size, mode = kind_of_file(status.st_mode), status.st_size, status.st_mode & 0o777
         if size >= SMALL or self._kept + size > MAX_KEPT:
             return Blob(kind, size, partial(self._pieces, path, size), mode)

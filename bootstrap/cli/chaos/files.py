@@ -24,7 +24,7 @@ def read(file: Path) -> Scenario:
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
     except UnicodeError:
-        raise UsageError(f"{file}: this is no scenario: it is no text") from None
+        raise UsageError(f"{file}: not a scenario: the file is not text") from None
     except UsageError as error:
         raise UsageError(f"{file}: {error}") from None
 

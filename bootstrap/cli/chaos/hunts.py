@@ -30,24 +30,26 @@ JobsOption = Annotated[
 def fuzz(
     seeds: Annotated[
         int | None,
-        typer.Option("--seeds", min=1, metavar="N", help=f"How many seeds: {SEEDS}, or with --time what fits."),
+        typer.Option(
+            "--seeds", min=1, metavar="N", help=f"The number of seeds. Default: {SEEDS}; no limit with --time."
+        ),
     ] = None,
     first: Annotated[int, typer.Option("--from", metavar="SEED", help="The first seed.")] = 1,
     swarms: Annotated[int, typer.Option("--swarms", min=1, metavar="N", help="How many swarms.")] = 5,
     faults_for: ForOption = "60s",
     jobs: JobsOption = 2,
     limit: Annotated[
-        str | None, typer.Option("--time", metavar="DURATION", help="Begin no seed after this long.")
+        str | None, typer.Option("--time", metavar="DURATION", help="Start no new run after this time.")
     ] = None,
     canary: CanaryOption = None,
     govern: Annotated[
         bool | None,
-        typer.Option("--govern/--no-govern", help="The members decide, or the creator. Default: mostly the members."),
+        typer.Option("--govern/--no-govern", help="Who governs: the members or the creator. Default: by seed."),
     ] = None,
     out: Annotated[Path, typer.Option("--out", metavar="DIR", help="Where failing scenarios are written.")] = Path(),
     as_json: JsonOption = False,
 ) -> int:
-    """Run random scenarios until an invariant breaks. One for each seed."""
+    """Run random scenarios until an invariant fails. Each seed gives one scenario."""
     from chaos.campaign import Plan
     from chaos.runner import rules_of
 
@@ -115,7 +117,7 @@ def _show_fuzz(result: Result) -> None:
         {
             "seeds": f"{result['from']} to {last}, {result['swarms']} swarms each",
             "canary": result["canary"],
-            "took": f"{hours:.1f} h of the world's time, {result['events']} events",
+            "took": f"{hours:.1f} h of simulated time, {result['events']} events",
             "held": result["seeds"] - len(result["failures"]),
             "broken": len(result["failures"]) or None,
         }
@@ -134,7 +136,7 @@ def _show_fuzz(result: Result) -> None:
 
 
 def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
-    """Plant known faults, and see that the checkers catch them. Exit 1 when one survives."""
+    """Plant known bugs, and verify that the checkers catch them. Exit 1 when one survives."""
     from chaos.campaign import chase_all
     from chaos.canaries import CANARIES
 

@@ -38,7 +38,7 @@ def live(
     ],
     swarms: SwarmsOption = None,
     seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed that chooses the faults.")] = 1,
-    lasting: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long it goes on.")] = "30s",
+    lasting: Annotated[str, typer.Option("--for", metavar="DURATION", help="The duration of the run.")] = "30s",
     root: Annotated[
         bool | None,
         typer.Option(
@@ -46,7 +46,7 @@ def live(
         ),
     ] = None,
     trace: TraceOption = None,
-    keep: Annotated[bool, typer.Option("--keep", help="Leave homes, logs and traces there.")] = False,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the homes, logs and traces.")] = False,
     as_json: JsonOption = False,
 ) -> int:
     """Test real node processes on a faulty network."""

@@ -39,13 +39,13 @@ TraceOption = Annotated[
 ]
 CanaryOption = Annotated[
     str | None,
-    typer.Option("--canary", metavar="NAME", help="Plant this fault into the nodes (see `zenmesh chaos canaries`)."),
+    typer.Option("--canary", metavar="NAME", help="Plant this bug in the nodes (see `zenmesh chaos canaries`)."),
 ]
 FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A scenario, as JSON.")]
 
 
 def list_(as_json: JsonOption = False) -> None:
-    """List the scenarios that have a name."""
+    """List the named scenarios."""
     from chaos.named import NAMED
 
     rows = [{"name": name, "swarms": entry.swarms, "what": entry.what} for name, entry in NAMED.items()]
@@ -57,14 +57,15 @@ def _show_list(result: Result) -> None:
 
 
 def run(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A scenario of `zenmesh chaos list`.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A scenario from `zenmesh chaos list`.")],
     swarms: SwarmsOption = None,
     seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed for all random choices.")] = 1,
     faults_for: ForOption = "60s",
     canary: CanaryOption = None,
     trace: TraceOption = None,
     save: Annotated[
-        Path | None, typer.Option("--save", metavar="FILE", help="Write the scenario there, to edit and replay.")
+        Path | None,
+        typer.Option("--save", metavar="FILE", help="Save the scenario in this file, to edit and replay."),
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
@@ -162,7 +163,7 @@ def _show_run(result: Result) -> None:
             "scenario": f"{result['scenario']}, {result['swarms']} swarms, seed {result['seed']}",
             "file": result["file"],
             "canary": result["canary"],
-            "took": f"{result['virtual_s']:.1f} s of the world's time, {result['events']} events",
+            "took": f"{result['virtual_s']:.1f} s of simulated time, {result['events']} events",
             "agreed": None if settled is None else f"{settled:.1f} s after the core was repaired",
             "digest": result["trace_digest"],
             "recorded": _compared(result),
@@ -178,13 +179,13 @@ def _compared(result: Result) -> str | None:
     recorded = result.get("recorded_digest")
     if recorded is None:
         return None
-    return "the same to the last bit" if recorded == result["trace_digest"] else f"{recorded}, by other code"
+    return "identical, bit for bit" if recorded == result["trace_digest"] else f"{recorded}, by other code"
 
 
 def minimize(
     file: FileArgument,
     out: Annotated[
-        Path | None, typer.Option("--out", metavar="FILE", help="Where the result goes; else beside FILE.")
+        Path | None, typer.Option("--out", metavar="FILE", help="The output file. Default: beside FILE.")
     ] = None,
     limit: Annotated[
         str | None, typer.Option("--time", metavar="DURATION", help="Stop after this time, and keep the best result.")
@@ -210,7 +211,7 @@ def minimize(
         minimizer = Minimizer(scenario, told)
         try:
             if not minimizer.search():
-                raise UsageError(f"{file}: this scenario breaks nothing, so there is nothing to minimize")
+                raise UsageError(f"{file}: this scenario does not fail, so there is nothing to minimize")
         except (KeyboardInterrupt, TimeoutError):
             ended = False
     if minimizer.violation is None:
@@ -237,7 +238,7 @@ def _show_minimize(result: Result) -> None:
         {
             "left": f"{result['actions']} of {result['actions_before']} actions, {result['swarms']} swarms,"
             f" {result['faults_s']} s of faults, after {result['runs']} runs"
-            + ("" if result["least"] else "; not at its end, it may get smaller"),
+            + ("" if result["least"] else "; stopped early, so it may get smaller"),
             "broken": [sentence(one) for one in result["violations"]],
             "written": result["file"],
             "again": result["command"],

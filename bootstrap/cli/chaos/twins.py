@@ -36,7 +36,7 @@ def twins(
     canary: CanaryOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Explore every history of four queens, one of them doubled. Each of them in turn."""
+    """Explore every schedule of four queens, one of which runs twice. Each queen gets the twin in turn."""
     from chaos.runner import rules_of
     from chaos.twins import QUEENS, Grain, Plan, explore
 

@@ -77,7 +77,7 @@ def chat(
     files = [Path(name) for name in attach or ()]
     for path in files:
         if not path.is_file():
-            raise UsageError(f"--attach {path}: this is no file")
+            raise UsageError(f"--attach {path}: not a file")
     only_words = type_ is not None and _takes_only_words(home, credentials, type_, to or ())
     directory = _directory(repo, needed=not (last or resume or only_words))
     wishes = Wishes(directory, type_, options, plan, files, only_words)

@@ -13,7 +13,7 @@ from bootstrap.cli.options import JsonOption
 
 def demo(
     swarms: Annotated[int, typer.Option("--swarms", min=2, max=16, metavar="N", help="How many swarms.")] = 3,
-    keep: Annotated[bool, typer.Option("--keep", help="Leave the homes there and the nodes running.")] = False,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the homes, and leave the nodes running.")] = False,
     web: Annotated[bool, typer.Option("--web", help="Keep the swarms at work, and show them in a browser.")] = False,
     as_json: JsonOption = False,
 ) -> None:

@@ -51,7 +51,7 @@ def up(
         typer.Option("--federation", metavar="NAME", help="The name of a new federation. Default: the project."),
     ] = None,
     listen: Annotated[
-        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen there; may be repeated.")
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
     ] = None,
     mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
     home: HomeOption = None,

@@ -18,7 +18,7 @@ def web(
     ] = "127.0.0.1:7433",
     names: Annotated[
         list[str] | None,
-        typer.Option("--name", metavar="HOST", help="Another name or address of this host; may be repeated."),
+        typer.Option("--name", metavar="HOST", help="Another name or address of this host. Repeatable."),
     ] = None,
     token_lifetime: Annotated[
         str, typer.Option("--token-lifetime", metavar="DURATION", help="How long a token lasts, 1h at most.")

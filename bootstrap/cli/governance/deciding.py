@@ -60,13 +60,13 @@ def await_decision(asked: Asked) -> dict[str, Any]:
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)
     deadline = time.monotonic() + asked.deadline_s + GRACE_S
-    look = f"`zenmesh decisions --id {asked.proposal}` shows what becomes of it"
+    look = f"`zenmesh decisions --id {asked.proposal}` shows the outcome"
     while True:
         wait_s = min(_WAIT_S, max(1.0, deadline - time.monotonic()))
         try:
             return asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": wait_s})
         except NotRunning as error:
-            raise NotRunning(f"{error}; proposal {asked.proposal} may be decided all the same: {look}") from None
+            raise NotRunning(f"{error}; proposal {asked.proposal} may still be decided: {look}") from None
         except NoQuorum:
             pass  # not decided yet
         except ZenmeshError as error:
@@ -89,7 +89,7 @@ def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
 
 def _show(result: Result, names: Names) -> None:
     if result["status"] == OPEN:
-        say(f"proposed {result['proposal']}: `zenmesh proposals` shows how it stands")
+        say(f"proposed {result['proposal']}: `zenmesh proposals` shows its votes")
     else:
         facts(decision_facts(result, names))
 
@@ -123,5 +123,7 @@ def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
         ids = ", ".join(row["swarm_id"] for row in chosen)
         raise UsageError(f"{len(chosen)} swarms were called {swarm!r}: name one by its id ({ids})")
     if called:
-        raise UsageError(f"{swarm} is {called[0]['state']}: this is for who is {' or '.join(states)}")
+        raise UsageError(
+            f"{swarm} is {called[0]['state']}: this command is for a member that is {' or '.join(states)}"
+        )
     raise UsageError(f"no swarm is called {swarm!r}: `zenmesh members` lists them")

@@ -77,11 +77,11 @@ def _show_proposals(result: Result, names: Names) -> None:
         for row in result["proposals"]
     ]
     table(["proposal", *_COLUMNS, "voted", "time left"], rows)
-    say("`zenmesh vote PROPOSAL approve|reject|abstain` is how this queen votes; the beginning of the id is enough.")
+    say("`zenmesh vote PROPOSAL approve|reject|abstain` casts this queen's vote. A prefix of the id is enough.")
 
 
 def vote(
-    proposal: Annotated[str, typer.Argument(metavar="ID", help="The id of the proposal, or how it begins.")],
+    proposal: Annotated[str, typer.Argument(metavar="ID", help="The proposal's id, or its first digits.")],
     choice: Annotated[
         Literal["approve", "reject", "abstain"],
         typer.Argument(metavar="CHOICE", case_sensitive=False, help="approve, reject or abstain."),
@@ -99,13 +99,16 @@ def vote(
 
 
 def decisions(
-    since: Annotated[int, typer.Option("--since", metavar="HEIGHT", help="From this height on.", min=0)] = 0,
+    since: Annotated[
+        int, typer.Option("--since", metavar="HEIGHT", help="Show only decisions from this height on.", min=0)
+    ] = 0,
     proposal: Annotated[
         str | None,
-        typer.Option("--id", metavar="ID", help="Show only the decision whose id begins so, with its proof."),
+        typer.Option("--id", metavar="ID", help="Show one decision with its proof, by id or prefix."),
     ] = None,
     output: Annotated[
-        Path | None, typer.Option("--output", metavar="FILE", help="Write it there, for `zenmesh verify`.")
+        Path | None,
+        typer.Option("--output", metavar="FILE", help="Save the decision in this file, for `zenmesh verify`."),
     ] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -156,11 +159,11 @@ def _show_decision(result: Result, names: Names) -> None:
 def verify(
     decision: Annotated[Path, typer.Argument(metavar="DECISION", help="The decision file.")],
     genesis: Annotated[
-        Path, typer.Option("--genesis", metavar="FILE", help="The genesis, as `federation genesis` hands it out.")
+        Path, typer.Option("--genesis", metavar="FILE", help="The file from `zenmesh federation genesis`.")
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Check a decision, on any machine. It takes no home, no node and no network."""
+    """Check a decision, on any machine. It needs no home, node or network."""
     from bootstrap.client.verify import NotProven, verify
     from bootstrap.home.home import read_genesis
 
@@ -189,7 +192,7 @@ def _show_verified(result: Result, names: Names) -> None:
     facts({**shown, "certified by": ", ".join(result["signers"])})
     say("")
     blocks = result["blocks"]
-    say(f"It follows from the genesis by {blocks} certified block(s). Whoever founded the federation is believed.")
+    say(f"It follows from the genesis by {blocks} certified block(s). The genesis itself is trusted.")
 
 
 def _id(text: str) -> str:

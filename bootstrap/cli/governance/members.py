@@ -28,7 +28,9 @@ BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPI
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
 
 Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="Its name, or its id.")]
-Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Why; the others read it when they vote.")]
+Reason = Annotated[
+    str, typer.Option("--reason", metavar="TEXT", help="Your reason. The others read it when they vote.")
+]
 
 
 def members(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:

@@ -57,13 +57,21 @@ def lend(
     open_: Annotated[Switch, _option("--open/--closed", "Give it your files and network. Default: closed.")] = None,
     read: Annotated[Texts, _option("--read PATH", "One more path that it may read. Repeatable.")] = None,
     env: Annotated[Texts, _option("--env NAME", "A variable of the node that it gets. Repeatable.")] = None,
-    max_duration: Annotated[Text, _option("--max-duration DURATION", "The limit for a task. Default: 2h.")] = None,
-    memory_mib: Annotated[Number, _option("--memory-mib N", "Of each agent. Default if closed: 4096.")] = None,
-    disk_mib: Annotated[Number, _option("--disk-mib N", "Of each agent. Default if closed: 10240.")] = None,
-    max_processes: Annotated[Number, _option("--max-processes N", "Of each agent. Default if closed: 512.")] = None,
-    standby: Annotated[Number, _option("--standby N", "Spare processes that wait loaded (mode lines).")] = None,
+    max_duration: Annotated[
+        Text, _option("--max-duration DURATION", "The time limit of a task. Default: 2h.")
+    ] = None,
+    memory_mib: Annotated[
+        Number, _option("--memory-mib N", "Memory limit of each agent. Default if closed: 4096.")
+    ] = None,
+    disk_mib: Annotated[
+        Number, _option("--disk-mib N", "Disk limit of each agent. Default if closed: 10240.")
+    ] = None,
+    max_processes: Annotated[
+        Number, _option("--max-processes N", "Process limit of each agent. Default if closed: 512.")
+    ] = None,
+    standby: Annotated[Number, _option("--standby N", "Spare processes that start in advance (mode lines).")] = None,
     cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
-    tag: Annotated[Texts, _option("--tag WORD", "A word that borrowers see. Repeatable.")] = None,
+    tag: Annotated[Texts, _option("--tag WORD", "A tag that borrowers see. Repeatable.")] = None,
     stop: Annotated[bool, _option("--stop", "Remove the agents of this type. Running tasks finish.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -74,12 +82,14 @@ def lend(
         Texts, _option("--price MODEL=IN,OUT", "A model's dollars for a million tokens. Repeatable.")
     ] = None,
     premium_tiers: Annotated[
-        Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster and dearer tiers.")
+        Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster, more expensive tiers.")
     ] = None,
     model_header: Annotated[
         Texts, _option("--model-header HEADER", 'A header for the server, as "name: value". Repeatable.')
     ] = None,
-    context_window: Annotated[Number, _option("--context-window N", "Tokens that your server's model reads.")] = None,
+    context_window: Annotated[
+        Number, _option("--context-window N", "The context window of your server's model, in tokens.")
+    ] = None,
     index: Annotated[Texts, _option("--index KIND=URL", "Your own index for pypi, npm or go. Repeatable.")] = None,
     tool: Annotated[Texts, _option("--tool NAME", "A program of your shell, such as cargo. Repeatable.")] = None,
     keep_mib: Annotated[

@@ -30,7 +30,7 @@ def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[s
             raise UsageError(f"--works-on: {error}") from None
     if words := given.get("notify"):
         if (found := shutil.which(os.path.expanduser(words[0]))) is None:
-            raise UsageError(f"--notify: {words[0]} is no program that you can run")
+            raise UsageError(f"--notify: {words[0]} is not a program that you can run")
         fields["notify"] = [os.path.abspath(found), *words[1:]]  # a service has another PATH
     return fields
 

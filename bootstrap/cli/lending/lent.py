@@ -24,7 +24,7 @@ def list_(
     type_: Annotated[str | None, typer.Option("--type", metavar="TYPE", help="Only tasks of this type.")] = None,
     limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Only the newest N.")] = 50,
     before: Annotated[
-        int | None, typer.Option("--before", metavar="N", help="The page of older tasks. The last page names N.")
+        int | None, typer.Option("--before", metavar="N", help="Show older tasks. The previous page prints N.")
     ] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -47,7 +47,9 @@ def show(
 
 def stop(
     task: TaskArgument,
-    reason: Annotated[str, typer.Option("--reason", metavar="TEXT", help="What its borrower reads.")] = "",
+    reason: Annotated[
+        str, typer.Option("--reason", metavar="TEXT", help="The reason, which its borrower reads.")
+    ] = "",
     swarm: SwarmOption = None,
     home: NodeOption = None,
     as_json: JsonOption = False,

@@ -25,7 +25,7 @@ def migrate(
         str, typer.Argument(metavar="AGENT", help="An agent of this node, or the id of a conversation.")
     ],
     to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="To this swarm only.")] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Return at the end: exit 0 if it moved, 6 if not.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait for the end: exit 0 if it moved, 6 if not.")] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
@@ -71,15 +71,15 @@ def cancel(
 def reclaim(
     migration: MigrationArgument,
     stopped: Annotated[
-        bool, typer.Option("--stopped", help="Yes, the other node is lost for good, and the agent runs nowhere.")
+        bool, typer.Option("--stopped", help="Confirm that the other node is lost and the agent has stopped.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Give up an agent that was handed to a node which never came back. Its task begins anew."""
+    """Give up an agent that moved to a node that is lost. Its task starts again."""
     if not stopped:
-        raise UsageError("only you can know that the agent runs nowhere: say so with --stopped")
+        raise UsageError("zenmesh cannot know whether the agent has stopped: confirm it with --stopped")
     hand_over(node_of(home, credentials).call("migration/reclaim", {"move": migration}), as_json, _show_one)
 
 

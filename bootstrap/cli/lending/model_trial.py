@@ -73,7 +73,7 @@ class Tried:
     def __str__(self) -> str:
         if not self.problem:
             return f"the model answers; the trial cost {self.cost}"
-        remedy = f". To mend it: {self.remedy}" if self.remedy else ""
+        remedy = f". To fix it: {self.remedy}" if self.remedy else ""
         return f"the trial failed, and cost {self.cost}: {self.problem}{remedy}"
 
 

@@ -24,10 +24,10 @@ def add(
     ],
     root_key: RootOption = None,
     rank: Annotated[
-        int | None, typer.Option("--rank", min=0, metavar="N", help="0 goes first; by default behind all others.")
+        int | None, typer.Option("--rank", min=0, metavar="N", help="0 takes over first. Default: after all others.")
     ] = None,
     expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long it may take over, 365d at most.")
+        str, typer.Option("--expires", metavar="DURATION", help="How long it stays a backup, 365d at most.")
     ] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -43,7 +43,7 @@ def add(
 
 
 def remove(
-    peer: Annotated[str, typer.Argument(metavar="PEER_ID", help="Its peer id, or how that begins or ends.")],
+    peer: Annotated[str, typer.Argument(metavar="PEER_ID", help="Its peer id, or a prefix or suffix of it.")],
     root_key: RootOption = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
@@ -73,7 +73,7 @@ def _show(result: Result) -> None:
     facts({"swarm": result["swarm"], "queen": f"{result['queen']}, in term {result['term']}"})
     say("")
     if not result["backups"]:
-        say("No backup: when this queen fails, her swarm is silent until she is back.")
+        say("No backup: if this queen fails, the swarm is offline until the queen returns.")
         return
     table(
         ["rank", "backup", "until"],

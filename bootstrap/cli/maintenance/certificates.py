@@ -71,7 +71,7 @@ def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, s
     for row in federation["members"]:
         if row["swarm_id"] == status["swarm_id"]:
             return row, str(federation["federation_id"])
-    raise UsageError(f"{status['swarm']} is no member of the federation yet: see `zenmesh status`")
+    raise UsageError(f"{status['swarm']} is not a member of the federation yet: see `zenmesh status`")
 
 
 def _show(result: Result, until_ms: int) -> None:

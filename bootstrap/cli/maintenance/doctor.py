@@ -16,7 +16,7 @@ _ModelsOption = Annotated[bool, typer.Option("--models", help="Also try each len
 
 
 def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _ModelsOption = False) -> int:
-    """Check config, keys, clock, ports, mDNS and disk. Says what to do; exit 1 when something must be mended."""
+    """Check config, keys, clock, ports, mDNS and disk. Exit 1 if something must be fixed."""
     from bootstrap.cli.maintenance.doctor_checks import examine
     from bootstrap.home.home import Home
 

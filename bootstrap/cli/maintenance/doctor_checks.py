@@ -139,7 +139,7 @@ def _keys(subject: _Subject) -> Iterator[Check]:
             name="root key",
             state=State.WARNING,
             found=f"{subject.home.keys / ROOT.file} is still here",
-            advice="move it to a safe place offline: whoever has it owns the swarm, and running does not need it",
+            advice="move it to a safe place offline: anyone who has it owns the swarm, and the node runs without it",
         )
 
 
@@ -160,7 +160,7 @@ def _disk(subject: _Subject) -> Iterator[Check]:
         advice = (
             "the system does that when a disk fails (see `dmesg`): `zenmesh home export` saves the home elsewhere"
         )
-        yield Check(name="disk", state=State.FAILED, found="it can only be read", advice=advice)
+        yield Check(name="disk", state=State.FAILED, found="it is read-only", advice=advice)
         return
     free = shutil.disk_usage(subject.home.path).free
     enough = free >= FREE_BYTES
@@ -168,7 +168,7 @@ def _disk(subject: _Subject) -> Iterator[Check]:
         name="disk",
         state=State.OK if enough else State.FAILED,
         found=f"{free // (1024 * 1024)} MiB are free",
-        advice="" if enough else "make room: a node stops when it cannot write",
+        advice="" if enough else "free some space: a node stops when it cannot write",
     )
 
 
@@ -196,7 +196,7 @@ def _agents(subject: _Subject) -> Iterator[Check]:
         missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
         missing = missing or (key_problem(pool) if pool.key_file else "")  # variables are the node's
         if missing:
-            advice = "mend that, or name another in config.toml"
+            advice = "fix that, or name another in config.toml"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
         else:
             yield _pool(subject, pool)
@@ -254,7 +254,7 @@ def _clock(subject: _Subject) -> Iterator[Check]:
         name="clock",
         state=State.OK if fine else State.FAILED,
         found=f"differs from {swarm}'s by {_offset_text(abs(worst))} at most",
-        advice="" if fine else "set up NTP here and there: writes of a clock that is ahead are held back by others",
+        advice="" if fine else "set up NTP on both machines: others delay the writes of a node whose clock is ahead",
     )
 
 
@@ -268,7 +268,7 @@ def _ports(subject: _Subject) -> Iterator[Check]:
         peers = subject.status["peers"]
         carried = {name for peer in peers if (name := peer["carried_by"]) and not name.startswith("relay ")}
         if not addresses:
-            yield Check(name="ports", state=State.FAILED, found="listening at nowhere that others could dial")
+            yield Check(name="ports", state=State.FAILED, found="not listening on any address that others can dial")
         elif carried and not any(peer["inbound"] and not peer["carried_by"] for peer in peers):
             yield Check(
                 name="ports",

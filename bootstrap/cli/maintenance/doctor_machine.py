@@ -42,7 +42,9 @@ def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
             "use the host's network, or publish the port and name the host's address in `announce`, or use a relay",
         )
         if point == "/" or file_system == "tmpfs":
-            yield Finding("the home ends with this container, and its keys too", "keep the home in a volume")
+            yield Finding(
+                "the home and its keys are lost when this container is removed", "keep the home in a volume"
+            )
         if problem := find_sandbox().problem:
             advice = "to lend, the container needs bubblewrap, user namespaces, and a /proc without masked paths"
             yield Finding(f"you can only borrow agents in this container: {problem}", advice)

@@ -20,10 +20,11 @@ def init(
     project: Annotated[str, typer.Option("--project", metavar="NAME", help="The project that its agents work on.")],
     home: HomeOption = None,
     profile: Annotated[
-        Literal["lan", "wan", "spec"], typer.Option("--profile", help="Timing: one building, the internet, or slow.")
+        Literal["lan", "wan", "spec"],
+        typer.Option("--profile", help="Timeouts: for a LAN, the internet, or slow links."),
     ] = "lan",
     listen: Annotated[
-        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Where to listen; may be repeated.")
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
     ] = None,
     backup_of: Annotated[
         str | None,
@@ -80,7 +81,7 @@ def _show_init(result: Result) -> None:
     facts({"home": result["home"], "swarm": result["swarm"], "node": result["peer_id"]})
     say("")
     say(f"The root key is {result['root_key']}: whoever holds it owns the swarm.")
-    say("Once this swarm belongs to a federation, move it offline. Running does not need it: only what is rare does,")
+    say("Once this swarm belongs to a federation, move it offline. Only rare commands need it,")
     say("such as `zenmesh renew`, `zenmesh backup` and `zenmesh recover`.")
     say("Next: `zenmesh federation create --name NAME`, or `zenmesh join TICKET`; then `zenmesh run`.")
 
@@ -99,7 +100,7 @@ def recover(
     """Replace the queen key after a restore or a theft. The swarm begins a new term."""
     if not new_term:
         raise UsageError(
-            "recovering takes --new-term: the swarm gets a new queen key, the old one is shut out for ever"
+            "recover needs --new-term: the swarm gets a new queen key, and the old key is revoked permanently"
         )
     from bootstrap.identity.founding import begin_new_term
     from mesh.runtime import clock
@@ -127,7 +128,7 @@ def _show_recover(result: Result) -> None:
 
 def export(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The archive to write; never overwritten.")],
-    with_root_key: Annotated[bool, typer.Option("--with-root-key", help="Put the root key into it too.")] = False,
+    with_root_key: Annotated[bool, typer.Option("--with-root-key", help="Include the root key.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -15,7 +15,7 @@ from bootstrap.cli.console import facts, say
 from bootstrap.cli.maintenance.certificates import RootOption
 from bootstrap.cli.options import HomeOption, JsonOption
 
-Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="Where to write it.")]
+Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="The output file.")]
 
 
 def request(output: Output = None, home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -73,13 +73,13 @@ def sign(
 def _show_signed(result: Result) -> None:
     facts(_what(result))
     say("")
-    say("By this you say that")
+    say("With this signature you confirm that")
     say("- the creator is lost for good, and its home never runs again;")
     say(
         f"- the chain of your own node ends at height {result['height'] - 1}, and a request made there has this hash;"
     )
     say(f"- you sign no other request for height {result['height']}.")
-    say(f"If one of these is not so, remove {result['file']}. Else send it to the member that submits. It is public.")
+    say(f"If any of these is false, remove {result['file']}. If not, send it to the submitter. It is public.")
 
 
 def _what(result: Result) -> dict[str, object]:

@@ -89,7 +89,7 @@ _ADMITTED = {
 
 
 def genesis(
-    out: Annotated[Path | None, typer.Option("--out", metavar="FILE", help="Write it there.")] = None,
+    out: Annotated[Path | None, typer.Option("--out", metavar="FILE", help="Write it to this file.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -172,7 +172,7 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
     from consensus.tickets import parse_ticket
 
     if sum([ticket is not None, peer is not None, lan]) != 1:
-        raise UsageError("name one way in: a TICKET, or --peer MULTIADDR, or --lan")
+        raise UsageError("give exactly one of a TICKET, --peer MULTIADDR and --lan")
     if ticket is not None:
         ticket = parse_ticket(typed_ticket(ticket)).text
     if peer is not None:

@@ -28,9 +28,9 @@ def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
     crashed, hostile = quorum["crash_faults_tolerated"], quorum["byzantine_faults_tolerated"]
     return {
         "quorum": f"{quorum['state']}: {quorum['reason']}",
-        "rule": f"{quorum['rule']}: goes on with up to {crashed} crashed and {hostile} hostile member(s)",
+        "rule": f"{quorum['rule']}: tolerates up to {crashed} crashed and {hostile} hostile member(s)",
         "it cannot": None if "decide" in quorum["can"] else POWERS["decide"],
-        "to mend it": quorum["remedy"],
+        "to fix it": quorum["remedy"],
     }
 
 

@@ -26,17 +26,18 @@ _SILENT = {
 
 def run(
     listen: Annotated[
-        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen there; may be repeated.")
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
     ] = None,
     bootstrap: Annotated[
-        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Dial this member; may be repeated.")
+        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Dial this member. Repeatable.")
     ] = None,
     mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
     metrics: Annotated[
-        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics there too.")
+        str | None,
+        typer.Option("--metrics", metavar="HOST:PORT", help="Also serve Prometheus metrics on this address."),
     ] = None,
     log_format: Annotated[
-        LogFormat | None, typer.Option("--log-format", help="How log lines look, on standard error.")
+        LogFormat | None, typer.Option("--log-format", help="The format of the log on standard error.")
     ] = None,
     trace: Annotated[
         Path | None, typer.Option("--trace", metavar="FILE", help="Append every trace record to this file.")
@@ -186,7 +187,7 @@ def _government(status: Result) -> str | None:
 def show_peers(rows: list[dict[str, Any]]) -> None:
     """Links and dials for people."""
     if not rows:
-        say("nobody: no link, and no address of anyone")
+        say("no peers: this node has no links and knows no addresses")
         return
     table(
         ["swarm", "state", "rtt", "clock", "score", "peer", "address", "last error"],

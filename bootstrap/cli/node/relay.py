@@ -30,33 +30,36 @@ _MAX_LINE = 1024
 def relay(
     announce: Annotated[
         list[str] | None,
-        typer.Option("--announce", metavar="HOST", help="This host's public name or address; may be repeated."),
+        typer.Option("--announce", metavar="HOST", help="This host's public name or address. Repeatable."),
     ] = None,
     listen: Annotated[
         list[str] | None,
-        typer.Option("--listen", metavar="MULTIADDR", help=f"Listen there; may be repeated. Default: port {PORT}."),
+        typer.Option(
+            "--listen", metavar="MULTIADDR", help=f"Listen on this address. Repeatable. Default: port {PORT}."
+        ),
     ] = None,
     directory: Annotated[
         Path, typer.Option("--dir", metavar="DIR", help="Where it keeps its key, token and address.")
     ] = Path("~/.zenmesh-relay"),
     max_nodes: Annotated[
-        int, typer.Option("--max-nodes", metavar="N", min=2, max=4096, help="Nodes that it serves at once.")
+        int, typer.Option("--max-nodes", metavar="N", min=2, max=4096, help="The most nodes that it serves at once.")
     ] = 256,
     max_links: Annotated[
-        int, typer.Option("--max-links", metavar="N", min=1, max=65536, help="Links that it carries at once.")
+        int, typer.Option("--max-links", metavar="N", min=1, max=65536, help="The most links that it relays at once.")
     ] = 1024,
     per_second: Annotated[
-        int, typer.Option("--mib-per-second", metavar="N", min=1, max=10**6, help="How fast it carries, in all.")
+        int, typer.Option("--mib-per-second", metavar="N", min=1, max=10**6, help="The total bandwidth limit.")
     ] = 100,
     per_day: Annotated[
-        int, typer.Option("--gib-per-day", metavar="N", min=1, max=10**6, help="Beyond this, it slows all links.")
+        int,
+        typer.Option("--gib-per-day", metavar="N", min=1, max=10**6, help="Above this amount, it slows all links."),
     ] = 100,
     metrics: Annotated[
-        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics there.")
+        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics on this address.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Carry the links of teammates who cannot dial each other. It is no member, and can read nothing."""
+    """Relay the links of teammates who cannot dial each other. A relay cannot read the traffic."""
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()
@@ -117,7 +120,7 @@ def _show(result: Result, relays: list[RelayAddress]) -> None:
     for address in result["metrics"]:
         say(f"Metrics: http://{address}/metrics")
     if widest(result["addresses"]) in (Reach.MACHINE, Reach.PRIVATE):
-        say("That is no public address. If this host has one, name it with --announce HOST.")
+        say("That is not a public address. If this host has one, name it with --announce HOST.")
     say(f"Its secret address is in {result['address_file']}. One member gives it to `zenmesh up --relay -`.")
     for relay in relays[:1] if sys.stdout.isatty() else ():
         print(relay.text)

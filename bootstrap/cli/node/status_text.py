@@ -88,7 +88,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
 def without_vote_text(member: dict[str, str], *, own: bool) -> str:
     """Say that a member has no vote, why, and how it gets one."""
     name = member["swarm"]
-    where = "on the nodes of those that vote gives it one" if own else "is this queen's yes to giving it one"
+    where = "on the nodes of the voting members gives it one" if own else "casts this queen's approval"
     return f"{name} takes part without a vote: {member['reason']}. `zenmesh federation admit {name}` {where}"
 
 
@@ -162,7 +162,7 @@ def _limits(status: Result) -> Iterator[str]:
         handover = consensus["handover"]
         yield f"the federation is governed by its creator alone; {handover['reason']}: {handover['remedy']}"
     elif quorum and "decide" not in quorum["can"]:
-        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To mend it, {quorum['remedy']}"
+        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix it, {quorum['remedy']}"
     if status.get("work", {}).get("draining"):
         yield "this node takes no new work: `zenmesh drain --undo` ends that"
 

@@ -73,7 +73,7 @@ def _show_agents(result: Result) -> None:
         ]
         table(["agent", "state", "for", "task", "sandbox"], rows)
         for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
-            say(f"there is no sandbox, because {problem}. To mend it: {remedy}")
+            say(f"there is no sandbox, because {problem}. To fix it: {remedy}")
         for row in result["agents"]:
             if row.get("problem"):
                 say(f"{row['agent']}: {row['problem']}")

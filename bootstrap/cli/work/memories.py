@@ -21,10 +21,10 @@ from zenmesh._session import given
 
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 SwarmOption = Annotated[
-    str | None, typer.Option("--swarm", metavar="SWARM", help="Of this swarm only (its name or its id).")
+    str | None, typer.Option("--swarm", metavar="SWARM", help="Only this swarm (its name or its id).")
 ]
 ReplicatedOption = Annotated[bool, typer.Option("--replicated", help="Return once enough other members hold it too.")]
-Element = Annotated[str, typer.Argument(metavar="ELEMENT", help="The element: JSON, or else a text.")]
+Element = Annotated[str, typer.Argument(metavar="ELEMENT", help="The element, as JSON or plain text.")]
 
 _QUOTE = "quote a text twice, once for the shell and once for JSON: '\"hello\"'"
 PIPED = "`jq -Rs .` makes JSON of a text"
@@ -33,9 +33,7 @@ PIPED = "`jq -Rs .` makes JSON of a text"
 def put(
     key: Key,
     value: Annotated[str, typer.Argument(metavar="JSON", help="The value, as JSON text; - reads it from stdin.")],
-    shared: Annotated[
-        bool, typer.Option("--shared", help="Write the value that all swarms share: the last wins.")
-    ] = False,
+    shared: Annotated[bool, typer.Option("--shared", help="Write the shared value. The last write wins.")] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -77,9 +75,9 @@ def discard(
 
 def incr(
     key: Key,
-    by: Annotated[int, typer.Argument(metavar="N", help="How much to add; a negative number takes away.")] = 1,
+    by: Annotated[int, typer.Argument(metavar="N", help="How much to add. A negative number subtracts.")] = 1,
     once: Annotated[
-        str | None, typer.Option("--once", metavar="ID", help="Sent again with the same ID, it is not counted again.")
+        str | None, typer.Option("--once", metavar="ID", help="A repeated command with the same ID counts only once.")
     ] = None,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
@@ -112,7 +110,7 @@ def get(
 
 
 def ls(
-    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys that begin with it.")] = "",
+    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys with this prefix.")] = "",
     swarm: SwarmOption = None,
     shared: Annotated[bool, typer.Option("--shared", help="The keys that all swarms share, by kind.")] = False,
     home: NodeOption = None,
@@ -135,7 +133,7 @@ def ls(
 
 def rm(
     key: Key,
-    shared: Annotated[bool, typer.Option("--shared", help="Remove what all swarms share under it.")] = False,
+    shared: Annotated[bool, typer.Option("--shared", help="Remove the shared value, set or count.")] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -160,7 +158,7 @@ def _element(text: str) -> object:
     except UsageError:
         if text.startswith("--"):
             raise UsageError(
-                f"no such option: {text}; a text that begins so is given as JSON: '\"{text}\"'"
+                f"no such option: {text}; give a text that begins with a dash as JSON: '\"{text}\"'"
             ) from None
         return text
 
@@ -176,7 +174,7 @@ def parsed(text: str, what: str = "the value", hint: str = _QUOTE) -> object:
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # 1e999 is read as infinity
     except UnicodeEncodeError as error:
         half = escape(error.object[error.start])
-        raise UsageError(f"{what} holds half a character ({half}), as is left where a text was cut") from None
+        raise UsageError(f"{what} holds an unpaired surrogate ({half}): the text was probably cut") from None
     except (ValueError, RecursionError) as error:
         raise UsageError(f"{what} is not JSON ({error}); {hint}") from None
     return value

@@ -33,7 +33,7 @@ def map_(
     file: Annotated[str, typer.Argument(metavar="FILE", help="One input on each line; - is standard input.")] = "-",
     text: Annotated[bool, typer.Option("--text", help="Each line is a text, not JSON.")] = False,
     key: Annotated[
-        str | None, typer.Option("--key", metavar="K", help="Name the batch. Lines done under this name stay done.")
+        str | None, typer.Option("--key", metavar="K", help="Name the batch. A rerun skips its finished lines.")
     ] = None,
     *,
     options: TaskOptions,

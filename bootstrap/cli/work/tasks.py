@@ -212,13 +212,15 @@ def show(
 def list_(
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
-    swarm: Annotated[str | None, typer.Option("--swarm", metavar="SWARM", help="Only tasks that ran there.")] = None,
+    swarm: Annotated[
+        str | None, typer.Option("--swarm", metavar="SWARM", help="Only tasks that ran at this swarm.")
+    ] = None,
     parent: Annotated[str | None, typer.Option("--parent", metavar="ID", help="Only this task's subtasks.")] = None,
     limit: Annotated[
         int | None, typer.Option("--limit", metavar="N", min=1, help=f"Only the newest N. On a terminal: {PAGE}.")
     ] = None,
     before: Annotated[
-        int | None, typer.Option("--before", metavar="N", help="The page of older tasks. The last page names N.")
+        int | None, typer.Option("--before", metavar="N", help="Show older tasks. The previous page prints N.")
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -260,7 +262,7 @@ def check(
 
 def logs(
     task: shared.TaskArgument,
-    follow_: Annotated[bool, typer.Option("--follow", "-f", help="Print each line as it comes, to the end.")] = False,
+    follow_: Annotated[bool, typer.Option("--follow", "-f", help="Print new lines until the task ends.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -303,11 +305,12 @@ def cancel(
 
 
 def rm(
-    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Tasks, or how their ids begin.")] = None,
+    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task ids, or their first digits.")] = None,
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
     older_than: Annotated[
-        str | None, typer.Option("--older-than", metavar="DURATION", help="Only tasks that ended so long ago: 7d.")
+        str | None,
+        typer.Option("--older-than", metavar="DURATION", help="Only tasks that ended before this age, such as 7d."),
     ] = None,
     fetched: Annotated[bool, typer.Option("--fetched", help="Only tasks whose result was read.")] = False,
     all_: Annotated[bool, typer.Option("--all", help="All ended tasks.")] = False,

@@ -111,7 +111,7 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
             reason="the model server limits the lender's rate (HTTP 429)",
             rate_limit=True,
             retry_after_s=wait,
-            remedy="this passes; if it comes often, lower --count or ask the vendor for a higher rate",
+            remedy="this is temporary; if it happens often, lower --count or ask the vendor for a higher rate",
         )
     if status >= 500 or status == 408:
         return UpstreamError(

@@ -39,7 +39,7 @@ MAX_REQUESTS = 8  # under way for one run; more wait
 MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # that are reported for one run
 USUAL_IMAGE = 1600  # tokens
-USED_UP = UpstreamError(reason="what this task may spend is used up", limit=True)
+USED_UP = UpstreamError(reason="this task has used up its budget", limit=True)
 
 _ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
 # the other headers would reveal the account

@@ -30,7 +30,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
         return f'{self.reason}: "{self.words}"' if self.words else self.reason
 
     def __str__(self) -> str:
-        return self.told + (f". To mend it: {self.remedy}" if self.remedy else "")
+        return self.told + (f". To fix it: {self.remedy}" if self.remedy else "")
 
 
 NOT_ASKED = UpstreamError(reason="the agent ended its turn without an answer from its model", of_task=True)

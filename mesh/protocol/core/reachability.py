@@ -24,7 +24,7 @@ from wire.ids import SwarmId
 from wire.time import Instant
 
 MUTE = "it does not vote now"
-REMEDY = "start their nodes or mend the network: see `zenmesh peers`"
+REMEDY = "start their nodes or repair the network: see `zenmesh peers`"
 LONE = (
     "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
     " --alone` with the root key"
@@ -163,7 +163,7 @@ def _mute(context: Context, swarm: SwarmId) -> str:
     assert member is not None, "who votes belongs"
     mine = swarm == context.me.swarm
     if not mine and link is not None and abs(sum(link.clock_offsets_ms[-1:])) > WINDOW_MS:
-        return "its clock is another than ours"
+        return "its clock differs from ours"
     term = context.me.term if mine else link.hello.term if link is not None and link.hello is not None else 0
     if term > member.term:
         return f"its term {term} is not confirmed"
@@ -179,7 +179,7 @@ def quorum_loss(context: Context, now: Instant) -> str:
         return ""
     return (
         f"with one more member a decision takes {grown.needed(seen.total)} of {seen.total} weight, more than is in "
-        f"reach: waiting for {', '.join(seen.away)}; start their nodes, or expel who is gone for good"
+        f"reach: waiting for {', '.join(seen.away)}; start their nodes, or expel members that are gone for good"
     )
 
 

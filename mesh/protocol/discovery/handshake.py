@@ -96,8 +96,8 @@ class Handshake(Service):
         if height is None:
             return []
         return [
-            f"two blocks are certified at height {height}: more members lie, or more keys are stolen, "
-            "than decisions can bear. Decide nothing more; compare `zenmesh decisions` with the other operators"
+            f"two blocks are certified at height {height}: more members are faulty, or more keys are stolen, "
+            "than consensus tolerates. Stop deciding; compare `zenmesh decisions` with the other operators"
         ]
 
     # links

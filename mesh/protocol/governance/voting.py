@@ -203,7 +203,7 @@ class Voting(Service):
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
         if (size := len(command.reason.encode())) > MAX_REASONING:
-            message = f"reason has {size} bytes, at most {MAX_REASONING} are taken"
+            message = f"reason has {size} bytes, and the limit is {MAX_REASONING}"
             return Failure(kind=FailureKind.USAGE, message=message)
         if refusal := self.refusal("no vote was cast", now):
             return refusal
@@ -222,7 +222,7 @@ class Voting(Service):
         if said not in (None, choice):
             reason = f"this queen has voted {said.name} on it already: a vote is final"
         if left_out(proposal.body) == self._context.me.swarm:
-            reason = "it is about this very swarm, which neither votes on its expulsion nor counts"
+            reason = "a swarm cannot vote on its own expulsion"
         try:
             if not reason and choice is Choice.APPROVE:
                 reason = beyond_us(self._context, proposal.body)

@@ -103,9 +103,9 @@ class CreatorRule(Service):
         elif self._governs() and self._context.signing:
             match decode_tx(transaction):
                 case JoinTx():
-                    raise ProtocolViolation("joins are asked for on the join channel")
+                    raise ProtocolViolation("a join request belongs on the join channel")
                 case GovernTx():
-                    raise ProtocolViolation("when to hand over is the creator's to say")
+                    raise ProtocolViolation("only the creator decides when to hand over")
             try:
                 order(self._context, transaction, now, out)
             except Stale:  # a member repeats its step until its own chain shows it

@@ -55,7 +55,7 @@ class _Support:
 _HELD_BACK = Wait(
     "this node holds the handover back", "once all nodes are updated, set `govern = true` in config.toml and restart"
 )
-_SOON = Wait("this node is about to hand over", "where `read-only` stands in `zenmesh status`, mend that first")
+_SOON = Wait("this node is about to hand over", "if `zenmesh status` shows `read-only`, fix that first")
 _BEHIND = Wait("as far as the blocks here show", "the members have newer ones")
 _READY = "start their nodes, updated and without `govern = false`"
 
@@ -116,7 +116,7 @@ class Handover(Service):
         said = cbor.decode_as(envelope.payload, SupportStatement)
         member = context.chain.member(link.swarm) if link.swarm else None
         if member is None or (said.federation, said.swarm) != (context.federation, member.swarm):
-            raise ProtocolViolation("a support of another swarm than the sender's, or of another federation")
+            raise ProtocolViolation("a support from a swarm other than the sender, or from another federation")
         if said.term == member.term and envelope.kid != member.queen_key:
             raise BadSignature("a support that the sender's queen did not sign")
         self._supports[member.swarm] = _Support(said.term, envelope.kid, raw)

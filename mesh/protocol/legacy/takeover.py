@@ -133,7 +133,7 @@ class Takeover(Service):
             swarm, signature = SwarmId(row[:16]), row[16:]
             voter = voters.validator(swarm)
             if voter is None:
-                reason = "is no member of this federation, so it does not sign: leave it out"
+                reason = "is not a member of this federation, so it cannot sign: leave it out"
                 return _no(f"{what}: {swarm.hex()} {reason}")
             if len(row) != _SIGNED or not is_signed(core, voter.key, signature, self._context.verify):
                 reason = "is not by its root key, or for another request: have it signed again"

@@ -31,7 +31,7 @@ class JoinIntent:
 def parse_intent(operation: Join) -> JoinIntent:
     """Parse a `Join` command. Raises UsageError if it names nothing to join, or an invalid ticket or address."""
     if not (operation.ticket or operation.peer or operation.lan):
-        raise UsageError("name a way in: a ticket, --peer MULTIADDR, or --lan")
+        raise UsageError("give a ticket, --peer MULTIADDR, or --lan")
     if operation.peer and not (all(operation.peer.rpartition(P2P)) and _ADDRESS.fullmatch(operation.peer)):
         rule = "an address ends with /p2p/PEER_ID: take one from `zenmesh status`"
         raise UsageError(f"{operation.peer!r}: {rule}")

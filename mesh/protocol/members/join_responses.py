@@ -15,7 +15,7 @@ def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus
     if request.federation not in (None, context.federation):
         return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"
     if request.certificate is None:
-        return JoinStatus.PENDING, "tell us who you are: send your certificate"
+        return JoinStatus.PENDING, "the join request needs a certificate"
     certificate = parse_member_cert(request.certificate, context.federation, context.verify)
     member = context.chain.member(certificate.swarm)
     return (JoinStatus.ACCEPTED, "") if member is not None and member.term >= certificate.term else None

@@ -149,7 +149,7 @@ class QueensRule(Service):
             ticket = None if request.grant is None else peek_grant(request.grant).ticket_id
             asked = [one.ticket for one in self._proposed.values()]
             if ticket is not None and ticket in asked:
-                why = "this ticket asks for another swarm already: each admits one; ask for a new one"
+                why = "another swarm is already joining with this ticket: ask for a new one"
                 respond(self._context, peer, JoinStatus.REJECTED, why, out)
                 return
             if sum((one is None) == (ticket is None) for one in asked) >= MOST_OPEN:

@@ -130,7 +130,7 @@ class Terms(Service):
         if leaves and self._context.has_left():
             self._left(out)  # no other member has confirmed the block, and none may ever do so
             return
-        what = "that this swarm leaves is not decided" if leaves else "the new certificate is not ordered"
+        what = "leaving is not decided" if leaves else "the new certificate is not ordered"
         message = f"{what} yet: too few members could be reached in time"
         self._answer(request_id, Failure(kind=FailureKind.NO_QUORUM, message=message), out)
 

@@ -53,7 +53,7 @@ class Services:
     def restore(self, kind: RecordKind, body: bytes) -> None:
         """Hand a record from disk to its service. Raises RemoteError when it cannot be read."""
         if not any(service.restore(kind, body) for service in self._all):
-            raise DecodeError(f"a record of kind {kind} is of no service")
+            raise DecodeError(f"a record of kind {kind} belongs to no service")
 
     def _linked(self, linked: Linked, now: Instant, out: Outbox) -> None:
         for service in self._all if linked.link.established else ():  # a block of this step may have ended that

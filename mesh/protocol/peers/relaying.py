@@ -21,7 +21,7 @@ from wire.ids import PeerId
 MOST_ASKED = 3  # carriers, in one attempt
 MAX_PIPES = 256  # that one member carries
 PIPES_OF_ONE = 32  # of them, that one member asks for; and as many that lead to one
-NOT_NEAR = "it carries between members that are linked with it directly"
+NOT_NEAR = "it relays only between members that have a direct link to it"
 _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
 
@@ -55,7 +55,7 @@ class RelayedLinks:
         if not self._near(asker) or not self._near(target) or asker == target:
             return NOT_NEAR
         if self._asked.total() >= self._most or max(self._asked[asker], self._led[target]) >= PIPES_OF_ONE:
-            return "it carries as much as it can"
+            return "it is at its limit of relayed links"
         self._asked[asker] += 1
         self._led[target] += 1
         return ""

@@ -57,7 +57,7 @@ from wire.ids import ZERO_DIGEST, SwarmId
 from wire.time import Instant
 
 FORGOTTEN_FILE = "forgotten"  # a `Doubt`
-FORGOTTEN = "what this node voted before may be lost with its disk: it votes again in the next epoch"
+FORGOTTEN = "this node's earlier votes may be lost with its disk: it votes again in the next epoch"
 RECOVER_HINT = (
     "If this node's disk was lost or restored, or a copy of its home runs, stop the copy and run "
     "`zenmesh recover --new-term` with the root key."
@@ -161,7 +161,7 @@ class OwnLogCheck(Service):
             self._refit(out)
         log = self._context.replica.logs.get(self._context.me.author)
         if log is not None and log.flag is Flag.FORKED:
-            self._conflict = "two different records of this swarm's log are signed for one place"
+            self._conflict = "two different records of this swarm's log are signed for one position"
             self._confirmed = False
         if not self._confirmed:
             self._check(now, out)

@@ -260,7 +260,7 @@ def canonical(text: bytes) -> bytes:
         value = parse_json(text)
         return json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode()
     except ValueError as error:
-        raise UsageError(f"nothing was written: this is no JSON that can be kept ({error})") from error
+        raise UsageError(f"nothing was written: this JSON cannot be stored ({error})") from error
 
 
 def _answered(handler: OnCommand) -> OnCommand:

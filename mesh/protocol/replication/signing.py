@@ -177,4 +177,4 @@ class Signing(Service):
         if not anew or not context.chain.governed or voters.is_quorum(left):
             return ""
         names = ", ".join(map(context.name_of, anew))
-        return f"that cannot be, for {names} lost its term too, and the others are no quorum: found a new federation"
+        return f"impossible, as {names} lost its term too, and the others lack a quorum: found a new federation"

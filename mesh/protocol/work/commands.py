@@ -27,7 +27,7 @@ PRIORITIES = tuple(Priority)  # ascending
 Type = Annotated[str, Meta(min_length=1, max_length=64)]
 Cost = Annotated[float, Meta(ge=0, le=1e9)]
 Wait = Annotated[int, Meta(ge=0, le=MAX_WAIT_S)]
-_NO_ID = "{json} is no id, nor the beginning of one: ids have the digits 0-9 a-f"
+_NO_ID = "{json} is not an id or a prefix of one: ids have the digits 0-9 a-f"
 Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]

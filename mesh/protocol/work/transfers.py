@@ -281,14 +281,14 @@ class Transfers(Service):
     def _drop_source(self, fetch: _Fetch, stored: ChunkStored, now: Instant, out: Outbox) -> None:
         """Stop asking a source that sent something other than the requested chunk."""
         liar = PeerId(stored.peer)
-        out.blame(liar, Offence.PROTOCOL, "a chunk that is not what its name says")
+        out.blame(liar, Offence.PROTOCOL, "a chunk that does not match its hash")
         fetch.wanted.append(stored.name)
         if liar == fetch.sources[0]:
             self._hold(fetch)
         if len(fetch.sources) > 1 and liar in fetch.sources:
             fetch.sources.remove(liar)
         elif liar in fetch.sources:
-            self._finish(fetch, f"{self._context.name_of_peer(liar)} sent something else than it offered", now, out)
+            self._finish(fetch, f"{self._context.name_of_peer(liar)} sent something other than it offered", now, out)
 
     def _hold(self, fetch: _Fetch) -> None:
         """Mark the outstanding chunks to be requested again."""

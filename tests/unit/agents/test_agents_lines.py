@@ -148,7 +148,7 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as desk:
         ended = await desk.work("test-1", 1)
         assert (ended.error, ended.lost) == ("no such language", False)
-        assert (await desk.work("test-1", 0)).error == "it says that it failed, and not why"
+        assert (await desk.work("test-1", 0)).error == "it reported a failure without a reason"
 
 
 async def test_a_cancelled_agent_keeps_living_when_it_listens(tmp_path: Path) -> None:
@@ -347,7 +347,7 @@ async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as desk:
         await desk.result("test-1", epoch=2)
         ended = await desk.work("test-1", epoch=1)
-    assert ended.error == "agent test-1 has moved on: this order is of an earlier owner"
+    assert ended.error == "agent test-1 has moved: this order comes from an earlier owner"
 
 
 async def test_a_process_that_waits_loaded_takes_the_place_of_one_that_ended(

@@ -117,21 +117,21 @@ async def test_nobody_works_twice_or_without_a_program(tmp_path: Path) -> None:
     ("text", "rights", "why"),
     [
         ("#!/bin/sh\n", 0o644, "is not executable for the user of this node: run `chmod +x` on it"),
-        ("#!/bin/sh\r\n", 0o755, "has the line ends of Windows, and cannot run: save it with those of Unix"),
+        ("#!/bin/sh\r\n", 0o755, "has Windows line endings, and cannot run: save it with Unix line endings"),
         (
             "#!/usr/bin/env python3\r\n",
             0o755,
-            "has the line ends of Windows, and cannot run: save it with those of Unix",
+            "has Windows line endings, and cannot run: save it with Unix line endings",
         ),
         (
             "#!/usr/bin/pyhton3 -u\n",
             0o755,
-            "needs '/usr/bin/pyhton3', which is not here: install that, or mend its first line",
+            "needs '/usr/bin/pyhton3', which is not here: install that, or fix its first line",
         ),
         (
             "#!/usr/bin/env pyhton3\n",
             0o755,
-            "needs 'pyhton3', which is not here: install that, or mend its first line",
+            "needs 'pyhton3', which is not here: install that, or fix its first line",
         ),
     ],
 )

@@ -153,7 +153,7 @@ async def test_whatever_a_swarm_has_stored_can_be_read(control: FakeControl, pat
 async def test_an_operation_that_fails_ends_nothing(control: FakeControl, path: Path) -> None:
     control.outcomes[GetPeers] = Success(result={"value": object()})  # what no encoder takes
     async with serving(control, path):
-        with pytest.raises(CallFailed, match="did not foresee") as caught:
+        with pytest.raises(CallFailed, match="unexpected error") as caught:
             await call(path, "peers")
         assert caught.value.kind is FailureKind.FAILED
         assert await call(path, "status")

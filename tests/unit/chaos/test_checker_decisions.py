@@ -69,7 +69,7 @@ DECIDED = {
         checker=Decided,
         good=(Is("s1", byzantine=True), Holds("s1", ASTRAY, proof(ASTRAY)), Holds("s2", A, proof(A))),
         bad=(Holds("s1", ASTRAY, proof(ASTRAY)),),
-        said=("block 8 may not be: a block over another state than ours at its height",),
+        said=("block 8 may not be: a block whose state differs from ours at its height",),
     ),
     "as long as few enough lie": Rule(
         checker=Decided,
@@ -116,7 +116,7 @@ CERTIFIED = {
         checker=Certified,
         good=(Is("s1", byzantine=True), news(A, "s1")),
         bad=(news(A, "s1", "s4"),),
-        said=("it sends a certificate for height 8 that is none: its signers weigh 2 of 4, and 3 decide",),
+        said=("it sends an invalid certificate for height 8: its signers weigh 2 of 4, and 3 decide",),
     ),
 }
 

@@ -58,11 +58,11 @@ def signs(raw: bytes, *between: Happening) -> tuple[Happening, ...]:
 
 
 def may_be(seq: int) -> tuple[str, ...]:
-    return (f"it signs batch {seq}, and what its disk forgot may be that very batch",)
+    return (f"it signs batch {seq}, although its disk may have lost that batch",)
 
 
 def cut_away(name: str) -> tuple[str, ...]:
-    return (f"it begins with what a power cut would take: {name}",)
+    return (f"it starts from data that is not durable: {name}",)
 
 
 RULES = {

@@ -74,7 +74,7 @@ def saved(raw: bytes | None, name: str = "owner-2-1") -> Happening:
 
 
 def too_much(said: int, durable: int) -> tuple[str, ...]:
-    return (f"it says that it holds batch {said} of s2, and what is durable ends with {durable}",)
+    return (f"it says that it holds batch {said} of s2, but its durable data ends with {durable}",)
 
 
 WORDS: dict[str, Callable[[bytes], Happening]] = {"HELD": held, "HELLO": lambda raw: hello(row_of(raw))}

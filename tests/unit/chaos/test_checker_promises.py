@@ -250,7 +250,7 @@ MORE = sha256(b"more")
 def differ(*groups: tuple[str, bytes, bytes]) -> str:
     """What is said of these hosts, with this state root, at this block."""
     held = (f"{hosts} hold {root.hex()[:8]} at block {block.hex()[:8]}" for hosts, root, block in groups)
-    return f"the core does not hold the same: {', '.join(held)}"
+    return f"the core has not converged: {', '.join(held)}"
 
 
 EMPTY = (bytes(32), sha256(b"genesis"))
@@ -276,7 +276,7 @@ CONVERGENCE = {
         checker=Convergence,
         good=(Falls("s3"), Ends("s1", "s2")),
         bad=(Falls("s3"), EVERYONE),
-        said=("s3 is down although nothing is wrong with it",),
+        said=("s3 is down although it has no fault",),
     ),
     "all of it is operational": Rule(
         checker=Convergence,

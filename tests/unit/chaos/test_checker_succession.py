@@ -18,7 +18,7 @@ from wire.time import SECOND
 
 CORE = ("s1", "s3", "s4", "s2b")
 LAN = WITHIN[ProfileName.LAN]
-NOBODY = "the queen of s2 is gone, and after 13.0 s nobody took over for her"
+NOBODY = "the queen of s2 is gone, and after 13.0 s no backup took over"
 
 
 class Palace(Stage):
@@ -77,7 +77,7 @@ def test_her_successor_is_stuck() -> None:
     palace.after(0)
     palace.stands(MemberState.TAKING_OVER, "s2b")
     assert palace.after(20) == []
-    assert palace.after(1) == ["the queen of s2 is gone, and after 21.0 s her successor is not ACTIVE"]
+    assert palace.after(1) == ["the queen of s2 is gone, and after 21.0 s its successor is not ACTIVE"]
 
 
 @pytest.mark.parametrize("state", [MemberState.SUSPENDED, MemberState.TAKING_OVER])

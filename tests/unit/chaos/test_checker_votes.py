@@ -184,7 +184,7 @@ VOTE_FIRST = {
             Persists("s1", page(HEIGHT + 1), RecordKind.BLOCK),
             sent("s1", MessageType.CHAIN_BLOCKS, told(HEIGHT)),
         ),
-        said=("it speaks of block 8, and what is durable ends with 7",),
+        said=("it speaks of block 8, but its durable data ends with 7",),
     ),
     "a beginning that is public may be handed on by who forgot it": Rule(
         checker=VoteFirst,

@@ -401,7 +401,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
         "no host is called 's7'",
     ),
     "a handover by one who keeps it": ('{"seed": 1, "swarms": 3, "handover": true}', "govern is false"),
-    "a creator that is late": ('{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}', "s1 founds"),
+    "a creator that is late": ('{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}', "s1 cannot be late"),
     "three backups of one queen": (
         '{"seed": 1, "swarms": 3, "govern": true, "backups": ["s2", "s2", "s2"]}',
         "a queen has 2 at most",
@@ -418,6 +418,6 @@ GARBAGE: dict[str, tuple[str, str]] = {
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage_in_a_file_is_a_mistake_of_the_user(name: str) -> None:
     text, said = GARBAGE[name]
-    with pytest.raises(UsageError, match="this is no scenario") as refused:
+    with pytest.raises(UsageError, match="not a scenario") as refused:
         load(text.encode(errors="surrogateescape"))
     assert said in str(refused.value)

@@ -109,8 +109,8 @@ def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
     [
         (["run", "no-such"], "no scenario is called 'no-such'"),
         (["run", "partition", "--swarms", "1"], "from 2"),
-        (["run", "partition", "--for", "soon"], "--for soon: no duration"),
-        (["run", "partition", "--for", "0s"], "out of bounds"),
+        (["run", "partition", "--for", "soon"], "--for soon: not a duration"),
+        (["run", "partition", "--for", "0s"], "out of range"),
         (["run", "partition", "--seed", "x"], "--seed"),
         (["run", "partition", *QUICK, "--trace", "no/such/page.html"], "there is no directory no/such"),
         (["run", "partition", *QUICK, "--save", "no/such.json"], "there is no directory no"),
@@ -118,7 +118,7 @@ def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
         (["minimize", "no-such.json"], "no-such.json: No such file"),
         (["fuzz", "--swarms", "0"], "--swarms"),
         (["fuzz", "--out", "no-such"], "no such directory"),
-        (["fuzz", "--time", "5"], "--time 5: no duration"),
+        (["fuzz", "--time", "5"], "--time 5: not a duration"),
         (["run", "partition", "--canary", "parrot"], "no canary is called 'parrot'"),
         (["fuzz", "--canary", "parrot"], "no canary is called 'parrot'"),
     ],
@@ -153,7 +153,7 @@ def test_a_replay_that_breaks_an_invariant_ends_with_the_command_that_does_it_ag
 @pytest.mark.parametrize(
     ("change", "said"),
     [
-        ({"settle_s": -1}, "not negative"),
+        ({"settle_s": -1}, "not be negative"),
         ({"swarm": 3}, "unknown field `swarm`"),
         ({"actions": [{"do": "explode", "at_ms": 1}]}, "explode"),
         ({"actions": [{"do": "start", "at_ms": 1, "host": "s4"}]}, "s4"),
@@ -168,7 +168,7 @@ def test_a_file_that_is_no_scenario_says_where(hasty: Path, change: dict[str, An
     hasty.write_text(json.dumps(HASTY | change))
     ran = chaos("replay", str(hasty))
     assert ran.code == FailureKind.USAGE
-    assert ran.err.startswith(f"zenmesh: {hasty}: this is no scenario: ")
+    assert ran.err.startswith(f"zenmesh: {hasty}: not a scenario: ")
     assert said in ran.err
 
 
@@ -193,7 +193,7 @@ def test_minimize_writes_what_is_left_and_it_replays_to_the_last_bit(hasty: Path
     assert result["file"] == str(hasty.with_name("hasty.min.json"))
     ran = typed(result["command"])
     assert ran.code == 1
-    assert "the same to the last bit" in ran.out
+    assert "identical, bit for bit" in ran.out
     again = typed(result["command"] + " --json").json
     assert again["trace_digest"] == again["recorded_digest"] == result["trace_digest"]
 
@@ -215,7 +215,7 @@ def test_what_holds_cannot_be_minimized(hasty: Path) -> None:
     hasty.write_text(json.dumps(HASTY | {"settle_s": 60}))
     ran = chaos("minimize", str(hasty))
     assert ran.code == FailureKind.USAGE
-    assert "breaks nothing" in ran.err
+    assert "does not fail" in ran.err
     assert list(hasty.parent.iterdir()) == [hasty]
 
 
@@ -230,7 +230,7 @@ def test_a_search_that_is_long_enough_keeps_what_it_has(hasty: Path, monkeypatch
     monkeypatch.setattr("bootstrap.cli.chaos.scenarios.time.monotonic", itertools.count().__next__)
     result = result_of("minimize", str(hasty), "--time", "2s")
     assert (result["runs"], result["least"]) == (3, False)
-    assert "not at its end" in chaos("minimize", str(hasty), "--time", "2s").out
+    assert "stopped early" in chaos("minimize", str(hasty), "--time", "2s").out
 
 
 def _interrupt() -> None:

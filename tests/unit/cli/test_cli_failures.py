@@ -53,7 +53,7 @@ def alpha(tmp_path: Path) -> Machine:
         (CorruptLog("/h/state/x.log", "torn"), 7, "/h/state/x.log: torn"),
         (DiskFull("/h/state/x.log", "full"), 7, "/h/state/x.log: full"),
         (PermissionError(13, "Permission denied", "/h/out"), 1, "/h/out: Permission denied"),
-        (KeyError("oops"), 1, "an error that zenmesh did not foresee (KeyError: 'oops')"),
+        (KeyError("oops"), 1, "an unexpected error (KeyError: 'oops')"),
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else None,
 )
@@ -105,7 +105,7 @@ def test_what_the_node_says_becomes_the_exit_code(alpha: Machine, kind: FailureK
 MISUSES: list[tuple[tuple[str, ...], str]] = [
     (("statsu",), "zenmesh: no such command 'statsu'. Did you mean 'status', 'task'?; see `zenmesh --help`"),
     (("--bogus",), "zenmesh has no option --bogus; see `zenmesh --help`"),
-    (("--home", "x", "status"), "--home stands behind the command, as in `zenmesh status --home`; see"),
+    (("--home", "x", "status"), "--home goes after the command, as in `zenmesh status --home`; see"),
     (("memory",), "memory: missing command; see `zenmesh memory --help`"),
     (("memory", "puf"), "memory: no such command 'puf'."),
     (("memory", "put"), "memory put needs KEY; see `zenmesh memory put --help`"),
@@ -119,8 +119,8 @@ MISUSES: list[tuple[tuple[str, ...], str]] = [
         "federation create: --admission: 'all' is not one",
     ),
     (("run", "--log-format", "xml"), "run: --log-format: 'xml' is not one of 'text', 'json'"),
-    (("recover",), "recovering takes --new-term"),
-    (("discover", "--for", "ever"), "--for ever: no duration"),
+    (("recover",), "recover needs --new-term"),
+    (("discover", "--for", "ever"), "--for ever: not a duration"),
 ]
 
 

@@ -197,7 +197,7 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
         (("vote", "f" * 33, "approve"), "is not a proposal id"),
         (("vote", "ffff", "approve"), "no proposal that is open begins with 'ffff'"),
         (("vote", "ffff", "perhaps"), "vote: CHOICE: 'perhaps' is not one of"),
-        (("vote", "ffff", "approve", "--reason", "x" * 513), "reason has 513 bytes, at most 512 are taken"),
+        (("vote", "ffff", "approve", "--reason", "x" * 513), "reason has 513 bytes, and the limit is 512"),
         (("decisions", "--id", "ffff"), "no decision that is remembered here begins with 'ffff'"),
         (("decisions", "--output", "file"), "--output writes one decision: name it with --id"),
         (("decisions", "--since", "-1"), "decisions: --since: "),
@@ -206,14 +206,17 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "[]"), "--details is a JSON object"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": NaN}'), "NaN is not a JSON number"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": 1e999}'), "--details is not JSON"),
-        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", r'{"a": "\ud83d"}'), "--details holds half a"),
+        (
+            ("propose", "PRIORITY_CHANGE", "--action", "a", "--details", r'{"a": "\ud83d"}'),
+            "--details holds an unpaired",
+        ),
         (("propose", "PRIORITY_CHANGE", "--action", "dance", "--details", "{}"), "no action is called 'dance'"),
-        ((*PRIORITY, "--deadline", "8d"), "--deadline 8d: out of bounds, from 1s to 7d is taken"),
+        ((*PRIORITY, "--deadline", "8d"), "--deadline 8d: out of range: give a value from 1s to 7d"),
         (("federation", "admit", "dan"), "no request of 'dan' waits for this queen's vote; waiting: none"),
         (("expel", "dan", "--reason", "r"), "no swarm is called 'dan': `zenmesh members` lists them"),
         (
             ("reinstate", "beta", "--reason", "r"),
-            "beta is ACTIVE: this is for who is SUSPENDED or QUARANTINED or EXP",
+            "beta is ACTIVE: this command is for a member that is SUSPENDED or QUARANTINED or EXP",
         ),
     ],
     ids=lambda value: " ".join(value)[:50] if isinstance(value, tuple) else None,
@@ -234,7 +237,7 @@ def test_one_alone_is_refused_with_five_and_told_what_would_mend_it(tmp_path: Pa
             ran = gamma(*arguments)
             assert (ran.code, ran.out) == (FailureKind.NO_QUORUM, "")
             assert "1 of 3 weight is in reach and a decision takes 2: waiting for " in ran.err
-            assert "(MINORITY); start their nodes or mend the network: see `zenmesh peers`" in ran.err
+            assert "(MINORITY); start their nodes or repair the network: see `zenmesh peers`" in ran.err
         quorum = gamma.json("members")["quorum"]
         assert (quorum["state"], quorum["can"], quorum["needed"]) == ("MINORITY", ["own"], 2)
         shown = gamma("status").out
@@ -244,7 +247,7 @@ def test_one_alone_is_refused_with_five_and_told_what_would_mend_it(tmp_path: Pa
             shown = gamma(*command).out
             assert "quorum      MINORITY: 1 of 3 weight is in reach" in shown
             assert "it cannot   decide proposals, or let members join or leave\n" in shown
-            assert "to mend it  start their nodes or mend the network: see `zenmesh peers`\n" in shown
+            assert "to fix it   start their nodes or repair the network: see `zenmesh peers`\n" in shown
             assert re.search(r"alpha .*suspected for \d+ s  ", shown)
 
 
@@ -309,7 +312,7 @@ def test_members_come_and_go(tmp_path: Path) -> None:
         shown = alpha("members").out
         assert shown.splitlines()[-1].split()[:4] == ["delta", swarm, "EXPELLED", "0"]
         assert "quorum      QUORATE: 3 of 3 weight is in reach: decisions can be made\n" in shown
-        assert "rule        two-thirds: goes on with up to 0 crashed and 0 hostile member(s)\n" in shown
+        assert "rule        two-thirds: tolerates up to 0 crashed and 0 hostile member(s)\n" in shown
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED
         assert "the members have expelled this swarm" in delta("status").out
         assert alpha("reinstate", "delta", "--reason", "mended", "--wait").code == 0
@@ -319,7 +322,7 @@ def test_members_come_and_go(tmp_path: Path) -> None:
         assert (left["swarm"], left["state"]) == ("delta", "LEFT")
         assert states(alpha)["delta"] == "LEFT"
         ran = alpha("reinstate", "delta", "--reason", "mended")
-        assert (ran.code, "delta is LEFT: this is for who is" in ran.err) == (2, True)
+        assert (ran.code, "delta is LEFT: this command is for a member that is" in ran.err) == (2, True)
 
 
 @pytest.mark.parametrize(("others_know", "then"), [(True, "can be stopped"), (False, "let it run until one")])

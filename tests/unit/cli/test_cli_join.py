@@ -97,7 +97,7 @@ def test_a_ticket_with_line_breaks_is_kept_as_one_line(
 def test_nothing_on_standard_input_is_no_ticket(beta: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
     ran = beta("join", "-")
-    assert (ran.code, "this is no ticket" in ran.err) == (2, True)
+    assert (ran.code, "this is not a ticket" in ran.err) == (2, True)
 
 
 def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> None:
@@ -109,17 +109,17 @@ def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> Non
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        ((), "name one way in"),
-        (("--lan", "--peer", PEER), "name one way in"),
-        (("zm1abc", "--lan"), "name one way in"),
-        (("hello",), "this is no ticket"),
+        ((), "give exactly one of"),
+        (("--lan", "--peer", PEER), "give exactly one of"),
+        (("zm1abc", "--lan"), "give exactly one of"),
+        (("hello",), "this is not a ticket"),
         (("zm1abc",), "cut or mistyped"),
         (("--peer", "192.0.2.1:4150"), "--peer 192.0.2.1:4150: not a multiaddr"),
         (("--peer", "/ip4/192.0.2.1/tcp/4150"), "/p2p/PEER_ID are missing"),
         (("--peer", PEER.replace("tcp", "udp")), "only TCP is spoken"),
         (("--lan", "--federation", "acme"), "64 hexadecimal digits"),
     ],
-    ids=["none", "two", "ticket and lan", "no ticket", "cut", "host:port", "no peer", "udp", "federation"],
+    ids=["none", "two", "ticket and lan", "not a ticket", "cut", "host:port", "no peer", "udp", "federation"],
 )
 def test_what_cannot_be_asked_is_refused(beta: Machine, arguments: tuple[str, ...], says: str) -> None:
     ran = beta("join", *arguments)

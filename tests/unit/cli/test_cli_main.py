@@ -56,7 +56,7 @@ def test_help_lists_every_command_once_and_the_daily_ones_first() -> None:
 def test_arguments_are_shown_by_their_names() -> None:
     told = {path: command(*path.split(), "--help").out for path in ("vote", "memory ls", "takeover submit")}
     assert "Usage: zenmesh vote [OPTIONS] ID CHOICE\n" in told["vote"]
-    assert "\n  ID      The id of the proposal, or how it begins.\n" in told["vote"]
+    assert "\n  ID      The proposal's id, or its first digits.\n" in told["vote"]
     assert "Usage: zenmesh memory ls [OPTIONS] [PREFIX]\n" in told["memory ls"]
     assert "Usage: zenmesh takeover submit [OPTIONS] SIGNED…\n" in told["takeover submit"]
 

@@ -99,13 +99,13 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
         (("memory", "put", "key", "NaN"), 2, "NaN is not a JSON number"),
         (("memory", "put", "key", "[1e999]"), 2, "the value is not JSON (Out of range float"),
         (("memory", "put", "key", "[" * 100_000), 2, "the value is not JSON"),
-        (("memory", "put", "key", r'["\ud83d"]'), 2, r"the value holds half a character (\ud83d)"),
+        (("memory", "put", "key", r'["\ud83d"]'), 2, r"the value holds an unpaired surrogate (\ud83d)"),
         (("memory", "put", "", "1"), 2, "the key is empty"),
         (("memory", "put", "k\udcff", "1"), 2, r"key = 'k\udcff': not a text in UTF-8"),
         (("federation", "admit", "gamma"), 2, "no request of 'gamma' waits for this queen's vote; waiting: none"),
-        (("invite", "--expires", "0s"), 2, "--expires 0s: out of bounds"),
-        (("invite", "--expires", "367d"), 2, "--expires 367d: out of bounds"),
-        (("invite", "--expires", "soon"), 2, "--expires soon: no duration"),
+        (("invite", "--expires", "0s"), 2, "--expires 0s: out of range"),
+        (("invite", "--expires", "367d"), 2, "--expires 367d: out of range"),
+        (("invite", "--expires", "soon"), 2, "--expires soon: not a duration"),
     ],
     ids=lambda value: " ".join(value)[:40] if isinstance(value, tuple) else None,
 )
@@ -195,7 +195,8 @@ def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.Capture
     show_status({**status, "without_vote": [{"swarm": "eve", "reason": "alpha has brought in enough"}]})
     told = capsys.readouterr().out
     assert (
-        "eve takes part without a vote: alpha has brought in enough. `zenmesh federation admit eve` is this" in told
+        "eve takes part without a vote: alpha has brought in enough. `zenmesh federation admit eve` casts this"
+        in told
     )
 
 

@@ -30,7 +30,7 @@ def test_bounds_belong(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["999ms", "25h"])
 def test_what_is_out_of_bounds_is_told_with_the_bounds(text: str) -> None:
-    with pytest.raises(UsageError, match=f"--expires {text}: out of bounds, from 1s to 24h"):
+    with pytest.raises(UsageError, match=f"--expires {text}: out of range: give a value from 1s to 24h"):
         between("--expires", text, "1s", "24h")
 
 

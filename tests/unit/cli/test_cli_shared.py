@@ -49,7 +49,7 @@ def test_a_set_and_a_count_of_both(members: tuple[Machine, Machine]) -> None:
     [
         (["get", "k", "--shared", "--swarm", "beta"], "--shared and --swarm exclude each other"),
         (["ls", "--shared", "--swarm", "beta"], "--shared and --swarm exclude each other"),
-        (["add", "k", "--replicate"], "no such option: --replicate; a text that begins so is given as JSON"),
+        (["add", "k", "--replicate"], "no such option: --replicate; give a text that begins with a dash as JSON"),
         (["incr", "k", "1000000000000000000"], "by: Expected `int` <= 1000000000000000"),
         (["incr", "k", "many"], "N: Input should be a valid integer"),
         (["add", "k" * 129, "x"], "a key has 1 to 128 bytes, this one has 129"),

@@ -84,7 +84,7 @@ def test_what_is_signed_is_said_before_and_after(
     assert "may hold a later block" not in asked.out
     ran = command("takeover", "sign", "takeover.request", "--root-key", roots["beta"])
     assert "these govern  beta, delta, gamma\n" in ran.out
-    assert "If one of these is not so, remove takeover-beta.signed." in ran.out
+    assert "If any of these is false, remove takeover-beta.signed." in ran.out
     assert (tmp_path / "takeover-beta.signed").exists()
     height = machines[0].json("status")["height"]
     assert f"the chain of your own node ends at height {height}," in ran.out
@@ -126,7 +126,7 @@ def test_files_that_do_not_fit_are_refused(
     assert (again.code, "is there already: name another file with --output" in again.err) == (2, True)
     one = signed(request, roots["beta"], str(tmp_path / "one"))
     unsigned = machines[0]("takeover", "submit", request)
-    assert "it is a 'takeover request' file where a 'signed takeover' file belongs" in unsigned.err
+    assert "it is a 'takeover request' file, not a 'signed takeover' file" in unsigned.err
     town.world.stop(town["delta"])
     (tmp_path / "later").mkdir()
     other = signed(requested(machines[0], tmp_path / "later"), roots["gamma"], str(tmp_path / "two"))
@@ -152,4 +152,7 @@ def test_a_file_that_another_program_wrote_is_refused(
     signed(requested(machines[0], tmp_path), roots["beta"], str(file))
     checksummed_file.write(file, SIGNED, {**checksummed_file.read(file, SIGNED, ""), **changes})
     ran = machines[0]("takeover", "submit", str(file))
-    assert (ran.code, "it is no whole signed takeover; take a file that" in ran.err) == (FailureKind.USAGE, True)
+    assert (ran.code, "it is not a complete signed takeover; take a file that" in ran.err) == (
+        FailureKind.USAGE,
+        True,
+    )

@@ -65,7 +65,7 @@ def test_a_decision_holds_for_who_has_the_genesis(files: Files) -> None:
     told = command("verify", str(files.decision), "--genesis", str(files.genesis))
     assert (told.code, told.out.startswith(f"{files.decision} holds.\n")) == (0, True)
     assert "certified by  " in told.out
-    assert "certified block(s). Whoever founded the federation is believed.\n" in told.out
+    assert "certified block(s). The genesis itself is trusted.\n" in told.out
 
 
 def test_a_decision_printed_where_there_is_no_utf_8_holds(files: Files) -> None:
@@ -114,12 +114,12 @@ CHANGES = [
     ),
     pytest.param(changed("void", "x"), 'it says void = "x", and its blocks say null', id="void"),
     pytest.param(changed("height", 5), "it says height = 5, and its blocks say ", id="height"),
-    pytest.param(changed("note", "trust me"), "it says 'note', of which its blocks say nothing", id="more"),
-    pytest.param(changed("proof", []), "its proof is no list of blocks", id="no proof"),
-    pytest.param(changed("proof", "00"), "its proof is no list of blocks", id="another proof"),
-    pytest.param(lambda d: d["proof"].append("00"), "is no block with its certificate", id="no block"),
+    pytest.param(changed("note", "trust me"), "it says 'note', which is not in its blocks", id="more"),
+    pytest.param(changed("proof", []), "its proof is not a list of blocks", id="no proof"),
+    pytest.param(changed("proof", "00"), "its proof is not a list of blocks", id="another proof"),
+    pytest.param(lambda d: d["proof"].append("00"), "is not a block with its certificate", id="no block"),
     pytest.param(lambda d: d["proof"].pop(), "its last block does not decide proposal", id="one block less"),
-    pytest.param(lambda d: d["proof"].pop(0), "block 1 of its proof does not stand: ", id="not from the start"),
+    pytest.param(lambda d: d["proof"].pop(0), "block 1 of its proof is invalid: ", id="not from the start"),
     pytest.param(lambda d: d["proof"].append(d["proof"][-1]), "of its proof comes twice", id="a block twice"),
     pytest.param(lambda d: d["proof"][0].update(block="xy"), "the block of entry 1 is not hexadecimal", id="no hex"),
     pytest.param(changed("proposal", "00" * 16), "does not decide proposal", id="another proposal"),
@@ -138,15 +138,15 @@ def test_what_was_changed_is_named(files: Files, change: Callable[[dict[str, Any
 
 def test_a_file_that_was_formatted_anew_is_none(files: Files) -> None:
     document = json.loads(files.decision.read_text())
-    assert "formatted anew" in check(json.dumps(document, indent=2).encode(), files)
-    assert "formatted anew" in check(spelled(dict(reversed(document.items()))).encode(), files)
+    assert "reformatted" in check(json.dumps(document, indent=2).encode(), files)
+    assert "reformatted" in check(spelled(dict(reversed(document.items()))).encode(), files)
 
 
 def test_a_decision_of_another_federation_is_none_here(files: Files, tmp_path: Path) -> None:
     """The same history elsewhere: under this genesis, its blocks are nobody's."""
     other = handed_over(tmp_path, seed=2)
     document = {**json.loads(other.decision.read_text()), "federation_id": read_federation(files)}
-    assert "block 1 of its proof does not stand" in check(spelled(document).encode(), files)
+    assert "block 1 of its proof is invalid" in check(spelled(document).encode(), files)
 
 
 def read_federation(files: Files) -> str:

@@ -86,9 +86,9 @@ def test_what_came_through_a_pipe_is_called_so(piped: bytes, says: str, monkeypa
 
 def test_what_is_no_text_is_told_so(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xff\xff")))
-    with pytest.raises(UsageError, match="standard input is no text"):
+    with pytest.raises(UsageError, match="standard input is not text"):
         typed_text("-")
     file = tmp_path / "mine.json"
     file.write_bytes(b"\xff\xff\xff")
     ran = command("chaos", "replay", str(file))
-    assert (ran.code, "it is no text" in ran.err) == (2, True)
+    assert (ran.code, "is not text" in ran.err) == (2, True)

@@ -41,9 +41,9 @@ def said(chamber: Chamber, accuser: str, accused: str, signer: str = "", **chang
         pytest.param(lambda c, a, b: said(c, a, b, epoch=99), "of epoch 99", id="epoch"),
         pytest.param(lambda c, a, b: said(c, a, b, signer=b), "no voting queen signed", id="signer"),
         pytest.param(lambda c, a, b: said(c, "eve", b), "no voting queen signed", id="stranger"),
-        pytest.param(lambda c, a, b: said(c, a, a), "of itself", id="itself"),
-        pytest.param(lambda c, a, b: said(c, a, "eve"), "of itself, or of one who", id="nobody"),
-        pytest.param(lambda c, a, b: said(c, a, b, term=2), "in this term", id="term"),
+        pytest.param(lambda c, a, b: said(c, a, a), "against the accuser itself", id="itself"),
+        pytest.param(lambda c, a, b: said(c, a, "eve"), "itself, or against a non-voter", id="nobody"),
+        pytest.param(lambda c, a, b: said(c, a, b, term=2), "of this term", id="term"),
     ],
 )
 def test_an_accusation_is_refused(make: Callable[[Chamber, str, str], bytes], why: str) -> None:

@@ -65,7 +65,7 @@ def test_what_nobody_decides_expires_with_the_first_block_from_its_deadline_on(c
 def test_a_block_without_transactions_closes_a_proposal(chamber: Chamber) -> None:
     chamber.grow(chamber.block(1))
     deadline = chamber.wall_ms + 60_000
-    with pytest.raises(ProtocolViolation, match="nothing in it"):
+    with pytest.raises(ProtocolViolation, match="empty block"):
         chamber.chain.check_block(chamber.block(txs=(), time_ms=deadline - 1))
     chamber.grow(chamber.block(txs=(), time_ms=deadline))
     assert outcome_of(chamber, 1) is not None
@@ -138,9 +138,9 @@ def test_the_last_voter_stays(away: str) -> None:
     chamber.grow(chamber.block(1, chamber.realm.join("guest")))
     chamber.grow(chamber.block(1, chamber.realm.leave(away)))
     for tx in (chamber.realm.leave(last), contradiction(chamber, last)):
-        with pytest.raises(ProtocolViolation, match="nobody would be left"):
+        with pytest.raises(ProtocolViolation, match="no voter would be left"):
             chamber.chain.check_transaction(tx, chamber.wall_ms)
-    with pytest.raises(ProtocolViolation, match="nobody would be left"):
+    with pytest.raises(ProtocolViolation, match="no voter would be left"):
         Chamber(1, at=0).submit(chamber.realm.leave("alpha"))
     chamber.chain.check_transaction(chamber.realm.leave("guest"), chamber.wall_ms)
 

@@ -32,7 +32,7 @@ SPELLED_OTHERWISE = {
 def test_a_snapshot_has_one_spelling(name: str) -> None:
     story = told()
     assert story.states[30].membership.peak == len(story.states[30].membership.members())
-    with pytest.raises(RemoteError, match="not spelled as its state is"):
+    with pytest.raises(RemoteError, match="not in canonical form"):
         snapshot.decode(snapshot_of(story, 30, **SPELLED_OTHERWISE[name]), story.chain.genesis, 0)
 
 
@@ -43,7 +43,7 @@ def test_a_creators_snapshot_speaks_of_no_decisions() -> None:
         assert snapshot.decode(snapshot.encode(state, whole=whole), genesis, realm.chain.epoch) == (state, True)
     rows = cbor2.loads(snapshot.encode(state, whole=True))
     rows[5] = 1
-    with pytest.raises(RemoteError, match="not spelled"):
+    with pytest.raises(RemoteError, match="not in canonical form"):
         snapshot.decode(cbor.encode(rows), genesis, 0)
 
 

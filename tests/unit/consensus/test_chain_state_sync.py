@@ -204,7 +204,7 @@ def test_a_leap_into_a_block_that_may_not_be_lands_nowhere() -> None:
     )
     core = story.chamber.core(bad, height=16, epoch=block.epoch)
     signed = {s.swarm: signature(story, core, s.swarm) for s in chain.validators().validators}
-    with pytest.raises(ProtocolViolation, match="nothing in it"):
+    with pytest.raises(ProtocolViolation, match="empty block"):
         chain.append(bad, chain.validators().certify(core, signed), snapshot.encode(story.states[15], whole=True))
     assert chain.height == 9
 

@@ -103,7 +103,7 @@ def test_a_proof_of_life_gives_the_weight_back(state: MemberState) -> None:
 
 def test_from_quarantine_nobody_returns_by_himself() -> None:
     membership = became(federation(1, 1, 1, 1), MemberState.QUARANTINED, "b")
-    with pytest.raises(Stale, match="b is no learner"):
+    with pytest.raises(Stale, match="b is not a learner"):
         membership.promote(swarm("b"))
     assert membership.readmit(swarm("b")).everyone[swarm("b")].state is LEARNER
 

@@ -130,7 +130,7 @@ def test_two_statements_that_no_honest_queen_signs_both_name_their_key(first: by
 @pytest.mark.parametrize(("first", "second"), INNOCENT)
 def test_two_statements_that_an_honest_queen_may_sign_convict_nobody(first: bytes, second: bytes) -> None:
     for one, two in ((first, second), (second, first)):
-        with pytest.raises(ProtocolViolation, match="may well sign both"):
+        with pytest.raises(ProtocolViolation, match="do not conflict"):
             convicted(one, two, FEDERATION, keys.verify)
 
 

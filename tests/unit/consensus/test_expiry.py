@@ -72,14 +72,14 @@ def test_so_many_may_expire_that_the_others_still_decide_and_no_more(size: int) 
     can = size - town.chain.validators().rule.needed(size)
     for name in town.names[:can]:
         town.grow(town.expire(name))
-    with pytest.raises(Stale, match="could decide nothing any more"):
+    with pytest.raises(Stale, match="would have no quorum"):
         town.check(town.expire(town.names[can]))
     town.grow(town.renew(town.names[0]))
     town.grow(town.expire(town.names[can]))
     assert town.chain.validators().rule.name is QuorumName.TWO_THIRDS
 
 
-@pytest.mark.parametrize(("size", "why"), [(1, "nobody would be left"), (2, "could decide nothing any more")])
+@pytest.mark.parametrize(("size", "why"), [(1, "no voter would be left"), (2, "would have no quorum")])
 def test_the_only_one_and_one_of_two_keep_their_votes(size: int, why: str) -> None:
     town = Town(size)
     with pytest.raises(RemoteError, match=why):
@@ -166,7 +166,7 @@ def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote() 
     with pytest.raises(RemoteError):
         town.check(encode_tx(SuspendTx((b"\x80",))))
     membership = town.chain.state.membership
-    with pytest.raises(Stale, match="is no learner"):
+    with pytest.raises(Stale, match="is not a learner"):
         membership.promote(swarm(gone))
     assert membership.leave(swarm(gone)).everyone[swarm(gone)].state is MemberState.LEFT
 
@@ -174,7 +174,7 @@ def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote() 
 def test_what_would_leave_too_few_is_refused_whatever_it_is() -> None:
     town = Town()
     town.grow(town.expire(town.names[0]))
-    with pytest.raises(Stale, match="could decide nothing any more"):
+    with pytest.raises(Stale, match="would have no quorum"):
         town.check(town.chamber.realm.leave(town.names[1]))
 
 

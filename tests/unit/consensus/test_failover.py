@@ -147,7 +147,7 @@ AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
         pytest.param(lambda t: t.failover(t.accused(), term=3), "does not come next", id="a skipped term"),
         pytest.param(lambda t: t.failover(t.accused(), swarm=bytes(16)), "does not come next", id="a stranger"),
         pytest.param(lambda t: t.failover(t.accused(), federation=bytes(32)), "signature", id="a federation"),
-        pytest.param(lambda t: t.failover(t.accused(), rank=2), "is no backup of", id="nobody's backup"),
+        pytest.param(lambda t: t.failover(t.accused(), rank=2), "is not a backup of", id="nobody's backup"),
         pytest.param(lambda t: t.failover(t.accused(t.chamber.order[0])), "too little weight", id="one accuser"),
         pytest.param(lambda t: t.failover(()), "without accusations", id="no accuser"),
         pytest.param(lambda t: t.failover(t.accused(of=t.chamber.order[2])), "another swarm", id="of another"),

@@ -254,14 +254,16 @@ def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(contradiction("eve"), "speaks for nobody", id="a stranger's key"),
-        pytest.param(contradiction("beta", 2), "speaks for nobody", id="a key that never was"),
+        pytest.param(contradiction("eve"), "not a current queen's", id="a stranger's key"),
+        pytest.param(contradiction("beta", 2), "not a current queen's", id="a key that never was"),
         pytest.param(
-            ordered(contradiction("beta"), lambda c: c.realm.leave("beta")), "speaks for nobody", id="one who left"
+            ordered(contradiction("beta"), lambda c: c.realm.leave("beta")),
+            "not a current queen's",
+            id="one who left",
         ),
         pytest.param(
             ordered(contradiction("beta"), lambda c: c.realm.bump("beta", 2)),
-            "speaks for nobody",
+            "not a current queen's",
             id="a key of before",
         ),
         pytest.param(ordered(contradiction("beta"), contradiction("beta")), "in quarantine already", id="once more"),
@@ -315,7 +317,7 @@ def test_who_is_ready_governs_and_who_is_not_learns_again(realm: Realm) -> None:
         pytest.param(govern("beta", signer="gamma"), "queen did not sign", id="signed by another queen"),
         pytest.param(govern("eve"), "queen did not sign", id="a stranger"),
         pytest.param(govern("beta", term=2), "queen did not sign", id="another term"),
-        pytest.param(govern("delta"), "no weight", id="a learner"),
+        pytest.param(govern("delta"), "without weight", id="a learner"),
         pytest.param(govern("beta", federation=bytes(32)), "another federation", id="another federation"),
     ],
 )

@@ -39,7 +39,7 @@ def test_the_creator_certifies_the_handing_over_and_nothing_after_it(realm: Real
     core = realm.chain.core(block_hash(after), view=0)
     with pytest.raises(RemoteError, match="too little weight"):
         realm.chain.append(after, make_certificate(core, [place], [sign_core(core, queen(CREATOR))], 3))
-    with pytest.raises(RemoteError, match="nobody decides alone"):
+    with pytest.raises(RemoteError, match="needs consensus"):
         realm.chain.propose([realm.leave("gamma")], realm.now_ms, queen(CREATOR))
 
 

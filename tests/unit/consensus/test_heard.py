@@ -92,7 +92,7 @@ def test_what_is_forged_or_no_vote_is_refused() -> None:
     with pytest.raises(BadSignature):
         chamber.replica.remembers(envelope(chamber, Phase.COMMIT, core, chamber.me, signer=chamber.others[0]))
     beat = cose.seal(ContentType.HEARTBEAT, b"", queen(chamber.me), chamber.federation)
-    with pytest.raises(ProtocolViolation, match="neither a vote nor a change of view"):
+    with pytest.raises(ProtocolViolation, match="neither a vote nor a VIEW_CHANGE"):
         chamber.replica.remembers(beat)
 
 

@@ -177,7 +177,7 @@ def test_who_hands_on_a_decision_has_its_block() -> None:
     [
         pytest.param(
             lambda c: c.news(Phase.PRE_PREPARE, c.certificate(Phase.PRE_PREPARE, c.core(c.block()))),
-            "phase that has none",
+            "phase that has no certificates",
             id="of PRE_PREPARE",
         ),
         pytest.param(

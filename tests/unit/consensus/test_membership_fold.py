@@ -87,7 +87,7 @@ def test_guests_are_counted_while_they_belong() -> None:
     ("change", "why"),
     [
         pytest.param(lambda m: admit(m, "a"), "a is a member already", id="joins twice"),
-        pytest.param(lambda m: m.promote(swarm("a")), "a is no learner", id="promoted twice"),
+        pytest.param(lambda m: m.promote(swarm("a")), "a is not a learner", id="promoted twice"),
         pytest.param(lambda m: m.promote(swarm("x")), f"no member has the id {swarm('x').hex()}", id="a stranger"),
         pytest.param(lambda m: m.leave(swarm("x")), "no member has the id", id="a stranger leaves"),
         pytest.param(lambda m: m.leave(swarm("a")).leave(swarm("a")), "no member has the id", id="leaves twice"),

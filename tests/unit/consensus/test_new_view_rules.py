@@ -181,8 +181,8 @@ def bound(chamber: Chamber, **parts: bytes | None) -> NewView:
 
 REFUSED = [
     pytest.param(lambda c: c.new_view(2, federation=bytes(32)), "another federation", id="another federation"),
-    pytest.param(lambda c: c.new_view(2, name=c.order[0]), "another than its leader", id="not by its leader"),
-    pytest.param(lambda c: c.new_view(2, name="eve"), "another than its leader", id="by a stranger"),
+    pytest.param(lambda c: c.new_view(2, name=c.order[0]), "its leader did not sign", id="not by its leader"),
+    pytest.param(lambda c: c.new_view(2, name="eve"), "its leader did not sign", id="by a stranger"),
     pytest.param(lambda c: c.new_view(2, changes(c, 2)), "without a quorum", id="too few changes"),
     pytest.param(lambda c: c.new_view(2, changes(c, 2) * 2), "a validator twice", id="a change twice"),
     pytest.param(lambda c: c.new_view(2, changes_hash=bytes(32)), "other changes", id="other changes than it signed"),
@@ -203,14 +203,14 @@ REFUSED = [
         id="another federation's changes",
     ),
     pytest.param(
-        lambda c: c.new_view(2, [*changes(c, 2), c.change(2, "eve")]), "nobody who votes", id="a stranger's change"
+        lambda c: c.new_view(2, [*changes(c, 2), c.change(2, "eve")]), "non-validator", id="a stranger's change"
     ),
     pytest.param(lambda c: bound(c, certificate=None), "bound to", id="bound, without certificate"),
     pytest.param(lambda c: bound(c, block=None), "bound to", id="bound, without block"),
-    pytest.param(lambda c: bound(c, block=c.block(2)), "another block than", id="bound, with another block"),
+    pytest.param(lambda c: bound(c, block=c.block(2)), "not its locked block", id="bound, with another block"),
     pytest.param(
         lambda c: bound(c, certificate=c.locked(c.block(2)).certificate),
-        "of another block",
+        "for another block",
         id="bound, other certificate",
     ),
 ]

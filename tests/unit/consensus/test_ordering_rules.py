@@ -43,7 +43,7 @@ REFUSED: list[object] = [
     pytest.param(lambda c: c.pre_prepare(c.block(), name=c.leader(1)), "bad signature", id="by the next leader"),
     pytest.param(
         lambda c: c.pre_prepare(c.block(2), core=c.core(c.block(1))),
-        "another block than it names",
+        "does not match its hash",
         id="another block",
     ),
     pytest.param(
@@ -59,7 +59,7 @@ REFUSED: list[object] = [
     ),
     pytest.param(lambda c: c.pre_prepare(c.block(time_ms=c.chain.time_ms)), "does not advance", id="no later time"),
     pytest.param(
-        lambda c: c.pre_prepare(c.block(prev_state_hash=bytes(32))), "another state than ours", id="another state"
+        lambda c: c.pre_prepare(c.block(prev_state_hash=bytes(32))), "state differs from ours", id="another state"
     ),
     pytest.param(
         lambda c: c.pre_prepare(c.block(1, c.realm.leave("eve"))),
@@ -295,7 +295,7 @@ def test_who_hears_of_a_decision_without_its_block_fetches_it(chamber: Chamber) 
 @pytest.mark.parametrize(
     ("body", "why"),
     [
-        pytest.param(lambda c, p, core: c.vote(p, core, "eve"), "nobody who votes", id="a stranger's"),
+        pytest.param(lambda c, p, core: c.vote(p, core, "eve"), "non-validator", id="a stranger's"),
         pytest.param(lambda c, p, core: c.vote(p, core, "beta", "gamma"), "bad signature", id="in another's name"),
         pytest.param(
             lambda c, p, core: c.vote(Phase(3 - p), core, "beta"), "bad signature", id="signed as the other phase"

@@ -47,7 +47,7 @@ def test_what_is_new_is_voted_on(chamber: Chamber) -> None:
 
 
 def test_nobody_waits_for_it(chamber: Chamber) -> None:
-    with pytest.raises(Stale, match="a while ago"):
+    with pytest.raises(Stale, match="long ago"):
         chamber.submit(chamber.proposal_tx(1))
     with pytest.raises(Stale, match="on the chain already"):
         chamber.submit(chamber.proposal_tx(2))

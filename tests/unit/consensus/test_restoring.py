@@ -103,8 +103,8 @@ def test_a_root_key_decides_nothing_else() -> None:
 @pytest.mark.parametrize(
     ("refused", "why"),
     [
-        pytest.param(lambda: _order(["alpha", "beta", "gamma"]), "only one of two", id="of three, two decide"),
-        pytest.param(lambda: _order(["alpha", "beta"], "gamma"), "only one of two", id="a stranger"),
+        pytest.param(lambda: _order(["alpha", "beta", "gamma"]), "exactly two voters", id="of three, two decide"),
+        pytest.param(lambda: _order(["alpha", "beta"], "gamma"), "exactly two voters", id="a stranger"),
         pytest.param(lambda: _order(["alpha", "beta"], beside=True), "beside other", id="with something else"),
     ],
 )
@@ -125,7 +125,7 @@ def _order(names: list[str], who: str = "beta", *, beside: bool = False) -> None
 def test_queens_do_not_agree_on_it() -> None:
     chamber = Chamber(realm=governed_realm(["alpha", "beta"]), size=2)
     tx = restore(chamber.realm)
-    with pytest.raises(ProtocolViolation, match="by one alone"):
+    with pytest.raises(ProtocolViolation, match="by one member"):
         chamber.replica.submit(tx, chamber.now, chamber.wall_ms)
     chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(chamber.block(txs=(tx,))))
     assert chamber.blamed
@@ -134,5 +134,5 @@ def test_queens_do_not_agree_on_it() -> None:
 
 def test_of_two_nobody_decides_anything_else_alone() -> None:
     realm = governed_realm(["alpha", "beta"])
-    with pytest.raises(ProtocolViolation, match="nobody decides alone"):
+    with pytest.raises(ProtocolViolation, match="needs consensus"):
         realm.chain.propose([realm.leave("beta")], realm.now_ms, queen("alpha"))

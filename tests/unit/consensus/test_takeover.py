@@ -144,7 +144,7 @@ def test_a_creator_that_ordered_nothing_meanwhile_follows(realm: Realm) -> None:
     proof = certificate(realm, block, *OTHERS)
     assert returned.append(block, proof)
     assert returned.governed
-    with pytest.raises(ProtocolViolation, match="nobody decides alone"):
+    with pytest.raises(ProtocolViolation, match="needs consensus"):
         returned.propose([realm.leave("gamma")], realm.now_ms, queen(CREATOR))
 
 

@@ -109,7 +109,7 @@ def test_root_keys_certify_nothing_else(realm: Realm) -> None:
         pytest.param({"height": 3}, "does not fit", id="a height at which others were members"),
         pytest.param({"height": 99}, "does not follow", id="a height to come"),
         pytest.param({"epoch": 0}, "does not follow", id="another epoch"),
-        pytest.param({"prev_state_hash": bytes(32)}, "another state", id="another state"),
+        pytest.param({"prev_state_hash": bytes(32)}, "state differs", id="another state"),
     ],
 )
 def test_a_takeover_follows_this_very_chain(realm: Realm, changes: dict[str, int | bytes], why: str) -> None:
@@ -144,7 +144,7 @@ def statement(realm: Realm, name: str, signer: SigningKey | None = None, **chang
         pytest.param(lambda r: statement(r, "beta", root("beta")), "queen did not sign", id="by a root key"),
         pytest.param(lambda r: statement(r, "beta", term=2), "queen did not sign", id="of a term to come"),
         pytest.param(lambda r: statement(r, "gamma"), "queen did not sign", id="of a term that ended"),
-        pytest.param(lambda r: statement(r, "eve"), "no weight", id="of a learner"),
+        pytest.param(lambda r: statement(r, "eve"), "without weight", id="of a learner"),
         pytest.param(lambda r: statement(r, "zeta"), "queen did not sign", id="of a stranger"),
         pytest.param(lambda r: statement(r, "delta"), "queen did not sign", id="of one who left"),
         pytest.param(lambda r: statement(r, "beta", federation=bytes(32)), "another federation", id="for others"),

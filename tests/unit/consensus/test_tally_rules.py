@@ -40,7 +40,7 @@ def test_a_choice_has_a_name_however_it_is_written(text: str, choice: Choice) ->
 
 
 def test_what_is_no_choice_is_refused_with_those_that_are() -> None:
-    with pytest.raises(UsageError, match="'maybe' is no choice: approve, reject or abstain"):
+    with pytest.raises(UsageError, match="'maybe' is not a choice: use approve, reject or abstain"):
         choice_named("maybe")
 
 

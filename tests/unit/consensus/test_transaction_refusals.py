@@ -133,8 +133,10 @@ JOINS = [
     ),
     pytest.param(used_ticket, "the ticket was used already", id="a ticket that was used"),
     pytest.param(lambda r: by_ticket(r, expires_ms=CREATED_MS), "the ticket has expired", id="an expired ticket"),
-    pytest.param(lambda r: by_ticket(r, inviter=swarm("nobody")), "inviter is no member", id="a stranger's ticket"),
-    pytest.param(lambda r: r.join("eve", "delta"), "inviter is no member", id="a ticket of one who left"),
+    pytest.param(
+        lambda r: by_ticket(r, inviter=swarm("nobody")), "inviter is not a member", id="a stranger's ticket"
+    ),
+    pytest.param(lambda r: r.join("eve", "delta"), "inviter is not a member", id="a ticket of one who left"),
     pytest.param(
         lambda r: by_ticket(r, inviter_term=2), "another term of its inviter", id="a ticket of no such term"
     ),
@@ -149,9 +151,9 @@ JOINS = [
 ]
 
 PROMOTIONS = [
-    pytest.param(lambda r: r.promote("beta"), "beta is no learner", id="active already"),
-    pytest.param(lambda r: r.promote("eve"), "swarm that is no member", id="a stranger"),
-    pytest.param(lambda r: r.promote("delta"), "swarm that is no member", id="one who left"),
+    pytest.param(lambda r: r.promote("beta"), "beta is not a learner", id="active already"),
+    pytest.param(lambda r: r.promote("eve"), "swarm that is not a member", id="a stranger"),
+    pytest.param(lambda r: r.promote("delta"), "swarm that is not a member", id="one who left"),
     pytest.param(lambda r: r.promote("gamma", term=2), "learner's queen did not sign", id="another key"),
     pytest.param(stale, "names no recent block", id="a block long past"),
     pytest.param(
@@ -219,7 +221,7 @@ LEAVES = [
 def test_the_last_one_with_a_vote_stays() -> None:
     realm = governed_realm(["alpha"])
     realm.order(realm.join("beta"))
-    with pytest.raises(RemoteError, match="nobody would be left who has a vote"):
+    with pytest.raises(RemoteError, match="no voter would be left"):
         realm.check(realm.leave("alpha"))
     realm.order(realm.promote("beta"))
     realm.check(realm.leave("alpha"))

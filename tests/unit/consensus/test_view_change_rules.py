@@ -176,12 +176,12 @@ def shows(**parts: Callable[[Chamber], bytes | None]) -> Make:
 
 FORGED = [
     pytest.param(lambda c: c.change(2, "beta", federation=bytes(32)), "another federation", id="another federation"),
-    pytest.param(lambda c: c.change(2, "beta", signer="eve"), "nobody who votes", id="by a stranger"),
+    pytest.param(lambda c: c.change(2, "beta", signer="eve"), "non-validator", id="by a stranger"),
 ]
 UNPROVEN = [
-    pytest.param(shows(certificate=lambda c: None), "does not show", id="a lock without certificate"),
-    pytest.param(shows(block=lambda c: None), "does not show", id="a lock without block"),
-    pytest.param(shows(block=lambda c: c.block(2)), "another block than", id="a lock with another block"),
+    pytest.param(shows(certificate=lambda c: None), "without proof of its lock", id="a lock without certificate"),
+    pytest.param(shows(block=lambda c: None), "without proof of its lock", id="a lock without block"),
+    pytest.param(shows(block=lambda c: c.block(2)), "not its locked block", id="a lock with another block"),
     pytest.param(
         shows(certificate=lambda c: c.locked(c.block(2)).certificate),
         "block or view",

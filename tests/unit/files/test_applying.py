@@ -68,7 +68,7 @@ def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
         ("ln -s ../decoy a", "a/b/logo.png", "a is in the way"),
         ("ln -sf ../decoy/secret app.py", "app.py", "links cannot be merged"),
         ("rm -r lib; ln -s ../decoy lib", "lib", "another file there"),
-        ("rm app.py; mkfifo app.py", "app.py", "no regular file"),
+        ("rm app.py; mkfifo app.py", "app.py", "not a regular file"),
     ],
 )
 def test_a_conflict_is_named_and_nothing_is_written(loan, decoy, user, path, why):

@@ -18,7 +18,7 @@ def test_a_repository_travels_as_it_is_without_what_git_ignores(loan):
     assert seen.split() == [".gitignore", "app.py", "kept.pyc", "lib/util.py", "new.py", "1"]
     assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
     assert loan.changes() == {"kept.pyc": "modified"}
-    assert loan.told == ["inner/ is a repository of its own, and no submodule: left out"]
+    assert loan.told == ["inner/ is a nested repository, not a submodule: left out"]
 
 
 def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):

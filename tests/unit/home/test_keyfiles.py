@@ -65,14 +65,14 @@ def test_any_flipped_byte_is_refused_without_showing_the_secret(tmp_path: Path, 
             read_key(tmp_path, name)
         message = str(caught.value)
         assert str(path) in message
-        assert "put back" in message
+        assert "restore" in message
         assert KEY.seed.hex()[:8] not in message
         flip_file(path, place, mask)
     assert read_key(tmp_path, name).seed == KEY.seed
 
 
 def test_a_missing_key_is_named(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"root\.key = 'missing': put back the copy that you keep offline"):
+    with pytest.raises(ConfigError, match=r"root\.key = 'missing': restore your offline copy"):
         read_key(tmp_path, ROOT)
 
 
@@ -107,9 +107,9 @@ def test_a_stick_without_rights_brings_the_root_key(
 @pytest.mark.parametrize(
     ("written", "read", "problem"),
     [
-        (ROOT, NODE, "'root key' file where a 'node key'"),
+        (ROOT, NODE, "'root key' file, not a 'node key'"),
         (queen(1), queen(2), "the key of term 2 belongs here"),
-        (queen(1), ROOT, "'queen key' file where a 'root key'"),
+        (queen(1), ROOT, "'queen key' file, not a 'root key'"),
     ],
     ids=["root as node", "another term", "queen as root"],
 )

@@ -77,11 +77,11 @@ def test_a_partition_lasts_until_it_is_healed_and_has_two_sides() -> None:
 
 
 def test_bad_ways_last_until_they_are_healed() -> None:
-    bad = StoryStep(wall_ms=BEGIN + 10, text="s1 is on lossy ways", worse=("s1",), way=LinkConditions(loss=0.1))
+    bad = StoryStep(wall_ms=BEGIN + 10, text="s1 has lossy links", worse=("s1",), way=LinkConditions(loss=0.1))
     data = data_of(bad, StoryStep(wall_ms=BEGIN + 60, text="healed", healed=True), s1=[line(0, "member")], s2=[])
     (span,) = data["spans"]
     assert (span["from"], span["until"], span["sides"]) == (10_000, 60_000, [[0], [1]])
-    assert (span["name"], span["detail"]) == ("link", "s1 is on lossy ways")
+    assert (span["name"], span["detail"]) == ("link", "s1 has lossy links")
 
 
 def test_a_partition_that_nobody_heals_lasts_to_the_end() -> None:

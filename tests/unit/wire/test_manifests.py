@@ -43,7 +43,7 @@ def test_a_root_is_read() -> None:
     [
         ("version", VERSION + 1, f"format {VERSION + 1}; this version reads {VERSION}: update it"),
         ("pages", bytes(HASH_SIZE + 1), "not the root of a directory"),
-        ("entries", MAX_ENTRIES + 1, f"it has {MAX_ENTRIES + 1} entries; at most {MAX_ENTRIES} are taken"),
+        ("entries", MAX_ENTRIES + 1, f"it has {MAX_ENTRIES + 1} entries; at most {MAX_ENTRIES} are allowed"),
         ("size", MAX_SIZE + 1, "GiB; at most"),
     ],
 )
@@ -55,11 +55,11 @@ def test_a_root_that_cannot_be_taken_is_refused_with_the_reason(field: str, valu
 @pytest.mark.parametrize(
     ("entries", "why"),
     [
-        ([entry(b"b"), entry(b"a")], "a is not in its place"),
-        ([entry(b"a"), entry(b"a")], "a is not in its place"),
-        ([entry(b"a/b")], "a/b is in no directory"),
-        ([entry(b"a"), entry(b"a/b")], "a/b is in no directory"),
-        ([entry(b"a", Kind.LINK, b"b"), entry(b"a/b")], "a/b is in no directory"),
+        ([entry(b"b"), entry(b"a")], "a is out of order"),
+        ([entry(b"a"), entry(b"a")], "a is out of order"),
+        ([entry(b"a/b")], "a/b has no parent directory"),
+        ([entry(b"a"), entry(b"a/b")], "a/b has no parent directory"),
+        ([entry(b"a", Kind.LINK, b"b"), entry(b"a/b")], "a/b has no parent directory"),
     ],
 )
 def test_each_entry_comes_once_behind_its_directory(entries: list[Entry], why: str) -> None:

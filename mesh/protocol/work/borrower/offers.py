@@ -238,7 +238,7 @@ class ReceivedOffers:
             if (said := offer.paused or self._denied.get((peer, want.type)))
         ][:NAMED_AT_MOST]
         if stated and all(self.denies(peer, want.type) for peer in candidates):
-            return f"no agent of type {want.type} can be had now: {'; '.join(stated)}"
+            return f"no agent of type {want.type} is available now: {'; '.join(stated)}"
         if not candidates:
             return f"every swarm with {want.type} agents drains, and takes no new work: {self._names(matching)}"
         total = sum(offer.total for offer in candidates.values())

@@ -175,7 +175,7 @@ class TaskOperations(Service):
         if operation == TaskRemove():
             raise Refused(FailureKind.USAGE, "nothing was removed: name tasks, give a filter, or say --all")
         if operation.state not in (None, *ENDED):
-            raise Refused(FailureKind.USAGE, "nothing was removed: only tasks that have ended can be")
+            raise Refused(FailureKind.USAGE, "nothing was removed: only ended tasks can be removed")
         age_s = operation.older_than_s
         search = Search(
             state=operation.state,

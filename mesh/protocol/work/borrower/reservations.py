@@ -158,7 +158,7 @@ class Reservations(Service):
         outcome: Outcome = Success(result={"leases": [self._row(loan) for loan in order.got]})
         if not order.got:
             why = "; ".join(order.refusals) or self._borrowing.why_waiting(order.want)
-            message = f"no agent of type {wanted.type} could be had: {why}"
+            message = f"no agent of type {wanted.type} is available: {why}"
             outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
         out.reply(order.request_id, outcome)
         out.notify(AgentsMayBeFree())

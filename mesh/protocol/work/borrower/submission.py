@@ -124,7 +124,7 @@ class Submission(Service):
         admitted: set[tuple[object, ...]] = set()
         for step in steps:
             if step.name in tasks or not tasks.keys() >= set(step.needs):
-                raise Refused(FailureKind.USAGE, f"step {step.name} stands twice, or before a step that it needs")
+                raise Refused(FailureKind.USAGE, f"step {step.name} appears twice, or before a step that it needs")
             task = self._draft(step.options, None, now)
             task.name, task.in_plan, task.merges = step.name, plan, step.merge
             task.after = tuple(tasks[need].id for need in step.needs)
@@ -441,7 +441,7 @@ def _other_work(known: Task, asked: Task) -> str:
     else:
         return ""
     return (
-        f"this key was used for other work: task {known.id[:8]} had {differs}, and it is the answer. "
+        f"this key was used for other work: task {known.id[:8]} had {differs}, and is returned. "
         "Use another --key for new work"
     )
 

@@ -111,7 +111,7 @@ class Lending(Service):
         """End the leases that the queens revoked, and those of swarms that have left."""
         for lent in list(self._roster.loans.values()):
             if lent.borrower != self._context.me.peer and self._context.swarm_of(lent.borrower) is None:
-                self.end(lent, "its borrower is no member any more", now, out)
+                self.end(lent, "its borrower is no longer a member", now, out)
         directives = self._context.chain.standing.directives
         new, self._followed = directives.since(self._followed), directives
         for proposal in new:

@@ -21,7 +21,7 @@ from mesh.protocol.work.lender.roster import Roster, run_name
 from mesh.protocol.work.messages import TaskMoved
 from wire import cbor
 
-RESTARTED = "its node was started anew"
+RESTARTED = "its node was restarted"
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):

@@ -53,7 +53,11 @@ class Departures:
             runs = [run for run in self._roster.runs.values() if run.order.conversation.startswith(name)]
             found = [*runs, *(one for one in idle if one.id.startswith(name))] if len(name) >= 4 else []
             there = ", ".join(one.name for one in self._roster.present()) or "none"
-            why = "several conversations begin so" if found else f"there is no such agent here; there are: {there}"
+            why = (
+                "several conversations have this prefix"
+                if found
+                else f"there is no such agent here; there are: {there}"
+            )
         if len(found) != 1:
             return Failure(kind=FailureKind.REJECTED, message=f"{name} does not move: {why}")
         return found[0]

@@ -627,7 +627,7 @@ class Moves(Service):
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
         self._context.timers.cancel(("handoff", move.id))
         self._stop_forwarding(move.handoff)
-        move.cause = f"{move.to} is lost; its task begins anew"
+        move.cause = f"{move.to} is lost; its task starts again"
         self._enter(move, MoveState.ABORTED, out)
         self._over(move, now, out)
         out.reply(request_id, Success(result=self.row(move)))

@@ -382,7 +382,7 @@ class Arrivals(Service):
 
     def _ask_later(self, arrival: Arrival, now: Instant) -> None:
         """Ask again after a while; or give the agent up, if its source cannot be reached. By then its borrower has
-        given it up as well, and its task begins anew."""
+        given it up as well, and its task starts again."""
 
         def ask(then: Instant, out: Outbox) -> None:
             if self._direct.reaches(arrival.source):

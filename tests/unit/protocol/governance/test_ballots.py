@@ -62,7 +62,7 @@ def test_a_vote_is_final_and_saying_it_again_is_no_fault() -> None:
     failure = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
     assert (failure.kind, "has voted APPROVE" in failure.message) == (FailureKind.REJECTED, True)
     failure = refused(town.world.ask(town["beta"], Vote(proposal=proposal, choice="reject", reason="é" * 257)))
-    assert (failure.kind, failure.message) == (FailureKind.USAGE, "reason has 514 bytes, at most 512 are taken")
+    assert (failure.kind, failure.message) == (FailureKind.USAGE, "reason has 514 bytes, and the limit is 512")
     assert counted(town, proposal) == {"alpha": "APPROVE"}
 
 
@@ -88,7 +88,7 @@ def test_the_same_allocation_twice_is_asked_about_twice() -> None:
 @pytest.mark.parametrize(
     ("proposal", "choice", "why"),
     [
-        (None, "perhaps", "'perhaps' is no choice: approve, reject or abstain"),
+        (None, "perhaps", "'perhaps' is not a choice: use approve, reject or abstain"),
         ("ffff", "approve", "no proposal that is open begins with 'ffff'"),
         ("", "approve", "no proposal that is open begins with ''"),
     ],

@@ -179,7 +179,7 @@ def test_who_is_to_be_expelled_neither_votes_on_that_nor_counts() -> None:
     asked = str(result(town.world.ask(town["alpha"], command))["proposal"])
     town.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in town.nodes()))
     failure = refused(town.world.ask(town["delta"], Vote(proposal=asked, choice="reject")))
-    assert (failure.kind, "neither votes on its expulsion nor counts" in failure.message) == (
+    assert (failure.kind, "cannot vote on its own expulsion" in failure.message) == (
         FailureKind.REJECTED,
         True,
     )

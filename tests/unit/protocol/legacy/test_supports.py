@@ -21,8 +21,8 @@ from wire.types import Channel, ContentType, MessageType
 @pytest.mark.parametrize(
     "says",
     [
-        pytest.param({"swarm": b"o" * 16}, id="of another swarm"),
-        pytest.param({"federation": b"o" * 32}, id="of another federation"),
+        pytest.param({"swarm": b"o" * 16}, id="other than the sender"),
+        pytest.param({"federation": b"o" * 32}, id="from another federation"),
         pytest.param(None, id="of nothing"),
     ],
 )

@@ -268,7 +268,7 @@ def test_two_thirds_are_too_few(town: Town) -> None:
         ),
         pytest.param(lambda rows: [*rows[:2], rows[2][:-2]], "the signature of", id="a signature that was cut"),
         pytest.param(lambda rows: [rows[0][:32] + rows[1][32:], *rows], "not by its root key", id="another's"),
-        pytest.param(lambda rows: [*rows, "00" * 80], "is no member of this federation", id="a stranger's"),
+        pytest.param(lambda rows: [*rows, "00" * 80], "is not a member of this federation", id="a stranger's"),
         pytest.param(lambda rows: [*rows, "what"], "not hexadecimal", id="no signature"),
     ],
 )

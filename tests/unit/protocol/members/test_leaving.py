@@ -96,7 +96,7 @@ def test_the_last_one_stays() -> None:
     town = town_of(1)
     failure = refused(town.world.ask(town["alpha"], Leave()))
     assert failure.kind is FailureKind.REJECTED
-    assert "nobody would be left who has a vote" in failure.message
+    assert "no voter would be left" in failure.message
 
 
 def test_whom_the_queens_expel_learns_of_it() -> None:

@@ -96,7 +96,7 @@ def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: t
     town.world.run(60 * SECOND)
     told = result(town.world.ask(town[lost[0]], GetStatus()))["read_only"]
     assert told.endswith(
-        f": that cannot be, for {lost[1]} lost its term too, and the others are no quorum: found a new federation"
+        f": impossible, as {lost[1]} lost its term too, and the others lack a quorum: found a new federation"
     )
 
 
@@ -143,4 +143,4 @@ def test_a_clock_that_is_wrong_decides_nothing() -> None:
     town.world.run(20 * SECOND)
     for name, other in (("alpha", "beta"), ("beta", "alpha")):
         seen = result(town.world.ask(town[name], GetStatus()))["quorum"]
-        assert seen["reason"].endswith(f"{other} (its clock is another than ours)")
+        assert seen["reason"].endswith(f"{other} (its clock differs from ours)")

@@ -39,7 +39,7 @@ def only_pings(host, peer, send):
 
 @pytest.mark.parametrize(
     ("what", "why"),
-    [("renew", "the new certificate is not ordered yet"), ("leave", "that this swarm leaves is not decided yet")],
+    [("renew", "the new certificate is not ordered yet"), ("leave", "leaving is not decided yet")],
 )
 def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     town = Town("alpha", "beta")

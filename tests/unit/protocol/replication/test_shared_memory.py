@@ -184,8 +184,8 @@ def test_a_key_is_one_thing_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("operation", "why"),
     [
-        (SharedPut(key="k", value=b"{"), "nothing was written: this is no JSON that can be kept"),
-        (SharedAdd(key="k", element=b"1e999"), "nothing was written: this is no JSON that can be kept"),
+        (SharedPut(key="k", value=b"{"), "nothing was written: this JSON cannot be stored"),
+        (SharedAdd(key="k", element=b"1e999"), "nothing was written: this JSON cannot be stored"),
         (SharedAdd(key="k", element=b'"%s"' % (b"x" * 16_384)), "an entry has at most 16384 bytes"),
         (SharedPut(key="ü" * 65, value=b"1"), "a key has 1 to 128 bytes, this one has 130"),
         (SharedRemove(key="k"), "nothing is shared under 'k', as far as this node knows"),
