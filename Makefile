@@ -12,7 +12,8 @@ FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
 # The other tests that need no real time.
-PURE := tests/simulation tests/unit/protocol tests/unit/chaos $(filter-out $(CORE),$(wildcard tests/laws/test_*.py))
+PURE := tests/unit/protocol tests/unit/chaos \
+	$(filter-out $(CORE) %/test_same_history.py,$(wildcard tests/laws/test_*.py tests/simulation/test_*.py))
 MUTANTS := $(VENV)/mutants
 SEED ?= 1
 SAMPLE ?= 150

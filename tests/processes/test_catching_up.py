@@ -36,10 +36,6 @@ def decide(home: Home, until_height: int) -> None:
             )
 
 
-def outcomes(home: Home) -> list[tuple[str, str]]:
-    return [(row["proposal"], row["status"]) for row in home.call("decisions")["decisions"]]
-
-
 def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_path: Path) -> None:
     enough = NodeConfig().leap_from + 2 * NodeConfig().checkpoint_every
     with Federation(tmp_path) as federation:
@@ -59,7 +55,7 @@ def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_
         told = json.loads(late.cli("propose", *_URGENT, "--wait").out)
         for home in (alpha, gamma):
             agree([home, late])
-            assert outcomes(home) == outcomes(late), "to the last one that is remembered"
+            assert home.decisions() == late.decisions(), "to the last one that is remembered"
         genesis = tmp_path / "genesis"
         alpha.cli("federation", "genesis", "--out", str(genesis))
         assert verify((json.dumps(told, ensure_ascii=False) + "\n").encode(), read_genesis(genesis)).document == told

@@ -38,16 +38,6 @@ def answers(home: Home) -> float:
     return counted.get("hook_votes_total", 0) + counted.get("hook_overtaken_total", 0)
 
 
-def statuses(home: Home) -> dict[str, str]:
-    """What this node knows to be decided."""
-    rows: list[dict[str, Any]] = home.call("decisions")["decisions"]
-    return {row["proposal"]: row["status"] for row in rows}
-
-
-def states(home: Home) -> dict[str, str]:
-    return {row["swarm"]: row["state"] for row in home.call("members")["members"]}
-
-
 def health(status: Status, name: str) -> dict[str, Any]:
     """A member's health, as a status shows it."""
     (found,) = (row["health"] for row in status["members"] if row["swarm"] == name)
@@ -55,7 +45,7 @@ def health(status: Status, name: str) -> dict[str, Any]:
 
 
 def wait_for(home: Home, proposal: str, status: str) -> None:
-    home.wait_until(lambda _: statuses(home).get(proposal) == status, f"{proposal} to be {status}")
+    home.wait_until(lambda _: home.decisions().get(proposal) == status, f"{proposal} to be {status}")
 
 
 def test_four_decide_and_what_they_decided_holds_for_anyone(tmp_path: Path) -> None:
@@ -135,7 +125,7 @@ def test_operators_decide_where_a_rule_asks_them(tmp_path: Path) -> None:
         beta.cli("vote", proposal[:8], "approve", "--reason", "it is urgent")
         beta.kill()
         beta.run()
-        assert statuses(alpha) == {}
+        assert alpha.decisions() == {}
         gamma.cli("vote", proposal[:8], "approve")
         for home in (alpha, gamma, beta):
             wait_for(home, proposal, "APPROVED")
@@ -196,18 +186,18 @@ def test_a_member_is_sent_away_and_taken_back_and_goes(tmp_path: Path) -> None:
         alpha, delta = homes[0], homes[3]
         expelled = alpha.cli("expel", "delta", "--reason", "it lies", "--wait")
         conforms(expelled.json, "expel")
-        assert (expelled.json["status"], states(alpha)["delta"]) == ("APPROVED", "EXPELLED")
+        assert (expelled.json["status"], alpha.states()["delta"]) == ("APPROVED", "EXPELLED")
         delta.wait_until(lambda status: "have expelled this swarm" in str(status["read_only"]), "to know it")
         assert delta.cli("memory", "put", "k", "1", check=False).code == FailureKind.REJECTED
         alpha.cli("reinstate", "delta", "--reason", "it was a mistake", "--wait")
         for _ in patiently(40.0):
-            if states(alpha)["delta"] == "ACTIVE":
+            if alpha.states()["delta"] == "ACTIVE":
                 break
         delta.wait_until(lambda status: not status["read_only"] and status["consensus"]["voting"], "its vote", 40.0)
         assert propose(delta, "--wait").json["tally"]["total"] == 4
         left = delta.cli("leave")
         conforms(left.json, "leave")
-        assert (left.json["state"], states(delta)["delta"]) == ("LEFT", "LEFT")
+        assert (left.json["state"], delta.states()["delta"]) == ("LEFT", "LEFT")
         for home in homes[:3]:
-            home.wait_until(lambda _, home=home: states(home)["delta"] == "LEFT", "three members")
+            home.wait_until(lambda _, home=home: home.states()["delta"] == "LEFT", "three members")
         assert propose(alpha, "--wait", target="t2").json["tally"]["total"] == 3

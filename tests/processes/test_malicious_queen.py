@@ -37,10 +37,6 @@ def propose(home: Home, target: str) -> dict[str, Any]:
     return decided
 
 
-def states(home: Home) -> dict[str, str]:
-    return {row["swarm"]: row["state"] for row in home.call("members")["members"]}
-
-
 def decisions(home: Home) -> dict[str, tuple[Any, ...]]:
     rows = home.call("decisions")["decisions"]
     return {row["proposal"]: (row["status"], row["height"], row["tally"]) for row in rows}
@@ -72,10 +68,10 @@ def test_decisions_go_on_and_whoever_can_be_convicted_is(lies: tuple[str, ...], 
             turn(liar, lie, honest)
             decided += [propose(home, f"{lie}, {home.name}") for home in honest]
             if lie not in PROVABLE:
-                assert {state for home in honest for state in states(home).values()} == {"ACTIVE"}
+                assert {state for home in honest for state in home.states().values()} == {"ACTIVE"}
                 assert {one["tally"]["total"] for one in decided} == {len(NAMES)}
         for home in honest:
-            home.wait_until(lambda _, home=home: states(home)[liar.name] == "QUARANTINED", "the liar's conviction")
+            home.wait_until(lambda _, home=home: home.states()[liar.name] == "QUARANTINED", "the liar's conviction")
         decided.append(propose(honest[0], "afterwards"))
         assert decided[-1]["tally"]["total"] == len(honest)
         assert {one["status"] for one in decided} == {"APPROVED"}

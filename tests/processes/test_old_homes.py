@@ -9,7 +9,6 @@ import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -67,7 +66,7 @@ def decide(home: Home, *voters: Home) -> str:
         voter.wait_until(lambda status: status["consensus"]["open_proposals"] == 1, "the proposal")
         voter.cli("vote", proposal, "approve")
     for one in (home, *voters):
-        one.wait_until(lambda _, one=one: decisions(one) == {proposal: "APPROVED"}, "the decision")
+        one.wait_until(lambda _, one=one: one.decisions() == {proposal: "APPROVED"}, "the decision")
     return str(proposal)
 
 
@@ -85,11 +84,6 @@ def hand_over(homes: list[Home]) -> None:
 def ends(home: Home) -> list[str]:
     """What a node warns of certificates."""
     return [line for line in home.status()["warnings"] if "certificate" in line]
-
-
-def decisions(home: Home) -> dict[str, str]:
-    rows: list[dict[str, Any]] = home.call("decisions")["decisions"]
-    return {row["proposal"]: row["status"] for row in rows}
 
 
 @pytest.mark.parametrize("number", [0, 1, 2], ids=["alpha", "beta", "gamma"])
@@ -111,7 +105,7 @@ def test_all_hand_themselves_over_and_decide(homes: list[Home]) -> None:
     start(beta).wait_until(lambda status: status["addresses"], "its address")
     start(gamma, beta).wait_until(all_vote, "two of three to go on")
     is_as_it_was(gamma)
-    assert len(decisions(gamma)) == 1
+    assert len(gamma.decisions()) == 1
 
 
 def test_while_the_creator_is_down_the_others_work_and_say_whom_they_wait_for(homes: list[Home]) -> None:
@@ -217,4 +211,4 @@ def test_root_keys_replace_a_creator_that_is_lost(four: list[Home], tmp_path: Pa
     start(beta).wait_until(lambda status: status["addresses"], "its address")
     for home in (start(gamma, beta), start(delta, beta), beta):
         home.wait_until(lambda status: status["consensus"]["voting"], "its vote after a power cut")
-        assert len(decisions(home)) == 1
+        assert len(home.decisions()) == 1

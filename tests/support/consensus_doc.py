@@ -19,7 +19,6 @@ from tests.support.protocol_tables import aligned
 from wire import keys
 from wire.errors import RemoteError
 from wire.ids import PeerId, PublicKey, SwarmId
-from wire.time import MILLISECOND, SECOND
 
 _NOWHERE = "–"
 
@@ -122,7 +121,3 @@ def _votes(state: MemberState) -> bool:
 def _counts(state: MemberState) -> bool:
     membership, _ = _four(state)
     return membership.validators(1).total == len(membership.everyone)
-
-
-def _time(microseconds: int) -> str:
-    return f"{microseconds // MILLISECOND} ms" if microseconds < SECOND else f"{microseconds / SECOND:g} s"

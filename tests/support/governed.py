@@ -11,7 +11,16 @@ from typing import Any
 
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
-from mesh.protocol.commands import Failure, GetDecisions, GetProposals, Outcome, Propose, Success
+from mesh.protocol.commands import (
+    Failure,
+    GetDecisions,
+    GetProposals,
+    GetStatus,
+    MemoryPut,
+    Outcome,
+    Propose,
+    Success,
+)
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
@@ -102,3 +111,24 @@ def contradiction(town: Town, liar: str, first: bytes = b"one", second: bytes = 
     cores = (chain.core(sha256(block), 0) for block in (first, second))
     one, two = (cose.seal(ContentType.PREPARE, cbor.encode_struct(c), key, chain.federation_id) for c in cores)
     return one, two
+
+
+def settled(size: int) -> Town:
+    """A federation in which every node has probed every other."""
+    town = town_of(size)
+    town.world.run(5 * SECOND)
+    return town
+
+
+def status(town: Town, name: str) -> dict[str, Any]:
+    return dict(result(town.world.ask(town[name], GetStatus())))
+
+
+def read_only(town: Town, name: str) -> str:
+    """Return why a node does not write, or an empty string."""
+    return status(town, name)["read_only"] or ""
+
+
+def put(town: Town, name: str, key: str = "k", value: bytes = b"1") -> None:
+    """Write to a swarm's memory, and assert success."""
+    result(town.world.ask(town[name], MemoryPut(key=key, value=value)))

@@ -220,6 +220,14 @@ class Home:
         except CallFailed:
             return {}
 
+    def decisions(self) -> dict[str, str]:
+        """The status of each decided proposal."""
+        return {row["proposal"]: row["status"] for row in self.call("decisions")["decisions"]}
+
+    def states(self) -> dict[str, str]:
+        """The state of each member."""
+        return {row["swarm"]: row["state"] for row in self.call("members")["members"]}
+
     def addresses(self) -> list[str]:
         """Dialable multiaddrs with their /p2p/ part."""
         return list(self.status()["addresses"])

@@ -12,7 +12,7 @@ from mesh.runtime import network as links
 from mesh.runtime import reader as readers
 from mesh.runtime.hardening import guard, pubsub, yamux
 from wire import frame
-from wire.time import MILLISECOND, SECOND
+from wire.time import SECOND
 from wire.types import KIB, MIB, REGISTRY, ContentType, MessageType
 
 
@@ -272,7 +272,3 @@ def size_text(size: int) -> str:
     if size % MIB == 0:
         return f"{size // MIB} MiB"
     return f"{size // KIB} KiB" if size % KIB == 0 else f"{size} B"
-
-
-def _duration(microseconds: int) -> str:
-    return f"{microseconds // MILLISECOND} ms" if microseconds < SECOND else f"{microseconds / SECOND:g} s"

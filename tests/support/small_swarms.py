@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
+from typing import Any
 
 from consensus.certificates import YEAR_MS, Backup, make_member_cert
 from consensus.genesis import VERSION, Params, make_genesis
@@ -66,17 +67,22 @@ class Swarm:
             self.term = member.term + 1
         made = self.certificates.get((federation, self.term))
         if made is None:
-            made = self.certificates[federation, self.term] = make_member_cert(
-                federation=federation,
-                name=self.name,
-                project="demo",
-                root=self.root,
-                term=self.term,
-                queen_key=self.queen().public,
-                peer=self.peer,
-                not_after_ms=WALL_START_MS + self.lives_ms,
-            )
+            made = self.certificates[federation, self.term] = self.certificate(federation, self.lives_ms)
         return made
+
+    def certificate(self, federation: FederationId | None, lives_ms: int, **more: Any) -> bytes:
+        """Make a certificate for the current term. It ends `lives_ms` after the world's start."""
+        return make_member_cert(
+            federation=federation,
+            name=self.name,
+            project="demo",
+            root=self.root,
+            term=self.term,
+            queen_key=self.queen().public,
+            peer=self.peer,
+            not_after_ms=WALL_START_MS + lives_ms,
+            **more,
+        )
 
     def _key(self, name: bytes) -> SigningKey:
         return _key(self.seed, name)
@@ -171,20 +177,23 @@ class Town:
         """As `zenmesh backup add`: returns when the queen has answered."""
         spares = [spare for name in names if isinstance(spare := self.swarms[name], Spare)]
         backups = tuple(spare.named() for spare in spares)
-        node, swarm = self.node(of), self.swarms[of]
-        certificate = make_member_cert(
-            federation=node.context.federation,
-            name=of,
-            project="demo",
-            root=swarm.root,
-            term=swarm.term,
-            queen_key=swarm.queen().public,
-            peer=swarm.peer,
-            not_after_ms=WALL_START_MS + YEAR_MS + self.world.now,
-            backups=backups,
-        )
-        outcome = self.world.ask(self[of], Renew(certificate=certificate.hex()))
+        outcome = self.world.ask(self[of], self.renewal(of, YEAR_MS + self.world.now, backups=backups))
         assert isinstance(outcome, Success), outcome
+
+    def renewal(self, name: str, lives_ms: int, **more: Any) -> Renew:
+        """The command that `zenmesh renew` sends."""
+        return Renew(certificate=self.swarms[name].certificate(self.federation, lives_ms, **more).hex())
+
+    def begin_term(self, name: str, term: int = 2) -> None:
+        """Kill a node, and start it in a new term, as after `zenmesh recover --new-term`."""
+        self.world.crash(self[name])
+        self.swarms[name].term = term
+        self.swarms[name].certify(self.federation)
+        self.world.start(self[name])
+
+    @property
+    def federation(self) -> FederationId:
+        return self.nodes()[0].context.federation
 
     def __getitem__(self, name: str) -> Host:
         return self.hosts[name]

@@ -136,3 +136,12 @@ class Pair:
         while (message := session.generate_message()) is not None:
             messages.append(message)
         return messages
+
+
+def fill(pair: Pair, replica: Replica, name: str, batches: int, width: int = 10, size: int = 20) -> None:
+    for number in range(batches):
+        pair.write(replica, name, {f"k{number}-{column}": b"x" * size for column in range(width)})
+
+
+def equal(pair: Pair) -> bool:
+    return pair.left.root() == pair.right.root()

@@ -28,11 +28,6 @@ ALL = ("alpha", "beta", "gamma", "delta")
 LEND = {"agent_type": "coder", "count": 3, "duration_ms": 1000}
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    return Chamber()
-
-
 class Town:
     """Four queens that all approve, whatever is proposed."""
 

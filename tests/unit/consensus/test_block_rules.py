@@ -24,11 +24,6 @@ from wire.ids import sha256
 from wire.types import ContentType
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    return Chamber()
-
-
 def outcome_of(chamber: Chamber, number: int) -> Outcome | None:
     return chamber.chain.standing.outcomes.get(sha256(b"proposal %d" % number)[:16])
 

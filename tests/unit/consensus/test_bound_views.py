@@ -14,12 +14,6 @@ from wire.types import MessageType
 PRE_PREPARE, PREPARE, NEW_VIEW = MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.NEW_VIEW
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    """Of four; the replica leads view 1, somebody else view 0."""
-    return Chamber()
-
-
 def bind(chamber: Chamber) -> Locked:
     """View 2 begins, bound to a block that was proposed long ago."""
     lock = chamber.locked(chamber.block(1))

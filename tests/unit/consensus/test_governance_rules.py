@@ -35,12 +35,6 @@ Make = Callable[[Chamber], bytes]
 DETAILS = cbor.encode({"kind": "task", "target": "t1", "priority": "high"})
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    """Four queens that govern; here it is only their chain that matters."""
-    return Chamber()
-
-
 def check(chamber: Chamber, tx: bytes) -> None:
     chamber.chain.check_transaction(tx, chamber.wall_ms)
 

@@ -21,12 +21,6 @@ VIEW_CHANGE, NEW_VIEW = MessageType.VIEW_CHANGE, MessageType.NEW_VIEW
 Begin = Callable[[Chamber], NewView]
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    """Of four; the replica leads view 1, somebody else view 0."""
-    return Chamber()
-
-
 def begun(chamber: Chamber) -> NewView:
     """What it just said as the leader of a view."""
     [body] = chamber.says(NEW_VIEW)

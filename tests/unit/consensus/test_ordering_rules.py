@@ -20,12 +20,6 @@ CERTIFICATE = MessageType.CERTIFICATE
 Body = Callable[[Chamber], bytes]
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    """Of four; the replica leads view 1, somebody else view 0."""
-    return Chamber()
-
-
 # PRE_PREPARE
 
 

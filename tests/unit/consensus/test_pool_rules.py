@@ -15,11 +15,6 @@ from wire.errors import DecodeError, Overloaded, RemoteError, Stale
 NOW = 100
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    return Chamber()
-
-
 def pool_of(chamber: Chamber, most: int = 100, most_bytes: int = 1 << 20) -> Pool:
     pool = Pool(chamber.chain, most, most_bytes)
     pool.renew(chamber.wall_ms)

@@ -19,12 +19,6 @@ PRE_PREPARE = MessageType.PRE_PREPARE
 VIEW_CHANGE = MessageType.VIEW_CHANGE
 
 
-@pytest.fixture
-def chamber() -> Chamber:
-    """Of four; the replica leads view 1, somebody else view 0."""
-    return Chamber()
-
-
 def called(chamber: Chamber) -> list[ViewChangeHeader]:
     """What it just said as it left a view."""
     messages = [cbor.decode_as(body, ViewChange) for body in chamber.says(VIEW_CHANGE)]

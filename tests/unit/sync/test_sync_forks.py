@@ -5,23 +5,12 @@ from __future__ import annotations
 import pytest
 
 from crdt import fork
-from crdt.owner_log import Flag, Limits
+from crdt.owner_log import Flag
 from crdt.replica import Replica
 from tests.support.replicas import fork_proof, parted, put, receiver
-from tests.support.sync_pair import FEDERATION, Pair
+from tests.support.sync_pair import FEDERATION, Pair, equal
 from wire.frame import unpack_message
 from wire.types import MessageType
-
-NO_BATCHES = Limits(retained_bytes=0)
-
-
-def fill(pair: Pair, replica: Replica, name: str, batches: int, width: int = 10, size: int = 20) -> None:
-    for number in range(batches):
-        pair.write(replica, name, {f"k{number}-{column}": b"x" * size for column in range(width)})
-
-
-def equal(pair: Pair) -> bool:
-    return pair.left.root() == pair.right.root()
 
 
 def fork_pair(common: int, left: int, right: int) -> Pair:

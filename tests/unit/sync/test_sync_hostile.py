@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from crdt.owner_log import Limits
-from crdt.replica import Replica
 from crdt.sync.messages import (
     CREDIT,
     MAX_ROWS,
@@ -28,7 +27,7 @@ from crdt.sync.messages import (
 from crdt.sync.server import MAX_REQUESTS
 from crdt.sync.session import MAX_RESTARTS, SyncSession
 from crdt.sync.staging import MAX_STAGED
-from tests.support.sync_pair import Pair
+from tests.support.sync_pair import Pair, equal, fill
 from wire import cbor
 from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, RemoteError
 from wire.frame import unpack_message
@@ -36,15 +35,6 @@ from wire.ids import ZERO_DIGEST
 from wire.types import MessageType
 
 NO_BATCHES = Limits(retained_bytes=0)
-
-
-def fill(pair: Pair, replica: Replica, name: str, batches: int, width: int = 10, size: int = 20) -> None:
-    for number in range(batches):
-        pair.write(replica, name, {f"k{number}-{column}": b"x" * size for column in range(width)})
-
-
-def equal(pair: Pair) -> bool:
-    return pair.left.root() == pair.right.root()
 
 
 # what a peer may not do

@@ -3,25 +3,15 @@
 from __future__ import annotations
 
 from crdt.owner_log import Limits
-from crdt.replica import Replica
 from crdt.sync.messages import Hello
 from crdt.sync.session import BatchAccepted
 from crdt.sync.shares import Shares
-from tests.support.sync_pair import Pair
+from tests.support.sync_pair import Pair, equal, fill
 from wire import cbor
 from wire.frame import unpack_message
 from wire.types import MessageType
 
 NO_BATCHES = Limits(retained_bytes=0)
-
-
-def fill(pair: Pair, replica: Replica, name: str, batches: int, width: int = 10, size: int = 20) -> None:
-    for number in range(batches):
-        pair.write(replica, name, {f"k{number}-{column}": b"x" * size for column in range(width)})
-
-
-def equal(pair: Pair) -> bool:
-    return pair.left.root() == pair.right.root()
 
 
 # what moves, and how

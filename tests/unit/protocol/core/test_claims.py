@@ -7,13 +7,13 @@ from dataclasses import dataclass
 import pytest
 from msgspec.structs import replace
 
-from mesh.protocol.commands import GetStatus, MemoryPut, Success
+from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.effects import Send
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
-from tests.support.governed import propose, result, town_of
+from tests.support.governed import propose, read_only, result, town_of
 from tests.support.small_swarms import Town
 from tests.support.small_world import Host
 from wire import cbor
@@ -42,12 +42,6 @@ class Lie:
 HEADS = Lie({"head": bytes(32)}, "beta holds another record")
 TERMS = Lie({"term": 5}, "beta knows term 5 of this swarm")
 either = pytest.mark.parametrize("lie", [HEADS, TERMS], ids=["another record", "a newer term"])
-
-
-def read_only(town: Town, name: str) -> str:
-    outcome = town.world.ask(town[name], GetStatus())
-    assert isinstance(outcome, Success)
-    return str(outcome.result["read_only"] or "")
 
 
 @either

@@ -14,7 +14,7 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import TIMER, Detector, Health
 from mesh.protocol.trace import TraceKind
-from tests.support.governed import NAMES, propose, town_of
+from tests.support.governed import NAMES, propose, settled
 from tests.support.small_swarms import CREATORS_RULE, Town
 from wire.frame import pack_message
 from wire.ids import SwarmId
@@ -48,13 +48,6 @@ def traced(town: Town, kind: TraceKind) -> list[tuple[str, str]]:
         for record in town[name].trace
         if record.kind is kind
     ]
-
-
-def settled(size: int) -> Town:
-    """A federation whose links stand for long enough that everyone has probed everyone."""
-    town = town_of(size)
-    town.world.run(5 * SECOND)
-    return town
 
 
 @pytest.mark.parametrize("size", [3, 4, 5])

@@ -16,7 +16,7 @@ from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
-from tests.support.governed import propose, result, town_of
+from tests.support.governed import propose, result, settled
 from tests.support.small_swarms import CREATORS_RULE, Town
 from tests.support.small_world import WALL_START_MS
 from wire import cbor, cose
@@ -41,12 +41,6 @@ def quorum(town: Town, name: str) -> Any:
 
 def wall_ms(town: Town) -> int:
     return WALL_START_MS + town.world.now // 1000
-
-
-def settled(size: int) -> Town:
-    town = town_of(size)
-    town.world.run(5 * SECOND)
-    return town
 
 
 def swarm_of(town: Town, name: str) -> SwarmId:

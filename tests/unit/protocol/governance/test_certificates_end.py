@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from consensus.certificates import YEAR_MS, make_member_cert
+from consensus.certificates import YEAR_MS
 from consensus.membership import MemberState
-from mesh.protocol.commands import GetMembers, GetStatus, Renew
+from mesh.protocol.commands import GetMembers, GetStatus
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.governance import expiry
 from mesh.protocol.governance.expiry import DAY_MS
@@ -29,18 +29,7 @@ def warnings(town: Town, name: str, ask: Any = None) -> list[str]:
 
 def renew(town: Town, name: str, until_ms: int) -> dict[str, Any]:
     """What `zenmesh renew` does, with the root key of a swarm."""
-    swarm = town.swarms[name]
-    certificate = make_member_cert(
-        federation=town.node(name).context.federation,
-        name=name,
-        project="demo",
-        root=swarm.root,
-        term=swarm.term,
-        queen_key=swarm.queen().public,
-        peer=swarm.peer,
-        not_after_ms=until_ms,
-    )
-    return dict(result(town.world.ask(town[name], Renew(certificate=certificate.hex()), limit=60 * SECOND)))
+    return dict(result(town.world.ask(town[name], town.renewal(name, until_ms - WALL_START_MS), limit=60 * SECOND)))
 
 
 def state(town: Town, at: str, of: str) -> MemberState:

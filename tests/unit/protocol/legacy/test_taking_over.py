@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from consensus.blocks import Core, RenewTx, block_hash, encode_tx, sign_core
-from consensus.certificates import YEAR_MS, make_member_cert
+from consensus.certificates import YEAR_MS
 from consensus.membership import MemberState
 from mesh.protocol.commands import (
     DraftTakeover,
@@ -16,7 +16,6 @@ from mesh.protocol.commands import (
     GetStatus,
     MemoryGet,
     Outcome,
-    Renew,
     TakeOver,
 )
 from mesh.protocol.effects import Send
@@ -24,7 +23,7 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, refused, result, voting
 from tests.support.lost_creator import READY, of_before, start
 from tests.support.small_swarms import CREATORS_RULE, Town
-from tests.support.small_world import WALL_START_MS, Host
+from tests.support.small_world import Host
 from tests.support.takeovers import OTHERS
 from wire import cbor
 from wire.ids import PeerId, swarm_id_of
@@ -162,7 +161,7 @@ def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(town: Town) -> None
     drafted = draft(town, "beta")
     town.world.partition([town["alpha"]], [town[name] for name in OTHERS])
     start(town, "alpha", config=CREATORS_RULE)
-    result(town.world.ask(town["alpha"], renewal(town)))
+    result(town.world.ask(town["alpha"], town.renewal("alpha", YEAR_MS + 1)))
     assert town.node("alpha").context.chain.height == drafted["height"]
     town.config = READY
     result(submit(town, "beta", drafted, OTHERS))
@@ -177,22 +176,6 @@ def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(town: Town) -> None
     town["alpha"].wipe()  # its chain is given up, and the root key begins a new term
     begin_anew(town)
     is_back(town)
-
-
-def renewal(town: Town) -> Renew:
-    """What alpha's operator does while its node hears nobody."""
-    alpha = town.swarms["alpha"]
-    certificate = make_member_cert(
-        federation=town.node("beta").context.federation,
-        name="alpha",
-        project="demo",
-        root=alpha.root,
-        term=1,
-        queen_key=alpha.queen().public,
-        peer=alpha.peer,
-        not_after_ms=WALL_START_MS + YEAR_MS + 1,
-    )
-    return Renew(certificate=certificate.hex())
 
 
 # what people are told
@@ -295,7 +278,7 @@ def test_a_block_that_does_not_follow_is_drafted_anew(town: Town) -> None:
 def test_root_keys_order_nothing_else(town: Town) -> None:
     """A block that the creator could order, with the signatures for it."""
     chain = town.node("beta").context.chain
-    renewed = encode_tx(RenewTx(bytes.fromhex(renewal(town).certificate)))
+    renewed = encode_tx(RenewTx(bytes.fromhex(town.renewal("alpha", YEAR_MS + 1).certificate)))
     drafted = {**draft(town, "beta"), "block": chain.draft([renewed], 0).block.hex()}
     assert "nobody took over: " in said(submit(town, "beta", drafted, OTHERS))
     assert chain.height + 1 == drafted["height"]

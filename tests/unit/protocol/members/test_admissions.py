@@ -7,16 +7,14 @@ from typing import Any
 
 import pytest
 
-from consensus.certificates import make_member_cert
 from consensus.genesis import Params
 from consensus.governance.state import MAX_OPEN_OF_ONE
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Admit, GetStatus, Invite, MemoryPut, Propose, Vote
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.queens_rule import MOST_OPEN
-from tests.support.governed import URGENT, decisions, proposals, propose, refused, result, town_of
+from tests.support.governed import URGENT, decisions, proposals, propose, refused, result, status, town_of
 from tests.support.small_swarms import Town
-from tests.support.small_world import WALL_START_MS
 from wire.time import SECOND
 
 STRANGERS = [f"stranger{number}" for number in range(MAX_OPEN_OF_ONE + 2)]
@@ -72,17 +70,7 @@ def test_a_ticket_opens_one_admission() -> None:
 def heavy(town: Town, name: str) -> None:
     """The certificate of this swarm claims more than others weigh."""
     swarm, federation = town.swarms[name], town.node("alpha").context.federation
-    swarm.certificates[federation, 1] = make_member_cert(
-        federation=federation,
-        name=name,
-        project="demo",
-        root=swarm.root,
-        term=1,
-        queen_key=swarm.queen().public,
-        peer=swarm.peer,
-        not_after_ms=WALL_START_MS + 10**10,
-        weight=1_000_000,
-    )
+    swarm.certificates[federation, 1] = swarm.certificate(federation, 10**10, weight=1_000_000)
 
 
 def test_by_the_first_rules_nobody_is_handed_in_who_claims_more_weight_and_queens_warn() -> None:
@@ -146,10 +134,6 @@ def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:
     result(town.world.ask(town[voters[2]], Admit(swarm=guest)))
     town.world.run_until(lambda: status(town, guest)["consensus"]["voting"])
     assert status(town, "alpha")["without_vote"] == []
-
-
-def status(town: Town, name: str) -> dict[str, Any]:
-    return dict(result(town.world.ask(town[name], GetStatus())))
 
 
 def test_a_ticket_names_members_that_its_inviter_has_reached() -> None:

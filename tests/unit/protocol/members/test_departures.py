@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from consensus.blocks import block_hash, leave_tx, sign_core
-from mesh.protocol.commands import GetStatus, MemoryPut, Success
+from mesh.protocol.commands import GetStatus, Success
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from mesh.protocol.trace import TraceKind
-from tests.support.governed import town_of
+from tests.support.governed import put, town_of
 from tests.support.small_swarms import Town
 from wire import cbor
 from wire.frame import pack_message
@@ -30,10 +30,6 @@ def reason(town: Town, name: str) -> str:
     outcome = town.world.ask(town[name], GetStatus())
     assert isinstance(outcome, Success)
     return str(outcome.result["lifecycle_reason"])
-
-
-def put(town: Town, name: str) -> None:
-    assert isinstance(town.world.ask(town[name], MemoryPut(key="k", value=b"1")), Success)
 
 
 def test_when_the_only_other_member_left_who_stays_is_operational() -> None:

@@ -10,7 +10,6 @@ from mesh.protocol.commands import (
     Admit,
     Failure,
     FailureKind,
-    GetStatus,
     Invite,
     Join,
     MemoryGet,
@@ -26,17 +25,11 @@ from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
+from tests.support.governed import status
 from tests.support.small_swarms import CREATORS_RULE, Town
-from tests.support.small_world import Host
 from wire.time import SECOND
 
 NAMES = tuple(f"n{number:02}" for number in range(16))
-
-
-def status(town: Town, name: str) -> dict[str, object]:
-    outcome = town.world.ask(town[name], GetStatus())
-    assert isinstance(outcome, Success)
-    return dict(outcome.result)
 
 
 def values(town: Town, name: str, key: str) -> object:
@@ -374,11 +367,6 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
     alone = town.world.ask(town["alpha"], MemoryPut(key="k", value=b"2", replicated=True))
     assert isinstance(alone, Failure)
     assert alone.kind is FailureKind.NO_QUORUM
-
-
-def restart(town: Town, host: Host) -> None:
-    town.world.stop(host)
-    town.world.start(host)
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -129,11 +129,7 @@ def test_a_new_term_ends_the_ban_of_the_one_that_forked(meadow: Meadow) -> None:
     meadow.say([meadow.batches(value)[0] for value in ("a", "b")])
     assert meadow.alpha.context.scores.banned(gamma.peer, town.world.now)
     town.world.run(SECOND)  # gamma gets the proof too. Without it, gamma is out of sync until its ban ends.
-    town.world.crash(gamma)
-    swarm = town.swarms["gamma"]
-    swarm.term = 2
-    swarm.certify(meadow.alpha.context.federation)
-    town.world.start(gamma)
+    town.begin_term("gamma")
     town.world.run_until(lambda: not meadow.alpha.context.scores.banned(gamma.peer, town.world.now), 60 * SECOND)
     assert meadow.alpha.context.author_of(meadow.author.swarm).term == 2
 

@@ -4,32 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.certificates import YEAR_MS, make_member_cert
-from mesh.protocol.commands import Failure, FailureKind, Leave, Renew
+from consensus.certificates import YEAR_MS
+from mesh.protocol.commands import Failure, FailureKind, Leave
 from mesh.protocol.config import PROFILES, NodeConfig, ProfileName
 from mesh.protocol.events import Command
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.outbox import Outbox
 from tests.support.small_swarms import Town
-from tests.support.small_world import WALL_START_MS
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
-
-
-def renewal(town, name):
-    swarm = town.swarms[name]
-    certificate = make_member_cert(
-        federation=town.node(name).context.federation,
-        name=name,
-        project="demo",
-        root=swarm.root,
-        term=swarm.term,
-        queen_key=swarm.queen().public,
-        peer=swarm.peer,
-        not_after_ms=WALL_START_MS + 2 * YEAR_MS,
-    )
-    return Renew(certificate=certificate.hex())
 
 
 def only_pings(host, peer, send):
@@ -46,7 +30,9 @@ def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     town.form()
     world, beta, node = town.world, town["beta"], town.node("beta")
     world.tamper = only_pings
-    world.deliver(beta, Command(request_id=7, operation=Leave() if what == "leave" else renewal(town, "beta")))
+    world.deliver(
+        beta, Command(request_id=7, operation=Leave() if what == "leave" else town.renewal("beta", 2 * YEAR_MS))
+    )
     world.run(SECOND // 10)  # for the roll call
     node.services.find(Terms).chain_grew(world.now, Outbox())
     world.run(node.context.config.decision_patience_s * SECOND - SECOND // 10 - 1)
@@ -68,7 +54,7 @@ def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_
     town = Town("alpha", "beta", config=NodeConfig(profile=PROFILES[profile]))
     town.form()
     town.world.tamper = lambda host, peer, send: None
-    outcome = town.world.ask(town["beta"], renewal(town, "beta"), limit=within_s * SECOND)
+    outcome = town.world.ask(town["beta"], town.renewal("beta", 2 * YEAR_MS), limit=within_s * SECOND)
     assert isinstance(outcome, Failure)
     assert outcome.kind is FailureKind.NO_QUORUM
     assert why in outcome.message

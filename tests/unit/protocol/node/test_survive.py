@@ -8,9 +8,10 @@ import pytest
 
 from chaos.links import DIAL_TIMEOUT
 from crdt.owner_log import Flag
-from mesh.protocol.commands import Failure, GetPeers, GetStatus, MemoryGet, MemoryPut, Success
+from mesh.protocol.commands import Failure, GetPeers, MemoryGet, MemoryPut, Success
 from mesh.protocol.effects import RecordKind, Send
 from mesh.protocol.lifecycle import Lifecycle
+from tests.support.governed import put, read_only
 from tests.support.small_swarms import Town
 from tests.support.small_world import Host
 from wire.frame import unpack_message
@@ -22,20 +23,9 @@ from wire.types import MessageType
 THREE = ("alpha", "beta", "gamma")
 
 
-def put(town: Town, name: str, key: str, value: bytes = b"1") -> None:
-    outcome = town.world.ask(town[name], MemoryPut(key=key, value=value))
-    assert isinstance(outcome, Success), outcome
-
-
 def sees(town: Town, name: str, key: str) -> dict[str, object]:
     outcome = town.world.ask(town[name], MemoryGet(key=key))
     return dict(outcome.result["values"]) if isinstance(outcome, Success) else {}  # type: ignore[call-overload]
-
-
-def read_only(town: Town, name: str) -> str:
-    outcome = town.world.ask(town[name], GetStatus())
-    assert isinstance(outcome, Success)
-    return str(outcome.result["read_only"] or "")
 
 
 def test_everyone_restarts_and_finds_the_others_from_the_book() -> None:
@@ -174,18 +164,14 @@ def test_a_home_in_a_new_term_fences_the_old_one() -> None:
     town.form()
     put(town, "beta", "old")
     town.world.run(3 * SECOND)
-    town.world.crash(town["beta"])
-    swarm = town.swarms["beta"]
-    swarm.term = 2
-    swarm.certify(town.node("alpha").context.federation)
-    town.world.start(town["beta"])
+    town.begin_term("beta")
     town.world.run_until(lambda: not read_only(town, "beta"), 30 * SECOND)
     put(town, "beta", "new")
     town.settle()
     assert sees(town, "alpha", "old") == {"beta": 1}
     assert sees(town, "alpha", "new") == {"beta": 1}
     town.world.crash(town["beta"])
-    swarm.term = 1
+    town.swarms["beta"].term = 1
     town.world.start(town["beta"])
     town.world.run(10 * SECOND)
     assert "term 2" in read_only(town, "beta")
@@ -194,11 +180,7 @@ def test_a_home_in_a_new_term_fences_the_old_one() -> None:
 def test_a_term_that_was_prepared_and_never_ordered_is_skipped() -> None:
     town = Town(*THREE)
     town.form()
-    town.world.crash(town["beta"])
-    swarm = town.swarms["beta"]
-    swarm.term = 4
-    swarm.certify(town.node("alpha").context.federation)
-    town.world.start(town["beta"])
+    town.begin_term("beta", 4)
     beta = town.node("beta").context.me.swarm
     town.world.run_until(lambda: town.node("alpha").context.author_of(beta).term == 4, 60 * SECOND)
 
@@ -216,11 +198,7 @@ def test_the_creator_itself_may_begin_a_new_term() -> None:
     town.form()
     put(town, "alpha", "old")
     town.world.run(3 * SECOND)
-    town.world.crash(town["alpha"])
-    swarm = town.swarms["alpha"]
-    swarm.term = 2
-    swarm.certify(town.node("beta").context.federation)
-    town.world.start(town["alpha"])
+    town.begin_term("alpha")
     town.world.run_until(lambda: not read_only(town, "alpha"), 30 * SECOND)
     put(town, "alpha", "new")
     town.settle()
@@ -349,13 +327,10 @@ def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be() -> None:
     town.world.heal()
     old, own = town["gamma"].records, batches(town["gamma"])
     town["gamma"].lose(own[2])
-    swarm = town.swarms["gamma"]
-    swarm.term = 2
-    swarm.certify(town.node("alpha").context.federation)
-    town.world.start(town["gamma"])
+    town.begin_term("gamma")
     town.world.run_until(lambda: not read_only(town, "gamma"), 30 * SECOND)
     town.world.crash(town["gamma"])
-    swarm.term = 1
+    town.swarms["gamma"].term = 1
     town["gamma"].records = old
     town["gamma"].lose(own[1])
     town.world.start(town["gamma"])
