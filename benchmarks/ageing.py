@@ -23,8 +23,8 @@ from mesh.protocol.messages import BlockRecord
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.runtime import clock
 from mesh.storage.store import Store
-from tests.support.council import proposal_body
 from tests.support.processes import Federation, Home
+from tests.support.replica_group import proposal_body
 from wire import cbor
 from wire.ids import sha256
 

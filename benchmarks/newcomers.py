@@ -30,7 +30,7 @@ def _figure(name: str, members: int, busy: bool = False) -> Figure:
         if busy:
             arrival.write({"now": b"%d" % arrival.took})
             if arrival.ratio > 0.5:
-                arrival.world.crash(arrival.town["m3"])
+                arrival.world.crash(arrival.sim["m3"])
     broken = f"OVER {AIM:g} x" if arrival.ratio > AIM else f"{arrival.blamed} BLAMED" if arrival.blamed else ""
     took = f"{arrival.took / 1_000_000:.1f} s"
     return Figure(

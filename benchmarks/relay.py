@@ -23,9 +23,9 @@ from mesh.protocol.peers.relay_io import UseRelays
 from mesh.protocol.peers.relaying import through
 from tests.support import small_acp_agent
 from tests.support.coding import repository, submit, typed, wait_idle
+from tests.support.endpoint import open_station
 from tests.support.processes import Federation, Home
 from tests.support.relay import NOWHERE, RelayProcess, relays_of, wait_carried
-from tests.support.station import open_station
 from wire.types import MIB
 
 SIZE = 100 * MIB
@@ -107,9 +107,9 @@ async def _idle(relay: RelayProcess) -> Figure:
     async with contextlib.AsyncExitStack() as stack:
         stations, way = [], through(relay.address.peer)
         for seed in range(IDLE):
-            stations.append(station := await stack.enter_async_context(open_station(seed, trusts=())))
-            station.network.relays.use(UseRelays(relays=(relay.address,)))
-            while not station.network.relays.connected():  # noqa: ASYNC110  # it is a benchmark's set-up
+            stations.append(endpoint := await stack.enter_async_context(open_station(seed, trusts=())))
+            endpoint.network.relays.use(UseRelays(relays=(relay.address,)))
+            while not endpoint.network.relays.connected():  # noqa: ASYNC110  # it is a benchmark's set-up
                 await trio.sleep(0.01)
         for one, other in zip(stations, [*stations[1:], stations[0]], strict=True):
             one.network.dial(other.peer, (way,))

@@ -35,7 +35,7 @@ from mesh.protocol.members.intent import JoinIntent
 from tests.support.commands import machine
 from tests.support.fakecontrol import serving_in_thread
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from tests.support.web import chromium, site
 from wire.time import SECOND
@@ -59,8 +59,8 @@ class Cost:
 class _Viewed:
     """The node whose page is open, as the control API sees it."""
 
-    def __init__(self, town: Town) -> None:
-        self.world, self.host = town.world, town["swarm-0"]
+    def __init__(self, sim: SimFederation) -> None:
+        self.world, self.host = sim.world, sim["swarm-0"]
         self._requests = itertools.count(10**9)
 
     async def execute(self, operation: Operation) -> Outcome:
@@ -122,19 +122,19 @@ def _measure(members: int, tasks: int) -> dict[str, Cost]:
 def _federation(members: int, tasks: int) -> _Viewed:
     """Three swarms do the tasks, then the others join."""
     names = [f"swarm-{number}" for number in range(members)]
-    town = Town(*names)
-    SimulatedAgents(town, dict.fromkeys(names, (Pool(type="coder", command=("coder",), count=4),)))
-    town.form(names[:3])
-    node = _Viewed(town)
+    sim = SimFederation(*names)
+    SimulatedAgents(sim, dict.fromkeys(names, (Pool(type="coder", command=("coder",), count=4),)))
+    sim.form(names[:3])
+    node = _Viewed(sim)
     for first in range(0, tasks, _BATCH):
         items = [{"input": f"Make test {number} pass"} for number in range(first, first + _BATCH)]
         for task in node.ask("task/submit-many", type="coder", items=items)["tasks"]:
             assert node.ask("task/wait", task=task["id"])["state"] == "DONE"
     for name in names[3:]:
-        town.swarms[name].intent = JoinIntent(ticket=parse_ticket(town.ticket(names[0])))
-        town.world.start(town[name])
-    while not town.settled():
-        town.world.run(SECOND // 2)
+        sim.swarms[name].intent = JoinIntent(ticket=parse_ticket(sim.ticket(names[0])))
+        sim.world.start(sim[name])
+    while not sim.settled():
+        sim.world.run(SECOND // 2)
     return node
 
 

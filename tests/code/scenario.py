@@ -13,7 +13,7 @@ from hashlib import sha256
 from mesh.protocol.commands import MemoryPut, MemoryRemove, Success
 from mesh.protocol.effects import Effect
 from tests.code.sources import PACKAGES, ROOT
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host, Process
 from wire.time import SECOND
 
@@ -32,43 +32,43 @@ CODE = code()  # when this module was imported, and all that it runs
 
 def digest_of_a_life(seed: int, *, planted: bool = False) -> tuple[int, str]:
     """How many effects there were, and their digest: forming, writes, loss, a partition, a crash, the way back."""
-    town = Town(*NAMES, seed=seed)
+    sim = SimFederation(*NAMES, seed=seed)
     digest, effects = sha256(), 0
 
     def noted(process: Process, effect: Effect) -> None:
         nonlocal effects
         effects += 1
-        digest.update(f"{town.world.now} {process.host.name} {effect!r}\n".encode())
+        digest.update(f"{sim.world.now} {process.host.name} {effect!r}\n".encode())
 
-    town.world.release = noted  # type: ignore[method-assign]
-    live(town, list(set(KEYS)) if planted else KEYS)
+    sim.world.release = noted  # type: ignore[method-assign]
+    live(sim, list(set(KEYS)) if planted else KEYS)
     return effects, digest.hexdigest()
 
 
-def live(town: Town, keys: list[str]) -> None:
+def live(sim: SimFederation, keys: list[str]) -> None:
     """The scenario."""
-    alpha, beta, gamma = (town[name] for name in NAMES)
-    town.form()
-    town.world.lose(0.1)
+    alpha, beta, gamma = (sim[name] for name in NAMES)
+    sim.form()
+    sim.world.lose(0.1)
     for number, key in enumerate(keys):
-        write(town, (alpha, beta, gamma)[number % 3], MemoryPut(key=key, value=b'{"number": %d}' % number))
-    town.world.partition([alpha], [beta, gamma])
-    town.world.run(20 * SECOND)
-    write(town, alpha, MemoryPut(key="apart", value=b"1"))
-    write(town, beta, MemoryRemove(key=keys[1]))
-    town.world.lose(0.0)
-    town.world.heal()
-    town.settle()
-    town.world.crash(gamma)
-    write(town, alpha, MemoryPut(key="missed", value=b"2"))
-    town.world.run(20 * SECOND)
-    town.world.start(gamma)
-    town.settle()
+        write(sim, (alpha, beta, gamma)[number % 3], MemoryPut(key=key, value=b'{"number": %d}' % number))
+    sim.world.partition([alpha], [beta, gamma])
+    sim.world.run(20 * SECOND)
+    write(sim, alpha, MemoryPut(key="apart", value=b"1"))
+    write(sim, beta, MemoryRemove(key=keys[1]))
+    sim.world.lose(0.0)
+    sim.world.heal()
+    sim.settle()
+    sim.world.crash(gamma)
+    write(sim, alpha, MemoryPut(key="missed", value=b"2"))
+    sim.world.run(20 * SECOND)
+    sim.world.start(gamma)
+    sim.settle()
 
 
-def write(town: Town, host: Host, operation: MemoryPut | MemoryRemove) -> None:
+def write(sim: SimFederation, host: Host, operation: MemoryPut | MemoryRemove) -> None:
     """Ask for a write, which must succeed."""
-    outcome = town.world.ask(host, operation)
+    outcome = sim.world.ask(host, operation)
     assert isinstance(outcome, Success), outcome
 
 

@@ -15,7 +15,7 @@ from consensus.epoch_ends import EpochEnds
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
 from tests.support import earlier, public_names
-from tests.support.governed import town_of
+from tests.support.governed import sim_of
 from tests.support.trees import MemoryChunks, repository
 from zenmesh._renamed import ATTRIBUTES, MODULES, NAMES
 from zenmesh.files import send_repository
@@ -46,7 +46,7 @@ def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
 
 
 def test_every_old_attribute_can_be_read(tmp_path):
-    node = town_of(1).node("alpha")
+    node = sim_of(1).node("alpha")
     chain = node.context.chain
     objects = [node, node.context, chain, chain.checkpoints, EpochEnds(), *node.services]
     sent = send_repository(repository(tmp_path, {"file": ""}), store := MemoryChunks(), pytest.fail)
@@ -62,8 +62,8 @@ def test_every_old_attribute_can_be_read(tmp_path):
 def test_the_old_ways_to_ask_a_node_agree_with_its_status():
     from mesh.protocol import operations, status
 
-    town, out = town_of(2), Outbox()
-    node, now = town.node("alpha"), town.world.now
+    sim, out = sim_of(2), Outbox()
+    node, now = sim.node("alpha"), sim.world.now
     node.context.forked_at = 1
     node.operations.execute(7, GetStatus(), now, out)
     (reply,) = out.effects

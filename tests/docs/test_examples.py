@@ -27,8 +27,8 @@ def example(page: str, language: str) -> str:
 @pytest.mark.parametrize("page", ["guides/agents", "reference/json-lines"])
 async def test_an_example_agent_counts_words(tmp_path: Path, page: str) -> None:
     pool = Pool(type="count", command=(sys.executable, "-S", "-c", example(page, "python")), mode=Mode.LINES)
-    async with working(tmp_path, pool) as desk:
-        assert await desk.result("count-1", "four words\nto count") == 4
+    async with working(tmp_path, pool) as driver:
+        assert await driver.result("count-1", "four words\nto count") == 4
 
 
 @pytest.mark.parametrize(

@@ -58,9 +58,9 @@ def lent(tmp_path, model, preset, models):
     return working(tmp_path, pool, sandbox=bubblewrap(tmp_path))
 
 
-def sent(desk, directory, more=None):
+def sent(driver, directory, more=None):
     source = repository(directory, {"cart.py": "TOTAL = 0\n", **(more or {})})
-    return {"files": files.send_repository(source, desk.chunks, print), "repo": True}
+    return {"files": files.send_repository(source, driver.chunks, print), "repo": True}
 
 
 def work(model):
@@ -109,14 +109,14 @@ def chosen(request):
 
 @pytest.mark.parametrize("preset", MODELS)
 async def test_a_borrower_chooses_attaches_answers_judges_plans_and_steers(tmp_path, model, preset):
-    async with lent(tmp_path, model, preset, MODELS[preset]) as desk:
-        can, task = abilities_of(desk.agents.pools[0]), tmp_path / "agents/test-1/task"
+    async with lent(tmp_path, model, preset, MODELS[preset]) as driver:
+        can, task = abilities_of(driver.agents.pools[0]), tmp_path / "agents/test-1/task"
         choices = {"model": MODELS[preset][1], "effort": "low" * (Ability.EFFORT in can)}
         attached = {"shot.png": base64.b64decode(PNG), "spec.md": b"Prices are in cents.", "terms.pdf": PDF}
-        roots = tuple(files.pack_file(name, data, desk.chunks) for name, data in attached.items())
+        roots = tuple(files.pack_file(name, data, driver.chunks) for name, data in attached.items())
         prompt = model.prompt("Paint the cart.", *asking(preset), *proposing(preset, "# One"))
-        shop = sent(desk, tmp_path / "shop")
-        turn = await Turn.begin(desk, prompt, plan=True, attended=True, attachments=roots, **choices, **shop)
+        shop = sent(driver, tmp_path / "shop")
+        turn = await Turn.begin(driver, prompt, plan=True, attended=True, attachments=roots, **choices, **shop)
         if Ability.QUESTIONS in can:
             question = await turn.event(Question)
             [field] = question.fields
@@ -146,40 +146,40 @@ async def test_a_borrower_chooses_attaches_answers_judges_plans_and_steers(tmp_p
         # Another process goes on, with nobody attached. The first one was killed as soon as it had answered.
         steps = [*asking(preset), *writing(preset), *proposing(preset, "# Three")]
         order = {"plan": True, "state": turn.outcome.state, "borrower": "carol", "model": choices["model"], **shop}
-        turn = await Turn.begin(desk, model.prompt("Paint it again.", *steps), **order)
+        turn = await Turn.begin(driver, model.prompt("Paint it again.", *steps), **order)
         assert (await turn.answer(), turn.outcome.warning, await turn.changed()) == ("# Three", NOT_APPROVED, [])
         assert "It is painted." in work(model)[-1].text
         assert (DECIDE in work(model)[-1].text) == (Ability.QUESTIONS in can)
         order |= {"plan": False, "state": turn.outcome.state}
-        turn = await Turn.begin(desk, model.prompt("Do it.", Shell("touch late")), **order)
+        turn = await Turn.begin(driver, model.prompt("Do it.", Shell("touch late")), **order)
         assert await turn.changed() == ["late"], turn.pairs
         assert {chosen(request) for request in work(model)} == {tuple(choices.values())}
 
 
 async def test_claude_carries_out_a_plan_that_nobody_asked_for_or_sees(tmp_path, model):
     steps = Call("EnterPlanMode", {}), *proposing("claude", "# One"), Shell("touch late")
-    async with lent(tmp_path, model, "claude", ()) as desk:
-        turn = await Turn.begin(desk, model.prompt("Paint the cart.", *steps), **sent(desk, tmp_path / "shop"))
+    async with lent(tmp_path, model, "claude", ()) as driver:
+        turn = await Turn.begin(driver, model.prompt("Paint the cart.", *steps), **sent(driver, tmp_path / "shop"))
         assert (await turn.changed(), [plan.text for plan in turn.all(Plan)]) == (["late"], ["# One"]), turn.pairs
 
 
 @pytest.mark.parametrize("preset", ["claude", "codex"])
 async def test_an_approval_counts_after_its_agent_was_frozen(tmp_path, model, preset):
-    async with lent(tmp_path, model, preset, ()) as desk:
-        prompt, shop = model.prompt("Paint the cart.", *proposing(preset, "# One")), sent(desk, tmp_path / "shop")
-        turn = await Turn.begin(desk, prompt, plan=True, attended=True, **shop)
+    async with lent(tmp_path, model, preset, ()) as driver:
+        prompt, shop = model.prompt("Paint the cart.", *proposing(preset, "# One")), sent(driver, tmp_path / "shop")
+        turn = await Turn.begin(driver, prompt, plan=True, attended=True, **shop)
         plan = await turn.event(Plan)
-        await desk.freeze(turn.run)
+        await driver.freeze(turn.run)
         turn.tell(words=Words(plan.id, model.prompt("Approved.", Shell("touch late")), approves=True))
-        desk.order(ThawRun(run=turn.run))
+        driver.order(ThawRun(run=turn.run))
         assert await turn.changed() == ["late"], turn.pairs
 
 
 @pytest.mark.parametrize("preset", PLAN_IN_REPOSITORY)
 async def test_a_plan_mode_of_the_repository_is_honoured(tmp_path, model, preset):
-    async with lent(tmp_path, model, preset, MODELS[preset]) as desk:
+    async with lent(tmp_path, model, preset, MODELS[preset]) as driver:
         prompt = model.prompt("Paint the cart.", *writing(preset), *proposing(preset, "# One"))
-        turn = await Turn.begin(desk, prompt, **sent(desk, tmp_path / "shop", PLAN_IN_REPOSITORY[preset]))
+        turn = await Turn.begin(driver, prompt, **sent(driver, tmp_path / "shop", PLAN_IN_REPOSITORY[preset]))
         assert (await turn.answer(), turn.outcome.warning, await turn.changed()) == ("# One", NOT_APPROVED, [])
         assert {chosen(request)[0] for request in work(model)} == {MODELS[preset][0]}
 
@@ -191,18 +191,18 @@ async def test_a_plan_mode_of_the_repository_is_honoured(tmp_path, model, preset
 async def test_a_later_turn_chooses_a_model_by_its_short_name_or_one_that_the_agent_does_not_know(
     tmp_path, model, preset, models, choice
 ):
-    async with lent(tmp_path, model, preset, models) as desk:
-        first = await Turn.begin(desk, "Hello.")
+    async with lent(tmp_path, model, preset, models) as driver:
+        first = await Turn.begin(driver, "Hello.")
         await first.answer()
-        await (await Turn.begin(desk, "Again.", model=choice, state=first.outcome.state)).answer()
+        await (await Turn.begin(driver, "Again.", model=choice, state=first.outcome.state)).answer()
     assert [choice in chosen(request)[0] for request in work(model)] == [False, True]
 
 
 async def test_codex_works_on_while_its_question_waits_and_gets_the_answer_in_the_same_task(tmp_path, model):
     question = {"questions": [{"title": "Which colour?", "options": ["Red", "Blue"]}]}
     prompt = model.prompt("Paint it.", Call("request_user_input_async", question), Say("I wait."), Say("Painted."))
-    async with lent(tmp_path, model, "codex", ()) as desk:
-        turn = await Turn.begin(desk, prompt, attended=True)
+    async with lent(tmp_path, model, "codex", ()) as driver:
+        turn = await Turn.begin(driver, prompt, attended=True)
         asked = await turn.event(Question)
         await eventually(lambda: ("text", "I wait.") in turn.pairs or turn.outcome)
         turn.reply(asked.id, text="Teal")
@@ -219,8 +219,8 @@ async def test_words_come_once_during_a_request_and_just_before_the_process_ends
         steered.wait(TURN_S)
         return Say("Too late.")
 
-    async with lent(tmp_path, model, preset, ()) as desk:
-        turn = await Turn.begin(desk, model.prompt("Paint it.", slow))
+    async with lent(tmp_path, model, preset, ()) as driver:
+        turn = await Turn.begin(driver, model.prompt("Paint it.", slow))
         await eventually(asked.is_set)
         turn.tell(words=Words("1", model.prompt("MAGENTA", Shell(HOLD))))
         await turn.event(Said)
@@ -228,7 +228,7 @@ async def test_words_come_once_during_a_request_and_just_before_the_process_ends
         await eventually((tmp_path / "agents/test-1/task/begun").exists)
         turn.tell(words=Words("2", model.prompt("CYAN", Say("Painted."))))
         await turn.event(Said, 2)
-        await desk.freeze(turn.run)
-        desk.order(ThawRun(run=turn.run))
+        await driver.freeze(turn.run)
+        driver.order(ThawRun(run=turn.run))
         assert (await turn.answer(), turn.outcome.heard) == ("Painted.", ("1", "2"))
     assert [work(model)[-1].text.count(words) for words in ("MAGENTA", "CYAN")] == [1, 1]

@@ -14,7 +14,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
 from mesh.protocol.node.assembly import Recovered, load_chain
 from mesh.protocol.node.compaction import CHAIN_FILE
-from tests.support.realm import CREATOR, Realm, queen, swarm
+from tests.support.chain_builder import CREATOR, ChainBuilder, queen, swarm
 from wire import cbor
 from wire.errors import RemoteError
 
@@ -29,34 +29,34 @@ deeds = st.lists(
 chains = deeds.map(lambda story: live(story))
 
 
-def transaction(realm: Realm, deed: Deed) -> bytes | None:
+def transaction(builder: ChainBuilder, deed: Deed) -> bytes | None:
     """The transaction of a deed, None where it may not be done now."""
     what, name = deed
-    past = realm.chain.state.membership.everyone.get(swarm(name))
-    member = realm.chain.member(swarm(name))
+    past = builder.chain.state.membership.everyone.get(swarm(name))
+    member = builder.chain.member(swarm(name))
     match what:
         case "join" if member is None:
-            return realm.join(name, CREATOR, past.term + 1 if past else 1)
+            return builder.join(name, CREATOR, past.term + 1 if past else 1)
         case "promote" if member is not None and member.state is MemberState.LEARNER:
-            return realm.promote(name, member.term)
+            return builder.promote(name, member.term)
         case "bump" if member is not None:
-            return realm.bump(name, member.term + 1 + len(name) % 3)
+            return builder.bump(name, member.term + 1 + len(name) % 3)
         case "leave" if member is not None and name != CREATOR:
-            return realm.leave(name, member.term)
+            return builder.leave(name, member.term)
     return None
 
 
-def live(story: list[Deed]) -> Realm:
-    """A realm in which everything of `story` that may be done was done, one block each."""
-    realm = Realm()
+def live(story: list[Deed]) -> ChainBuilder:
+    """A chain builder in which everything of `story` that may be done was done, one block each."""
+    builder = ChainBuilder()
     for deed in story:
-        tx = transaction(realm, deed)
+        tx = transaction(builder, deed)
         if tx is None:
             continue
-        creator = realm.chain.creator
-        realm.governor = queen(CREATOR, creator.term + (1 + len(CREATOR) % 3) * (deed == ("bump", CREATOR)))
-        realm.order(tx)
-    return realm
+        creator = builder.chain.creator
+        builder.governor = queen(CREATOR, creator.term + (1 + len(CREATOR) % 3) * (deed == ("bump", CREATOR)))
+        builder.order(tx)
+    return builder
 
 
 def same(one: Chain, other: Chain) -> bool:
@@ -67,43 +67,43 @@ def same(one: Chain, other: Chain) -> bool:
     )
 
 
-def fresh(realm: Realm) -> Chain:
-    return Chain.from_genesis(realm.chain.genesis.raw)
+def fresh(builder: ChainBuilder) -> Chain:
+    return Chain.from_genesis(builder.chain.genesis.raw)
 
 
 @given(chains)
-def test_a_replica_that_gets_the_blocks_in_order_holds_equal_state_at_equal_height(realm: Realm) -> None:
-    replica, again = fresh(realm), fresh(realm)
-    for raw, proof in realm.chain.all_blocks():
+def test_a_replica_that_gets_the_blocks_in_order_holds_equal_state_at_equal_height(builder: ChainBuilder) -> None:
+    replica, again = fresh(builder), fresh(builder)
+    for raw, proof in builder.chain.all_blocks():
         assert replica.append(raw, proof)
         assert again.append(raw, proof)
         assert (replica.height, replica.state_hash) == (again.height, again.state_hash)
-    assert same(replica, realm.chain)
+    assert same(replica, builder.chain)
 
 
 @given(chains, st.randoms(use_true_random=False), st.integers(1, 4))
 def test_any_order_and_duplication_of_delivery_gives_the_same_chain(
-    realm: Realm, chance: random.Random, copies: int
+    builder: ChainBuilder, chance: random.Random, copies: int
 ) -> None:
-    replica = fresh(realm)
-    mail = realm.chain.all_blocks() * copies
-    while replica.height < realm.chain.height:
+    replica = fresh(builder)
+    mail = builder.chain.all_blocks() * copies
+    while replica.height < builder.chain.height:
         chance.shuffle(mail)
         for raw, proof in mail:
             try:
                 replica.append(raw, proof)
             except RemoteError as error:
                 assert "does not follow" in error.detail  # noqa: PT017
-    assert same(replica, realm.chain)
+    assert same(replica, builder.chain)
 
 
 @given(chains, st.data())
-def test_a_changed_byte_is_refused_and_changes_nothing(realm: Realm, data: st.DataObject) -> None:
-    blocks = realm.chain.all_blocks()
+def test_a_changed_byte_is_refused_and_changes_nothing(builder: ChainBuilder, data: st.DataObject) -> None:
+    blocks = builder.chain.all_blocks()
     assume(blocks)
     at = data.draw(st.integers(0, len(blocks) - 1))
     held = data.draw(st.integers(at, len(blocks)))
-    replica, witness = fresh(realm), fresh(realm)
+    replica, witness = fresh(builder), fresh(builder)
     for chain in (replica, witness):
         for block in blocks[:held]:
             chain.append(*block)
@@ -117,21 +117,21 @@ def test_a_changed_byte_is_refused_and_changes_nothing(realm: Realm, data: st.Da
 
 
 @given(chains, st.data())
-def test_a_restart_from_snapshot_and_journal_gives_the_same_chain(realm: Realm, data: st.DataObject) -> None:
-    records = [cbor.encode_struct(BlockRecord(block=b, certificate=c)) for b, c in realm.chain.all_blocks()]
+def test_a_restart_from_snapshot_and_journal_gives_the_same_chain(builder: ChainBuilder, data: st.DataObject) -> None:
+    records = [cbor.encode_struct(BlockRecord(block=b, certificate=c)) for b, c in builder.chain.all_blocks()]
     folded = data.draw(st.integers(0, len(records)))
     start = data.draw(st.integers(0, folded))
     journal = [(int(RecordKind.BLOCK), record) for record in records[start:]]
-    replica = fresh(realm)
+    replica = fresh(builder)
     recovered = Recovered(records=journal, snapshots={CHAIN_FILE: cbor.encode(records[:folded])})
     assert load_chain(replica, recovered) == 0
-    assert same(replica, realm.chain)
+    assert same(replica, builder.chain)
 
 
 @given(chains)
-def test_names_nodes_and_tickets_stay_unique(realm: Realm) -> None:
-    members = realm.chain.members()
+def test_names_nodes_and_tickets_stay_unique(builder: ChainBuilder) -> None:
+    members = builder.chain.members()
     assert len({member.name for member in members}) == len({member.peer for member in members}) == len(members)
-    assert realm.chain.creator in members
+    assert builder.chain.creator in members
     assert all(member.weight >= 1 for member in members if member.state is MemberState.ACTIVE)
     assert all(member.weight == 0 for member in members if member.state is MemberState.LEARNER)

@@ -13,13 +13,13 @@ from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
 from mesh.protocol.peers.links import Link, Links
-from tests.support.realm import Realm, swarm
+from tests.support.chain_builder import ChainBuilder, swarm
 from wire.errors import RemoteError
 from wire.ids import PeerId, SwarmId
 from wire.rng import Rng
 
-REALM = Realm()
-CERTS = {(name, term): REALM.parsed(name, term) for name in "abcdef" for term in (1, 2, 3)}
+BUILDER = ChainBuilder()
+CERTS = {(name, term): BUILDER.parsed(name, term) for name in "abcdef" for term in (1, 2, 3)}
 CONFIG = NodeConfig()
 PEERS = [PeerId(letter) for letter in "abcd"]
 HELLO = Hello(1, bytes(32), bytes(16), 1, bytes(16), 0, 0, bytes(32), 0, None, "x", "test")

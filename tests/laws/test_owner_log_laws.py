@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from crdt import batch as batches
 from crdt.ops import Op, decode_entry
 from crdt.owner_log import Flag, Limits, OwnerLog
-from tests.support.replicas import Scribe, picture, put, some_ops, stories, write_all
+from tests.support.replicas import LogWriter, picture, put, some_ops, stories, write_all
 from tests.support.sync_pair import Ring
 from wire.errors import RemoteError
 
@@ -17,7 +17,7 @@ Story = list[list[Op]]
 STATE = slice(3, 6)  # of a picture: entries, their size, the root
 
 
-def grown(writer: Scribe) -> tuple[OwnerLog, list[tuple[object, ...]]]:
+def grown(writer: LogWriter) -> tuple[OwnerLog, list[tuple[object, ...]]]:
     """The log of all that was written, with its picture after each batch."""
     log = OwnerLog(writer.author, Limits())
     pictures = [picture(log)]
@@ -29,7 +29,7 @@ def grown(writer: Scribe) -> tuple[OwnerLog, list[tuple[object, ...]]]:
 
 @given(story=stories, data=st.data())
 def test_a_cut_leads_back_to_exactly_what_was(story: Story, data: st.DataObject) -> None:
-    log, pictures = grown(write_all(Scribe(Ring()), story))
+    log, pictures = grown(write_all(LogWriter(Ring()), story))
     seq = data.draw(st.integers(0, len(story)))
     assert log.cut_at(seq, Flag.FORKED)
     log.flag, log.cut = Flag.LIVE, None
@@ -40,7 +40,7 @@ def test_a_cut_leads_back_to_exactly_what_was(story: Story, data: st.DataObject)
 def test_however_much_was_forgotten_a_cut_is_right_or_says_that_it_cannot_be(
     story: Story, data: st.DataObject
 ) -> None:
-    log, pictures = grown(write_all(Scribe(Ring()), story))
+    log, pictures = grown(write_all(LogWriter(Ring()), story))
     acked = data.draw(st.integers(0, len(story)))
     seq = data.draw(st.integers(0, len(story)))
     log.forget(1 << 30, acked)
@@ -60,7 +60,7 @@ def test_however_much_was_forgotten_a_cut_is_right_or_says_that_it_cannot_be(
 
 @given(story=stories, data=st.data())
 def test_cuts_ever_deeper_are_one_cut(story: Story, data: st.DataObject) -> None:
-    writer = write_all(Scribe(Ring()), story)
+    writer = write_all(LogWriter(Ring()), story)
     stepwise, _ = grown(writer)
     at_once, _ = grown(writer)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(story)), min_size=1, max_size=3)), reverse=True)
@@ -72,7 +72,7 @@ def test_cuts_ever_deeper_are_one_cut(story: Story, data: st.DataObject) -> None
 
 @given(story=stories, data=st.data())
 def test_after_a_cut_another_branch_grows_as_if_the_first_had_never_been(story: Story, data: st.DataObject) -> None:
-    writer = write_all(Scribe(Ring()), story)
+    writer = write_all(LogWriter(Ring()), story)
     log, _ = grown(writer)
     seq = data.draw(st.integers(0, len(story)))
     twin = write_all(writer.twin(seq), data.draw(stories))
@@ -97,7 +97,7 @@ LIES: dict[str, tuple[list[Op | bytes], dict[str, object]]] = {
 
 @given(story=stories, refused=some_ops, lie=st.sampled_from(sorted(set(LIES))))
 def test_what_is_refused_leaves_no_trace(story: Story, refused: list[Op], lie: str) -> None:
-    writer = write_all(Scribe(Ring()), story)
+    writer = write_all(LogWriter(Ring()), story)
     log = OwnerLog(writer.author, CAPPED)
     for batch in writer.batches:
         log.apply(batches.parse(batch))

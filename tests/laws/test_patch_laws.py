@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.trees import Loan, MemoryChunks, as_git_sees, exactly, repository, scramble, sh, write
+from tests.support.trees import LentDirectory, MemoryChunks, as_git_sees, exactly, repository, scramble, sh, write
 from zenmesh import files
 
 pytestmark = pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_a_tree_is_exact_after_a_task_and_a_move(seeds, tmp_path):
 
 def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
-        loan = Loan(repository(here / "repo", {"first": ""}), here / "task")
+        loan = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
         scramble(loan.directory, draw, 25)
         left = as_git_sees(loan.directory)
         for _ in range(3):
@@ -61,7 +61,7 @@ def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(see
 
 def test_git_applies_the_diff(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
-        loan = Loan(repository(here / "repo", {"first": ""}), here / "task")
+        loan = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
         scramble(loan.directory, draw, 25)
         loan.turn(lambda task, draw=draw: scramble(task, draw))
         sh(loan.directory, "git add -A; git clean -qfd; git apply --allow-empty", loan.diff())
@@ -79,7 +79,7 @@ def test_new_files_come_back_unless_git_ignores_them(seeds, tmp_path):
                 draw.choice(["", "", "!", "/"]) + one + draw.choice(["\n", "/\n", " \r\n"]) for one in middles
             )
 
-        loan = Loan(repository(here / "repo", {"a/sent": ""}), here / "task")
+        loan = LentDirectory(repository(here / "repo", {"a/sent": ""}), here / "task")
         loan.turn(
             lambda task: write(task, {".gitignore": rules(), "a/.gitignore": rules()} | dict.fromkeys(paths, ""))
         )

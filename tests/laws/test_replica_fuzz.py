@@ -23,7 +23,7 @@ from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import encode_snapshot, load_snapshot
 from tests.support.replicas import (
     JUNK,
-    Scribe,
+    LogWriter,
     add,
     check,
     delete,
@@ -41,8 +41,8 @@ from wire.ids import sha256
 from wire.types import ContentType
 
 
-def author_and_twin() -> tuple[Scribe, Scribe]:
-    one = Scribe(Ring())
+def author_and_twin() -> tuple[LogWriter, LogWriter]:
+    one = LogWriter(Ring())
     one.write(put("a", b"1"), add("s", b"e"))
     one.write(put("b"), delete("a"), remove("s", b"e", ((0, 1, 1),)))
     other = one.twin()
@@ -141,7 +141,7 @@ def same_state(raw: bytes, good: bytes) -> bool:
 @st.composite
 def by_the_author(draw: st.DrawFn) -> bytes:
     """The next batch of the author, one field of the header or one op of which is not what it should be."""
-    scribe = ONE.twin(2)
+    writer = ONE.twin(2)
     ops = [encode_op(put("e")), encode_op(add("s", b"e")), encode_op(delete("b"))]
     place = draw(st.integers(-1, len(ops) - 1))
     if place >= 0:
@@ -149,14 +149,14 @@ def by_the_author(draw: st.DrawFn) -> bytes:
     if draw(st.booleans()):
         ops = (ops * MAX_OPS)[: draw(st.integers(0, MAX_OPS + 1))]
     encoded = batches.encode_ops(ops)
-    fields = cbor.decode(batches.parse(scribe.forge([put("e")])).signed.envelope.payload)
+    fields = cbor.decode(batches.parse(writer.forge([put("e")])).signed.envelope.payload)
     assert isinstance(fields, list)
     fields[6] = sha256(encoded)
     with suppress(RemoteError, AssertionError):
-        fields[7] = scribe.log.preview(ops, scribe.log.seq + 1, scribe.stamp())
+        fields[7] = writer.log.preview(ops, writer.log.seq + 1, writer.stamp())
     if place < 0:
         fields[draw(st.integers(0, 7))] = draw(JUNK | st.integers(0, 5))
-    return cbor.encode([cose.seal(ContentType.BATCH, cbor.encode(fields), scribe.key, FEDERATION), encoded])
+    return cbor.encode([cose.seal(ContentType.BATCH, cbor.encode(fields), writer.key, FEDERATION), encoded])
 
 
 @given(raw=by_the_author())

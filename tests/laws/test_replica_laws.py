@@ -16,8 +16,8 @@ from crdt.ops import Op
 from crdt.owner_log import Flag
 from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import encode_snapshot, load_snapshot
-from tests.support.affairs import Affair, affairs, common_length, learn
-from tests.support.replicas import Scribe, View, check, put, replica_of, settle, stories, whole_picture, write_all
+from tests.support.forked_logs import ForkedLog, common_length, forked_logs, learn
+from tests.support.replicas import LogWriter, View, check, put, replica_of, settle, stories, whole_picture, write_all
 from tests.support.sync_pair import Ring
 
 Story = list[list[Op]]
@@ -48,7 +48,7 @@ def agree_where_equal(replicas: Sequence[Replica]) -> None:
 @given(first=stories, second=stories, other=stories, data=st.data())
 def test_all_converge_whatever_arrived_first(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
     ring = Ring()
-    older, newer, neighbour = Scribe(ring), Scribe(ring, term=2), Scribe(ring, "beta")
+    older, newer, neighbour = LogWriter(ring), LogWriter(ring, term=2), LogWriter(ring, "beta")
     write_all(older, first)
     newer.read(older)
     write_all(newer, second)
@@ -64,32 +64,34 @@ def test_all_converge_whatever_arrived_first(first: Story, second: Story, other:
         check(replica)
         assert replica.rows() == replicas[0].rows()
         assert replica.root() == replicas[0].root()
-        for scribe in (older, newer, neighbour):
-            assert replica.logs[scribe.author].entries == scribe.log.entries
+        for writer in (older, newer, neighbour):
+            assert replica.logs[writer.author].entries == writer.log.entries
 
 
 # forks and closes
 
 
-@given(affair=affairs(), data=st.data())
-def test_forks_and_closes_cut_everyone_alike_in_whatever_order_they_come(affair: Affair, data: st.DataObject) -> None:
-    main = affair.tongues[0]
+@given(forked=forked_logs(), data=st.data())
+def test_forks_and_closes_cut_everyone_alike_in_whatever_order_they_come(
+    forked: ForkedLog, data: st.DataObject
+) -> None:
+    main = forked.tongues[0]
     replicas = [replica_of(View(main.ring)) for _ in REPLICAS]
 
-    written = affair.written
+    written = forked.written
     for replica in replicas:
         places = data.draw(st.lists(st.sampled_from(range(len(written))), max_size=10))
         closing = data.draw(st.integers(0, len(places)))
         for place in places[:closing]:
             receive(replica, written[place])
-        learn(replica, main, affair.close)
+        learn(replica, main, forked.close)
         for place in places[closing:]:
             receive(replica, written[place])
     agree_where_equal(replicas)
     settle(replicas, [written[place] for place in data.draw(st.permutations(range(len(written))))])
 
-    parted, closed = affair.fork(), affair.close[0] if affair.close else None
-    longest = max(affair.tongues, key=lambda tongue: len(tongue.batches))
+    parted, closed = forked.fork(), forked.close[0] if forked.close else None
+    longest = max(forked.tongues, key=lambda tongue: len(tongue.batches))
     end = min(at for at in (parted, closed, len(longest.batches)) if at is not None)
     expected = longest.twin(end).replica.logs.get(main.author)
     for replica in replicas:
@@ -102,22 +104,22 @@ def test_forks_and_closes_cut_everyone_alike_in_whatever_order_they_come(affair:
             assert log.flag is Flag.FORKED
 
 
-@given(affair=affairs(), data=st.data())
-def test_behind_a_fork_nothing_is_taken_any_more(affair: Affair, data: st.DataObject) -> None:
-    main = affair.tongues[0]
+@given(forked=forked_logs(), data=st.data())
+def test_behind_a_fork_nothing_is_taken_any_more(forked: ForkedLog, data: st.DataObject) -> None:
+    main = forked.tongues[0]
     replica = replica_of(main.ring)
-    settle([replica], affair.written)
+    settle([replica], forked.written)
     log = replica.logs[main.author]
     if log.flag is Flag.FORKED:
-        tongue = data.draw(st.sampled_from([t for t in affair.tongues if len(t.batches) > log.seq]))
+        tongue = data.draw(st.sampled_from([t for t in forked.tongues if len(t.batches) > log.seq]))
         assert receive(replica, tongue.write(put("later"))) is ReceiptStatus.MASKED
 
 
-@given(affair=affairs(), data=st.data())
+@given(forked=forked_logs(), data=st.data())
 def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
-    affair: Affair, data: st.DataObject
+    forked: ForkedLog, data: st.DataObject
 ) -> None:
-    one, other = affair.tongues[0], affair.tongues[1]
+    one, other = forked.tongues[0], forked.tongues[1]
     at = common_length(one.batches, other.batches)
     behind = min(len(one.batches), len(other.batches))
     if at == behind:
@@ -126,7 +128,7 @@ def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
     replica, informed = replica_of(one.ring), replica_of(one.ring)
     for batch in one.batches[: data.draw(st.integers(seq, len(one.batches)))]:
         receive(replica, batch)
-    neighbour = Scribe(one.ring, "beta")
+    neighbour = LogWriter(one.ring, "beta")
     receive(replica, neighbour.write(put("k")))
     assert receive(replica, other.batches[seq - 1]) is ReceiptStatus.FORKED
 
@@ -142,13 +144,13 @@ def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
 # snapshots
 
 
-@given(affair=affairs(), data=st.data())
-def test_a_snapshot_gives_what_it_holds_and_takes_nothing(affair: Affair, data: st.DataObject) -> None:
-    main = affair.tongues[0]
+@given(forked=forked_logs(), data=st.data())
+def test_a_snapshot_gives_what_it_holds_and_takes_nothing(forked: ForkedLog, data: st.DataObject) -> None:
+    main = forked.tongues[0]
     giver, taker = replica_of(main.ring), replica_of(main.ring)
     giver.receive(main.batches[0])
     for replica in (giver, taker):
-        for batch in data.draw(st.lists(st.sampled_from(affair.written), max_size=12)):
+        for batch in data.draw(st.lists(st.sampled_from(forked.written), max_size=12)):
             replica.receive(batch)
         if main.author in replica.logs and data.draw(st.booleans()):
             replica.logs[main.author].forget(0)

@@ -17,7 +17,7 @@ from crdt.replica import Replica
 from tests.support.replicas import (
     REGISTERS,
     SETS,
-    Scribe,
+    LogWriter,
     add,
     delete,
     deliver,
@@ -42,12 +42,12 @@ class Write(NamedTuple):
     op: Op
 
 
-def writes_held(replica: Replica, scribes: list[Scribe]) -> list[Write]:
+def writes_held(replica: Replica, scribes: list[LogWriter]) -> list[Write]:
     """Every op of every batch that a replica has applied."""
     found = []
-    for scribe in scribes:
-        head = replica.head(scribe.author)
-        for raw in scribe.batches[: head.seq if head else 0]:
+    for writer in scribes:
+        head = replica.head(writer.author)
+        for raw in writer.batches[: head.seq if head else 0]:
             batch = batches.parse(raw)
             header = batch.signed.header
             for place, op in enumerate(batch.ops):
@@ -85,7 +85,7 @@ def removes(removal: Write, added: Write) -> bool:
     return any(seen[0] == added.term and seen >= added.dot for seen in removal.op.observed)
 
 
-def agree(replica: Replica, scribes: list[Scribe]) -> None:
+def agree(replica: Replica, scribes: list[LogWriter]) -> None:
     writes, swarm = writes_held(replica, scribes), scribes[0].author.swarm
     listed = {key: value.value for key, value in replica.items(swarm, REGISTERS)}
     for key in KEYS:
@@ -100,21 +100,21 @@ def plain_register(writes: list[Write], key: str) -> bytes | None:
     return max(ours, key=lambda w: w[:3]).op.value if ours else None
 
 
-def successive(terms: list[Story]) -> list[Scribe]:
-    """One scribe a term, each having read all before it."""
+def successive(terms: list[Story]) -> list[LogWriter]:
+    """One writer a term, each having read all before it."""
     ring = Ring()
-    scribes: list[Scribe] = []
+    scribes: list[LogWriter] = []
     for term, story in enumerate(terms, start=1):
-        scribe = Scribe(ring, term=term)
-        scribe.read(*scribes)
-        scribes.append(write_all(scribe, story))
+        writer = LogWriter(ring, term=term)
+        writer.read(*scribes)
+        scribes.append(write_all(writer, story))
     return scribes
 
 
 @given(terms=st.lists(stories, min_size=1, max_size=3), data=st.data())
 def test_reading_agrees_with_a_log_of_all_writes(terms: list[Story], data: st.DataObject) -> None:
     scribes = successive(terms)
-    written = [batch for scribe in scribes for batch in scribe.batches]
+    written = [batch for writer in scribes for batch in writer.batches]
     replica = replica_of(scribes[0].ring)
     for place in data.draw(st.lists(st.sampled_from(range(len(written))), max_size=15)):
         replica.receive(written[place])
@@ -131,9 +131,9 @@ def test_reading_agrees_with_a_log_of_all_writes(terms: list[Story], data: st.Da
 @given(first=stories, second=stories, other=stories, data=st.data())
 def test_what_was_removed_never_returns(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
     """Not when older batches come late, nor when a fork cuts them off: the newer term has seen it go."""
-    older = write_all(Scribe(Ring()), [*first, [add("a", b"x"), put("a")]])
+    older = write_all(LogWriter(Ring()), [*first, [add("a", b"x"), put("a")]])
     twin = write_all(older.twin(data.draw(st.integers(0, len(first)))), other)
-    newer = Scribe(older.ring, term=2)
+    newer = LogWriter(older.ring, term=2)
     newer.read(older)
     write_all(newer, [*second, [remove("a", b"x"), delete("a")]])
     proofs = [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.affairs import Affair, affairs, learn
+from tests.support.forked_logs import ForkedLog, forked_logs, learn
 from tests.support.replicas import View, check, deliver, replica_of
 from tests.support.sync_pair import Pair
 
@@ -13,16 +13,16 @@ ROUNDS = 6  # a fork may be found in several steps, each of which another sessio
 
 
 @settings(max_examples=settings().max_examples // 2)
-@given(affair=affairs(), forgetful=st.booleans(), data=st.data())
-def test_sessions_settle_forks_and_closes(affair: Affair, forgetful: bool, data: st.DataObject) -> None:
-    main, written = affair.tongues[0], affair.written
+@given(forked=forked_logs(), forgetful=st.booleans(), data=st.data())
+def test_sessions_settle_forks_and_closes(forked: ForkedLog, forgetful: bool, data: st.DataObject) -> None:
+    main, written = forked.tongues[0], forked.written
     pair = Pair()
     pair.ring = main.ring
     pair.left, pair.right = replica_of(View(main.ring)), replica_of(View(main.ring))
     for replica in (pair.left, pair.right):
         for place in data.draw(st.lists(st.sampled_from(range(len(written))), max_size=12)):
             replica.receive(written[place])
-        learn(replica, main, affair.close)
+        learn(replica, main, forked.close)
     deliver(pair.left, main.batches)  # somebody has the log that the chain closes
     if forgetful:
         for log in pair.left.logs.values():

@@ -11,7 +11,7 @@ from consensus import evidence
 from consensus.bft.messages import CONTENT, NewView, Phase, PrePrepare, ViewChange, ViewChangeHeader, Vote
 from consensus.bft.safety import SafetyRules, Signed
 from consensus.blocks import Core, block_hash
-from tests.support.realm import queen, swarm
+from tests.support.chain_builder import queen, swarm
 from wire import cbor, cose
 from wire.errors import ProtocolViolation
 from wire.ids import sha256

@@ -34,7 +34,7 @@ class Change:
     seen: frozenset[int]
 
 
-class Desk:
+class ClockedWriter:
     """One writer with a replica of its own, and a clock that may show anything."""
 
     def __init__(self, ring: Ring, name: str, term: int) -> None:
@@ -120,40 +120,40 @@ changes = st.one_of(
 stories = st.lists(st.tuples(st.integers(0, 3), changes, st.integers(0, 40)), max_size=40)
 
 
-def play(story: list[tuple[int, tuple[str, bytes | int], int]]) -> tuple[list[Desk], list[Change]]:
+def play(story: list[tuple[int, tuple[str, bytes | int], int]]) -> tuple[list[ClockedWriter], list[Change]]:
     """Act it out; the writers, and what they did."""
     ring = Ring()
-    desks = [Desk(ring, name, term) for name, term in AUTHORS]
+    writers = [ClockedWriter(ring, name, term) for name, term in AUTHORS]
     history: list[Change] = []
     places: dict[tuple[Author, int], int] = {}  # author and batch: the number of the change
     for who, (what, value), number in story:
-        desk = desks[who]
+        clocked = writers[who]
         if what == "read" and isinstance(value, int):
-            deliver(desk.replica, desks[value].batches[:number])
+            deliver(clocked.replica, writers[value].batches[:number])
         elif what == "tidy":
-            desk.tidy()
+            clocked.tidy()
         elif what == "restart":
-            desk.restart()
+            clocked.restart()
         else:
-            held = {author: log.seq for author, log in desk.replica.logs.items()}
+            held = {author: log.seq for author, log in clocked.replica.logs.items()}
             seen = frozenset(change for (author, seq), change in places.items() if seq <= held.get(author, 0))
-            stamp = desk.change(what, value, number)
-            places[desk.author, len(desk.batches)] = len(history)
-            history.append(Change(what, value, (stamp, desk.author), seen))
-    return desks, history
+            stamp = clocked.change(what, value, number)
+            places[clocked.author, len(clocked.batches)] = len(history)
+            history.append(Change(what, value, (stamp, clocked.author), seen))
+    return writers, history
 
 
 @given(story=stories, data=st.data())
 def test_all_replicas_show_the_same_in_the_end(
     story: list[tuple[int, tuple[str, bytes | int], int]], data: st.DataObject
 ) -> None:
-    desks, _ = play(story)
-    written = [batch for desk in desks for batch in desk.batches]
+    writers, _ = play(story)
+    written = [batch for clocked in writers for batch in clocked.batches]
     for batch in data.draw(st.permutations(written)):
-        for desk in desks:
-            desk.replica.receive(batch)
-    last = replica_of(desks[0].ring)
-    for replica in (last, *(desk.replica for desk in desks)):
+        for clocked in writers:
+            clocked.replica.receive(batch)
+    last = replica_of(writers[0].ring)
+    for replica in (last, *(clocked.replica for clocked in writers)):
         deliver(replica, written)
         assert picture(replica) == picture(last)
 
@@ -172,9 +172,9 @@ def test_all_replicas_show_the_same_in_the_end(
     ]
 )
 def test_what_shows_follows_from_what_was_seen(story: list[tuple[int, tuple[str, bytes | int], int]]) -> None:
-    desks, history = play(story)
-    replica = replica_of(desks[0].ring)
-    deliver(replica, [batch for desk in desks for batch in desk.batches])
+    writers, history = play(story)
+    replica = replica_of(writers[0].ring)
+    deliver(replica, [batch for clocked in writers for batch in clocked.batches])
     shared = replica.shared
     _check_count(shared, history)
     _check_place(history, "put", ["delete"], lambda value: shared.value(KEY) == value, shared.value(KEY) is None)
@@ -213,10 +213,10 @@ def _all_seen(history: list[Change], about: list[Change], write: str, removals: 
 
 
 def test_a_count_hides_a_set_and_a_set_hides_a_value() -> None:
-    desk = Desk(Ring(), "alpha", 1)
+    clocked = ClockedWriter(Ring(), "alpha", 1)
     for what, value, kind in (("put", b"1", Kind.VALUE), ("add", b"2", Kind.SET), ("count", 3, Kind.COUNT)):
         assert isinstance(value, bytes | int)
-        desk.change(what, value, 0)
-        assert desk.shared.kind(KEY) is kind
-        assert list(desk.shared.keys("k")) == [(KEY, kind)]
-        assert list(desk.shared.keys("other")) == []
+        clocked.change(what, value, 0)
+        assert clocked.shared.kind(KEY) is kind
+        assert list(clocked.shared.keys("k")) == [(KEY, kind)]
+        assert list(clocked.shared.keys("other")) == []

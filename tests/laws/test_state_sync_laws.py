@@ -13,9 +13,9 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
 from mesh.protocol.node.assembly import Recovered, load_chain
 from mesh.protocol.node.compaction import CHAIN_FILE
-from tests.laws.test_consensus_replicas import GUESTS, Realm, live
+from tests.laws.test_consensus_replicas import GUESTS, ChainBuilder, live
+from tests.support.chain_builder import CREATOR
 from tests.support.long_chains import Story, caught_up, told
-from tests.support.realm import CREATOR
 from wire import cbor
 from wire.errors import RemoteError
 
@@ -67,8 +67,10 @@ def follows(chain: Chain, source: Chain, spacing: int, start: int) -> None:
 
 
 @given(creators, st.integers(1, 6), st.integers(0, 40))
-def test_leaps_over_what_a_creator_ordered_lead_where_replay_does(realm: Realm, spacing: int, start: int) -> None:
-    chain = realm.chain
+def test_leaps_over_what_a_creator_ordered_lead_where_replay_does(
+    builder: ChainBuilder, spacing: int, start: int
+) -> None:
+    chain = builder.chain
     follows(Chain.from_genesis(chain.genesis.raw), chain, spacing, min(start, chain.height))
 
 

@@ -12,7 +12,7 @@ from mesh.protocol.effects import Send
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.own_log_check import OwnLogCheck
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.frame import unpack_message
 from wire.time import SECOND
 
@@ -23,19 +23,19 @@ LAST_WORDS = (
 
 
 @functools.cache
-def _town() -> Town:
-    town = Town("alpha", "beta")
-    town.form()
-    return town
+def _sim() -> SimFederation:
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    return sim
 
 
 class _Side:
     """The sync machine of one of two linked nodes, and what is on its way to it."""
 
     def __init__(self, name: str) -> None:
-        context = _town().node(name).context
+        context = _sim().node(name).context
         (self.link,) = context.links.members()
-        self.syncing = AntiEntropy(context, _town().node(name).services.find(OwnLogCheck))
+        self.syncing = AntiEntropy(context, _sim().node(name).services.find(OwnLogCheck))
         self.inbox: deque[bytes] = deque()
         self.other: _Side | None = None
 
@@ -72,7 +72,7 @@ def _pair() -> tuple[_Side, _Side]:
 @example([("open", True), ("hear", False), ("wait", False), ("open", True)])
 def test_nobody_goes_on_alone(steps: list[tuple[str, bool]]) -> None:
     pair = _pair()
-    now = _town().world.now
+    now = _sim().world.now
     for step, side in steps:
         now += SECOND
         match step:

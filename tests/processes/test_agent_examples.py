@@ -22,7 +22,7 @@ from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
 from mesh.agents.sandbox import Sandbox
 from mesh.protocol.agent_io import AgentReady, RunProgress
-from tests.support.agents import Desk, working
+from tests.support.agents import AgentDriver, working
 from zenmesh.files import pack, unpack
 
 pytestmark = pytest.mark.processes
@@ -31,14 +31,14 @@ EXAMPLES = Path(__file__).parents[2] / "examples" / "agents"
 
 
 @asynccontextmanager
-async def examples(tmp_path: Path, *types: str) -> AsyncIterator[Desk]:
+async def examples(tmp_path: Path, *types: str) -> AsyncIterator[AgentDriver]:
     """The example agents of these types, in a home that has their programs."""
     home = Home(tmp_path)
     shutil.copytree(EXAMPLES, home.agents, dirs_exist_ok=True)
     values = tomllib.loads("".join((EXAMPLES / name).read_text() for name in ("config.toml", "ask.toml")))
     pools = pools_of(home, check_config({"swarm": "alpha", "project": "demo", **values}), Sandbox())
-    async with working(tmp_path, *(pool for pool in pools if pool.type in types)) as desk:
-        yield desk
+    async with working(tmp_path, *(pool for pool in pools if pool.type in types)) as driver:
+        yield driver
 
 
 def texts(directory: Path, seed: int = 7) -> Path:
@@ -52,22 +52,24 @@ def texts(directory: Path, seed: int = 7) -> Path:
     return directory
 
 
-async def index(desk: Desk, corpus: Path, out: Path, **fields: Any) -> tuple[Any, dict[str, dict[str, list[int]]]]:
+async def index(
+    driver: AgentDriver, corpus: Path, out: Path, **fields: Any
+) -> tuple[Any, dict[str, dict[str, list[int]]]]:
     """The result and the index of `corpus`."""
-    root = pack(corpus, desk.chunks)
-    ended = await desk.work("indexer-1", {"lang": "de"}, files=root, want_files=True, **fields)
+    root = pack(corpus, driver.chunks)
+    ended = await driver.work("indexer-1", {"lang": "de"}, files=root, want_files=True, **fields)
     assert ended.files is not None, ended
     assert ended.value is not None
-    unpack(ended.files, desk.chunks, out)
+    unpack(ended.files, driver.chunks, out)
     rows = [json.loads(line) for line in (out / "index.jsonl").read_text().splitlines()]
     return json.loads(ended.value), {row["word"]: row["in"] for row in rows}
 
 
 async def test_the_indexer_finds_every_word(tmp_path: Path) -> None:
     corpus = texts(tmp_path / "corpus")
-    async with examples(tmp_path, "indexer") as desk:
-        result, found = await index(desk, corpus, tmp_path / "first")
-        assert await index(desk, corpus, tmp_path / "second") == (result, found)
+    async with examples(tmp_path, "indexer") as driver:
+        result, found = await index(driver, corpus, tmp_path / "first")
+        assert await index(driver, corpus, tmp_path / "second") == (result, found)
     same = [(tmp_path / copy / "index.jsonl").read_bytes() for copy in ("first", "second")]
     assert same[0] == same[1]
     assert (result["texts"], list(found)) == (21, ["apfel", "baum", "don't", "neunzig", "o", "strasse"])
@@ -81,20 +83,20 @@ async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path
     corpus = texts(tmp_path / "corpus")
     kept = tmp_path / "agents" / "indexer-1" / "state" / "kept"
     read, stuck = (kept / sha256((corpus / name).read_bytes()).hexdigest() for name in ("0.txt", "1.txt"))
-    async with examples(tmp_path, "indexer") as desk:
-        await desk.heard(AgentReady, agent="indexer-1")
+    async with examples(tmp_path, "indexer") as driver:
+        await driver.heard(AgentReady, agent="indexer-1")
         kept.mkdir()
         os.mkfifo(stuck)  # it stops at the second text
-        run = desk.begin("indexer-1", {"lang": "de"}, key="k", files=pack(corpus, desk.chunks))
-        await desk.heard(RunProgress, note="1.txt")
+        run = driver.begin("indexer-1", {"lang": "de"}, key="k", files=pack(corpus, driver.chunks))
+        await driver.heard(RunProgress, note="1.txt")
         assert "apfel" in json.loads(read.read_text())
         read.write_text('{"planted": [0]}')  # as no text has it: who reads the text again does not find it
         work = str(kept.parents[1] / "work")
         [agent] = (one for one in psutil.Process().children(recursive=True) if one.as_dict(["cwd"])["cwd"] == work)
         agent.kill()
         stuck.unlink()
-        assert (await desk.ended(run)).lost
-        _, found = await index(desk, corpus, tmp_path / "index", key="k")
+        assert (await driver.ended(run)).lost
+        _, found = await index(driver, corpus, tmp_path / "index", key="k")
     assert found["planted"] == {"0.txt": [0]}
     assert "0.txt" not in found["apfel"]
     assert not list((tmp_path / "agents").rglob("kept"))
@@ -106,24 +108,24 @@ async def test_an_indexer_that_moved_goes_on_where_it_was(tmp_path: Path) -> Non
     kept.mkdir(parents=True)
     read = kept / sha256((corpus / "0.txt").read_bytes()).hexdigest()
     read.write_text('{"planted": [0]}')  # as no text has it: who reads the text again does not find it
-    async with examples(tmp_path, "indexer") as desk:
+    async with examples(tmp_path, "indexer") as driver:
         shutil.copytree(corpus, tmp_path / "left" / "task")
-        _, found = await index(desk, corpus, tmp_path / "index", checkpoint=pack(tmp_path / "left", desk.chunks))
+        _, found = await index(driver, corpus, tmp_path / "index", checkpoint=pack(tmp_path / "left", driver.chunks))
     assert found["planted"] == {"0.txt": [0]}
     assert "0.txt" not in found["apfel"]
 
 
 async def test_the_bare_contract_counts_words(tmp_path: Path) -> None:
-    async with examples(tmp_path, "words") as desk:
-        assert await desk.result("words-1", "four words to count") == 4
-        assert (await desk.work("words-1", 4)).error == "the input must be text: use --text"
+    async with examples(tmp_path, "words") as driver:
+        assert await driver.result("words-1", "four words to count") == 4
+        assert (await driver.work("words-1", 4)).error == "the input must be text: use --text"
 
 
 async def test_the_indexer_says_what_it_cannot(tmp_path: Path) -> None:
-    async with examples(tmp_path, "indexer") as desk:
-        ended = await desk.work("indexer-1", {"lang": "xx"})
+    async with examples(tmp_path, "indexer") as driver:
+        ended = await driver.work("indexer-1", {"lang": "xx"})
         assert ended.error == "no language 'xx': there are de and en, or leave it out"
-        ended = await desk.work("indexer-1", "de")  # it ended the agent, five times
+        ended = await driver.work("indexer-1", "de")  # it ended the agent, five times
         assert (ended.error, ended.lost) == ('the input is an object, such as {"lang": "de"}', False)
 
 
@@ -132,8 +134,8 @@ async def test_duplicates_are_found(tmp_path: Path) -> None:
     (photos / "old").mkdir(parents=True)
     for name, content in {"a": "1", "old/a b": "1", "b": "2", "c": "3", "old/c": "3"}.items():
         (photos / name).write_text(content)
-    async with examples(tmp_path, "duplicates") as desk:
-        found = await desk.result("duplicates-1", files=pack(photos, desk.chunks))
+    async with examples(tmp_path, "duplicates") as driver:
+        found = await driver.result("duplicates-1", files=pack(photos, driver.chunks))
     groups = [sorted(group.splitlines()) for group in found.split("\n\n")]
     assert sorted(groups) == [["./a", "./old/a b"], ["./c", "./old/c"]]
 
@@ -144,14 +146,14 @@ async def test_a_test_suite_is_run(tmp_path: Path, passes: bool) -> None:
     suite.mkdir()
     body = f"import unittest\nclass T(unittest.TestCase):\n    def test_it(self): self.assertTrue({passes})\n"
     (suite / "test_it.py").write_text(body)
-    async with examples(tmp_path, "tests") as desk:
-        ended = await desk.work("tests-1", files=pack(suite, desk.chunks), want_files=True)
+    async with examples(tmp_path, "tests") as driver:
+        ended = await driver.work("tests-1", files=pack(suite, driver.chunks), want_files=True)
         assert ended.value is not None, ended
         assert ended.files is not None
-        unpack(ended.files, desk.chunks, tmp_path / "report")
+        unpack(ended.files, driver.chunks, tmp_path / "report")
         result = json.loads(ended.value)
-        assert "the input is an object" in (await desk.work("tests-1", "make check")).error
-        assert (await desk.work("tests-1")).error.endswith("""--input '{"command": ["make", "check"]}'""")
+        assert "the input is an object" in (await driver.work("tests-1", "make check")).error
+        assert (await driver.work("tests-1")).error.endswith("""--input '{"command": ["make", "check"]}'""")
     assert result["passed"] is passes
     assert (tmp_path / "report" / "test-output.txt").read_text() == result["end"]
     assert "Ran 1 test" in result["end"]
@@ -160,9 +162,9 @@ async def test_a_test_suite_is_run(tmp_path: Path, passes: bool) -> None:
 @pytest.mark.transformers
 async def test_a_language_model_answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    async with examples(tmp_path, "ask") as desk:
+    async with examples(tmp_path, "ask") as driver:
         question = "What is the capital of France? Answer with one word."
-        answer = json.loads((await desk.work("ask-1", question)).value or b"")
+        answer = json.loads((await driver.work("ask-1", question)).value or b"")
         assert "Paris" in answer
-        assert json.loads((await desk.work("ask-1", question)).value or b"") == answer
-        assert (await desk.work("ask-1", 7)).error == "the input is no question: write a text in quotes"
+        assert json.loads((await driver.work("ask-1", question)).value or b"") == answer
+        assert (await driver.work("ask-1", 7)).error == "the input is no question: write a text in quotes"

@@ -14,7 +14,7 @@ import pytest
 from bootstrap.home import archive, ownership
 from mesh.agents.context import MAX_VALUE, is_json
 from mesh.protocol.agent_io import Mode, RunOutput
-from tests.support.agents import Desk, bubblewrap, eventually, shell, speaker, working
+from tests.support.agents import AgentDriver, bubblewrap, eventually, shell, speaker, working
 from zenmesh import files
 
 pytestmark = pytest.mark.processes
@@ -54,11 +54,11 @@ def decoy_in(home: Path) -> Path:
     return decoy
 
 
-def assert_untouched(decoy: Path, before: os.stat_result, desk: Desk, *roots: bytes | None) -> None:
+def assert_untouched(decoy: Path, before: os.stat_result, driver: AgentDriver, *roots: bytes | None) -> None:
     assert decoy.stat().st_ctime_ns == before.st_ctime_ns
     assert (decoy / "private").read_text() == "of the lender"
     for root in filter(None, roots):
-        assert not any(entry.size == len("of the lender") for entry in files.entries_of(root, desk.chunks))
+        assert not any(entry.size == len("of the lender") for entry in files.entries_of(root, driver.chunks))
 
 
 @pytest.mark.parametrize("rounds", COUNTS)
@@ -71,17 +71,19 @@ async def test_any_tree_that_a_task_leaves_is_harmless(tmp_path: Path, kind: str
     for _ in range(rounds):
         steps = [(rng.choice(places), step) for step in rng.sample(STEPS, len(STEPS))]
         trees += [steps[start::4] for start in range(4)]
-    async with working(tmp_path, POOLS[kind], sandbox=bubblewrap(tmp_path)) as desk:
-        sent = files.pack_file("a", b"sent", desk.chunks)
+    async with working(tmp_path, POOLS[kind], sandbox=bubblewrap(tmp_path)) as driver:
+        sent = files.pack_file("a", b"sent", driver.chunks)
         for tree in trees:
             lines = [f"D={place} N=$(printf '{rng.choice(NAMES)}'); {step}" for place, step in tree]
             script = "\n".join([f"TASK=$PWD DECOY='{decoy}'", *lines, "true"])
-            ended = await desk.script(script, files=sent, repo=rng.random() < 0.5, want_files=True, conversation="c")
+            ended = await driver.script(
+                script, files=sent, repo=rng.random() < 0.5, want_files=True, conversation="c"
+            )
             assert not ended.lost, (script, ended)
             assert str(tmp_path) not in ended.error
-            assert await desk.printed(IS_CLEAN) == "clean", script
+            assert await driver.printed(IS_CLEAN) == "clean", script
             assert not (POOLS[kind].runs_code and (tmp_path / "agents" / "test-1" / "stray").exists())
-            assert_untouched(decoy, before, desk, ended.files, ended.state)
+            assert_untouched(decoy, before, driver, ended.files, ended.state)
         await eventually(lambda: not os.listdir(tmp_path / "agents" / ".private" / "trash"))
 
 
@@ -92,9 +94,9 @@ async def test_a_tree_that_a_killed_node_left_is_harmless(tmp_path: Path) -> Non
     for name in ("task", "work"):
         (top / name).symlink_to(decoy)
     top.chmod(0)
-    async with working(tmp_path, POOLS["closed lines"], sandbox=bubblewrap(tmp_path)) as desk:
-        assert await desk.printed(f"ls /agent; {IS_CLEAN}") == "clean"
-        assert_untouched(decoy, before, desk)
+    async with working(tmp_path, POOLS["closed lines"], sandbox=bubblewrap(tmp_path)) as driver:
+        assert await driver.printed(f"ls /agent; {IS_CLEAN}") == "clean"
+        assert_untouched(decoy, before, driver)
 
 
 async def test_a_checkpoint_with_links_for_its_tree_mounts_nothing(tmp_path: Path) -> None:
@@ -104,17 +106,17 @@ async def test_a_checkpoint_with_links_for_its_tree_mounts_nothing(tmp_path: Pat
     for name in ("work", "task", "out", "state"):
         (brought / name).symlink_to(decoy)
     (brought / "baseline").symlink_to(decoy / "private")
-    async with working(tmp_path, POOLS["closed lines"], sandbox=bubblewrap(tmp_path)) as desk:
-        checkpoint = files.snapshot(brought, desk.chunks, pytest.fail)
-        assert await desk.printed(f"ls /agent; {IS_CLEAN}", checkpoint=checkpoint) == "clean"
-        assert_untouched(decoy, before, desk)
+    async with working(tmp_path, POOLS["closed lines"], sandbox=bubblewrap(tmp_path)) as driver:
+        checkpoint = files.snapshot(brought, driver.chunks, pytest.fail)
+        assert await driver.printed(f"ls /agent; {IS_CLEAN}", checkpoint=checkpoint) == "clean"
+        assert_untouched(decoy, before, driver)
 
 
 async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: Path) -> None:
     script = f"touch $STATE/a ../b /tmp/c; mkdir -p ../{'d/' * 1100}; echo made >&2; sleep 600"
-    async with working(tmp_path, POOLS["lines that run code"], sandbox=bubblewrap(tmp_path)) as desk:
-        await desk.start("test-1", script)
-        await desk.heard(RunOutput)
+    async with working(tmp_path, POOLS["lines that run code"], sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.start("test-1", script)
+        await driver.heard(RunOutput)
         try:
             assert list(archive._files_of(tmp_path / "agents", "agents/")) == []
             assert list(ownership.out_of_reach(tmp_path)) == []
@@ -156,12 +158,12 @@ for line in heard():
         say("result", task=line["id"], value="alive")
 """
     rng = random.Random(31)
-    async with working(tmp_path, speaker(code)) as desk:
+    async with working(tmp_path, speaker(code)) as driver:
         for _ in range(300 * rounds):
-            ended = await desk.work("test-1", any_line(rng).hex())
+            ended = await driver.work("test-1", any_line(rng).hex())
             assert not ended.lost, ended
             assert ended.error.encode() or (ended.value and is_json(ended.value) and len(ended.value) <= MAX_VALUE)
-            assert await desk.result("test-1", "") == "alive"
-    shown = "".join(text for report in desk.history if isinstance(report, RunOutput) for _, text in report.lines)
+            assert await driver.result("test-1", "") == "alive"
+    shown = "".join(text for report in driver.history if isinstance(report, RunOutput) for _, text in report.lines)
     assert shown.encode()
     assert not {"\x1b", "\0", "\n", "\r"} & set(shown)

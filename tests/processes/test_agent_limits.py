@@ -37,41 +37,43 @@ WAYS = {
 async def test_limits_count_everything(tmp_path: Path, way: str) -> None:
     script, error = WAYS[way]
     pool = shell(closed=True, memory_mib=32, disk_mib=4, max_processes=8)
-    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
-        assert (await desk.script(script)).error == error
-        assert await desk.printed("head -c 3M /dev/zero > x && echo fits") == "fits"
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        assert (await driver.script(script)).error == error
+        assert await driver.printed("head -c 3M /dev/zero > x && echo fits") == "fits"
 
 
 async def test_files_that_do_not_fit_are_not_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with working(tmp_path, shell(disk_mib=4)) as desk:
-        large, small = (files.pack_file("x", bytes(mib << 20), desk.chunks) for mib in (5, 3))
-        assert (await desk.script("", files=large)).error == "it cannot begin: its files need more than 4 MiB of disk"
+    async with working(tmp_path, shell(disk_mib=4)) as driver:
+        large, small = (files.pack_file("x", bytes(mib << 20), driver.chunks) for mib in (5, 3))
+        assert (
+            await driver.script("", files=large)
+        ).error == "it cannot begin: its files need more than 4 MiB of disk"
         usage = shutil.disk_usage(tmp_path)
         monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=SPARE_DISK + (1 << 20)))
-        assert (await desk.script("", files=small)).error.endswith("has no room for 3 MiB")
+        assert (await driver.script("", files=small)).error.endswith("has no room for 3 MiB")
 
 
 async def test_a_sparse_file_is_not_read_to_its_end(tmp_path: Path) -> None:
-    async with working(tmp_path, shell(disk_mib=4)) as desk:
-        ended = await desk.script("truncate -s 3G x", want_files=True)
+    async with working(tmp_path, shell(disk_mib=4)) as driver:
+        ended = await driver.script("truncate -s 3G x", want_files=True)
     assert ended.error.startswith("its files cannot be sent")
 
 
 async def test_one_tasks_temporary_files_do_not_fail_the_next(tmp_path: Path) -> None:
-    async with working(tmp_path, shell(Mode.LINES, closed=True, disk_mib=4), sandbox=bubblewrap(tmp_path)) as desk:
-        assert (await desk.script("head -c 8M /dev/zero > /tmp/x")).error == DISK
-        assert await desk.printed("echo fits") == "fits"
+    async with working(tmp_path, shell(Mode.LINES, closed=True, disk_mib=4), sandbox=bubblewrap(tmp_path)) as driver:
+        assert (await driver.script("head -c 8M /dev/zero > /tmp/x")).error == DISK
+        assert await driver.printed("echo fits") == "fits"
 
 
 async def test_a_closed_agent_takes_disk_only_by_writing(tmp_path: Path) -> None:
     """One call could otherwise fill the node's disk between two measurements."""
-    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
-        assert await desk.printed("fallocate -l 1M x; fallocate --posix -l 1M y; stat -c %s x y") == "0\n1048576"
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
+        assert await driver.printed("fallocate -l 1M x; fallocate --posix -l 1M y; stat -c %s x y") == "0\n1048576"
 
 
 async def test_agents_leave_inodes_for_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.statvfs(tmp_path)
-    async with working(tmp_path, shell()) as desk:
-        run = await desk.start("test-1", input=b"sleep 20", raw=True)
+    async with working(tmp_path, shell()) as driver:
+        run = await driver.start("test-1", input=b"sleep 20", raw=True)
         monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((*real[:5], 10**6, 100, 100, *real[8:])))
-        assert (await desk.ended(run)).error == "the disk of its machine is nearly full"
+        assert (await driver.ended(run)).error == "the disk of its machine is nearly full"

@@ -70,8 +70,8 @@ async def look(tmp_path: Path, program: str | None, port: int, *, runs_code: boo
     pool = Pool(type="test", command=("/usr/bin/python3", str(script)), runs_code=runs_code, readable=(str(script),))
     names = {"key": key, "private": private, "script": script, "system": Path("/usr/bin/env")}
     asked = {"paths": [str(path) for path in names.values()], "port": port, "pid": os.getpid()}
-    async with working(home, pool, sandbox=Sandbox(program=program, hidden=(home,))) as desk:
-        seen: dict[str, Any] = await desk.result("test-1", asked)
+    async with working(home, pool, sandbox=Sandbox(program=program, hidden=(home,))) as driver:
+        seen: dict[str, Any] = await driver.result("test-1", asked)
     return {**seen, "reads": [name for name, path in names.items() if str(path) in seen["reads"]]}
 
 
@@ -100,13 +100,13 @@ async def test_a_program_in_a_sandbox_is_asked_before_it_is_ended(tmp_path: Path
     """The sandbox itself would end at the first signal, and everything in it."""
     code = 'trap "echo politely > said; exit 0" TERM; touch begun; while :; do sleep 0.01; done'
     pool = Pool(type="test", command=("sh", "-c", code))
-    async with working(tmp_path, pool, sandbox=Sandbox(program=program)) as desk:
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1", want_files=True, duration_s=1)
-        ended = await desk.ended(run)
+    async with working(tmp_path, pool, sandbox=Sandbox(program=program)) as driver:
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1", want_files=True, duration_s=1)
+        ended = await driver.ended(run)
         assert ended.error == "it took longer than 1 s"
         assert ended.files is not None
-        unpack(ended.files, desk.chunks, tmp_path / "back")
+        unpack(ended.files, driver.chunks, tmp_path / "back")
     assert (tmp_path / "back" / "said").read_text() == "politely\n"
 
 
@@ -122,11 +122,11 @@ def test_where_it_does_not_run_it_says_why(tmp_path: Path, monkeypatch: pytest.M
 async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> None:
     own = "/task /out /home/agent /agent /tmp /dev/shm"
     others = "/ /dev /etc /etc/hosts /usr /home /run/zenmesh /run/python/zenmesh /proc/sys/kernel/core_pattern"
-    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
-        writable = await desk.printed(f"for p in {others} {own}; do test -w $p && echo $p; done")
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
+        writable = await driver.printed(f"for p in {others} {own}; do test -w $p && echo $p; done")
         assert writable.split() == own.split()
-        assert await desk.printed("rmdir /out || echo $PWD $STATE") == "/task /home/agent"
-        assert "127.0.0.1" in await desk.printed("getent ahosts localhost")
+        assert await driver.printed("rmdir /out || echo $PWD $STATE") == "/task /home/agent"
+        assert "127.0.0.1" in await driver.printed("getent ahosts localhost")
 
 
 @pytest.mark.parametrize("closed", [False, True])
@@ -138,19 +138,19 @@ async def test_no_pool_reads_a_key_file_or_the_home(tmp_path: Path, closed: bool
     link.symlink_to(user)
     for file in (key, home / "node.key", user / "notes"):
         file.write_text(file.name)
-    async with working(home, shell(closed=closed, readable=(str(link),)), sandbox=bubblewrap(home, key)) as desk:
-        assert await desk.printed(f"cd {link}; cat model.key node/node.key; cat notes") == "notes"
+    async with working(home, shell(closed=closed, readable=(str(link),)), sandbox=bubblewrap(home, key)) as driver:
+        assert await driver.printed(f"cd {link}; cat model.key node/node.key; cat notes") == "notes"
 
 
 async def test_a_key_file_that_is_replaced_is_hidden_again(tmp_path: Path) -> None:
     home, key, new = tmp_path / "node", tmp_path / "model.key", tmp_path / "new"
     key.write_text("old")
     new.write_text("new")
-    async with working(home, shell(Mode.LINES), sandbox=bubblewrap(key)) as desk:
-        await desk.heard(AgentReady)
+    async with working(home, shell(Mode.LINES), sandbox=bubblewrap(key)) as driver:
+        await driver.heard(AgentReady)
         new.replace(key)
-        await desk.heard(AgentGone)
-        assert await desk.printed(f"cat {key}") == ""
+        await driver.heard(AgentGone)
+        assert await driver.printed(f"cat {key}") == ""
 
 
 @pytest.mark.parametrize("closed", [False, True])
@@ -158,25 +158,25 @@ async def test_no_agent_sees_the_files_or_sockets_of_another(tmp_path: Path, clo
     """Also a standby, which keeps the agent's own files when it takes over."""
     pools = shell(Mode.LINES, standby=1, count=2, closed=closed), shell(type="other")
     work = "/proc/$PPID/cwd"
-    async with working(tmp_path, *pools, sandbox=bubblewrap(tmp_path)) as desk:
-        await desk.start("other-1", input=b"touch foreign; echo made; sleep 600", raw=True, calls=True)
-        await desk.heard(RunOutput)
-        await desk.printed(f"touch {work}/foreign", "test-2")
-        assert (await desk.script(f"touch {work}/mine; kill -9 $PPID")).lost
-        assert await desk.printed(f"find {tmp_path} /agent -name foreign -o -type s; ls {work}") == "mine"
+    async with working(tmp_path, *pools, sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.start("other-1", input=b"touch foreign; echo made; sleep 600", raw=True, calls=True)
+        await driver.heard(RunOutput)
+        await driver.printed(f"touch {work}/foreign", "test-2")
+        assert (await driver.script(f"touch {work}/mine; kill -9 $PPID")).lost
+        assert await driver.printed(f"find {tmp_path} /agent -name foreign -o -type s; ls {work}") == "mine"
 
 
 @pytest.mark.parametrize("runs_code", [False, True])
 async def test_an_agent_that_is_not_closed_renames_between_its_directories(tmp_path: Path, runs_code: bool) -> None:
-    async with working(tmp_path, shell(Mode.LINES, runs_code=runs_code), sandbox=bubblewrap(tmp_path)) as desk:
-        assert await desk.printed("touch a; ln a $OUT/a && echo one mount") == "one mount"
+    async with working(tmp_path, shell(Mode.LINES, runs_code=runs_code), sandbox=bubblewrap(tmp_path)) as driver:
+        assert await driver.printed("touch a; ln a $OUT/a && echo one mount") == "one mount"
 
 
 async def test_a_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
     sandbox = Sandbox(problem="bubblewrap is not installed")
-    async with working(tmp_path, shell(closed=True), sandbox=sandbox) as desk:
-        assert "apt install bubblewrap" in (await desk.heard(AgentGone)).reason
-        assert (await desk.ended(desk.begin("test-1"))).lost
+    async with working(tmp_path, shell(closed=True), sandbox=sandbox) as driver:
+        assert "apt install bubblewrap" in (await driver.heard(AgentGone)).reason
+        assert (await driver.ended(driver.begin("test-1"))).lost
 
 
 async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Path) -> None:
@@ -185,10 +185,10 @@ async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Pat
     for name, text in {".gitignore": ".env", ".env": "secret", "model.key": "secret", "api": "old"}.items():
         (project / name).write_text(text)
     pool, sandbox = shell(closed=True, knows=str(project)), bubblewrap(project / "model.key")
-    async with working(tmp_path / "node", pool, sandbox=sandbox) as desk:
-        assert await desk.printed("rm -f /knows/api; LC_ALL=C ls -A /knows") == ".gitignore\napi"
+    async with working(tmp_path / "node", pool, sandbox=sandbox) as driver:
+        assert await driver.printed("rm -f /knows/api; LC_ALL=C ls -A /knows") == ".gitignore\napi"
         (project / "api").write_text("newer")
-        assert await desk.printed("cat /knows/api") == "newer"
+        assert await driver.printed("cat /knows/api") == "newer"
 
 
 @pytest.mark.parametrize("closed", [False, True])
@@ -200,17 +200,17 @@ async def test_a_key_can_be_changed_unseen_while_a_task_runs(tmp_path: Path, clo
         file.write_text("secret")
     script = f"echo waits; while test -e {new}; do sleep 0.01; done; cat {inner} {outer}; true"
     pool = shell(closed=closed, readable=(str(tmp_path),))
-    async with working(home, pool, sandbox=bubblewrap(home, inner, outer)) as desk:
-        run = await desk.start("test-1", input=script.encode(), raw=True)
-        await desk.heard(RunOutput)
+    async with working(home, pool, sandbox=bubblewrap(home, inner, outer)) as driver:
+        run = await driver.start("test-1", input=script.encode(), raw=True)
+        await driver.heard(RunOutput)
         outer.write_text("another secret")
         new.replace(inner)
-        assert (await desk.ended(run)).value == b'"waits"'
+        assert (await driver.ended(run)).value == b'"waits"'
 
 
 async def test_a_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
     """No namespace hides the keyring of the lender's session. This only asks for a new one of the agent's thread."""
     keyctl = {"x86_64": 250, "aarch64": 219}.get(platform.machine()) or pytest.skip("an unknown processor")
     code = f"import ctypes; print(ctypes.CDLL(None).syscall({keyctl}, 0, -1, 1))"
-    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
-        assert await desk.printed(f"{sys.executable} -I -S -c '{code}'") == "-1"
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
+        assert await driver.printed(f"{sys.executable} -I -S -c '{code}'") == "-1"

@@ -74,16 +74,16 @@ VICTIMS: dict[str, Callable[[int, int], int]] = {
 
 @pytest.mark.parametrize("victim", VICTIMS)
 async def test_no_descendant_outlives_a_killed_process(tmp_path: Path, mark: str, victim: str) -> None:
-    async with working(tmp_path, speaker(PARENT)) as desk:
-        ended = await desk.work("test-1", mark)
+    async with working(tmp_path, speaker(PARENT)) as driver:
+        ended = await driver.work("test-1", mark)
         assert ended.value is not None
         agent, parent = msgspec.json.decode(ended.value)
         await there_are(3, mark)
         os.kill(VICTIMS[victim](agent, parent), signal.SIGKILL)
         if victim != "keeper":  # without it the agent goes on, and its supervisor with it
-            await desk.heard(AgentGone)
+            await driver.heard(AgentGone)
             assert marked(mark) == [], "the agent has gone when all of it has"
-        assert (await desk.work("test-1", mark)).value, "it works again"
+        assert (await driver.work("test-1", mark)).value, "it works again"
     await there_are(0, mark)
 
 
@@ -98,12 +98,12 @@ for line in heard():
 """
     pipe = tmp_path / "held"
     os.mkfifo(pipe)
-    async with working(tmp_path, speaker(code)) as desk:
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1", str(pipe))
+    async with working(tmp_path, speaker(code)) as driver:
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1", str(pipe))
         with trio.fail_after(PATIENCE_S):
             assert await trio.to_thread.run_sync(pipe.read_bytes, abandon_on_cancel=True) == b""  # all have gone
-        assert (await desk.ended(run)).lost
+        assert (await driver.ended(run)).lost
 
 
 # The supervisor on a system without subreapers, where only psutil knows about processes.
@@ -134,8 +134,8 @@ for line in heard():
         say("result", task=line["id"])
         time.sleep(600)
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        await desk.work("test-1", mark)
+    async with working(tmp_path, speaker(code)) as driver:
+        await driver.work("test-1", mark)
         await there_are(2, mark)
     await there_are(0, mark)
     await there_are(0, str(program))  # the supervisors have ended, too
@@ -161,11 +161,11 @@ async def test_without_proc_an_agent_gets_sigterm_and_a_memory_limit(
     program = tmp_path / "elsewhere.py"
     program.write_text(ELSEWHERE.format(program=supervisor.__file__, path=sys.path))
     monkeypatch.setattr(supervisor, "__file__", str(program))
-    async with working(tmp_path, shell(memory_mib=32)) as desk:
+    async with working(tmp_path, shell(memory_mib=32)) as driver:
         script = b'trap "echo politely >&2; exit" TERM; sleep 600 & echo begun; wait'
-        run = await desk.start("test-1", input=script, raw=True)
-        await desk.heard(RunOutput)
-        desk.stop(run)
-        assert "politely" in (await desk.ended(run)).log
-        ended = await desk.script(f"{sys.executable} -c 'import time; x = [0] * 8_000_000; time.sleep(600)'")
+        run = await driver.start("test-1", input=script, raw=True)
+        await driver.heard(RunOutput)
+        driver.stop(run)
+        assert "politely" in (await driver.ended(run)).log
+        ended = await driver.script(f"{sys.executable} -c 'import time; x = [0] * 8_000_000; time.sleep(600)'")
         assert ended.error == "it used more than 32 MiB of memory"

@@ -1,8 +1,8 @@
 """Crash points with real processes, one for each row of the write-ahead table: a queen dies there by SIGKILL.
 
 Four real nodes decide and write. At each point the first of them that comes by ends itself: with a record written
-and not synced yet, or with it durable and nothing sent that rests on it (`tests.support.doomed`). The others decide
-on, it starts again and votes with them, nobody says two things, and what was acknowledged is in every log.
+and not synced yet, or with it durable and nothing sent that rests on it (`tests.support.crashing_node`). The others
+decide on, it starts again and votes with them, nobody equivocates, and what was acknowledged is in every log.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from tests.support.doomed import Doom, Moment
-from tests.support.polls import PATIENCE_S, Polls
+from tests.support.crashing_node import CrashPoint, Moment
+from tests.support.polls import PATIENCE_S, VoteRecords
 from tests.support.processes import Federation, Home, Status, agree, patiently
 from tests.support.write_ahead import ROWS
 from wire.errors import ZenmeshError
@@ -26,12 +26,12 @@ NAMES = ("alpha", "beta", "gamma", "delta")
 SILENT = ("VIEW_CHANGE", "NEW_VIEW")  # the leader hangs, so that it comes to these
 
 
-class Realm:
+class Cluster:
     """Four nodes that may die, and what they decided so far."""
 
-    def __init__(self, federation: Federation, doom: Doom) -> None:
-        self.doom = doom
-        self.polls = Polls()
+    def __init__(self, federation: Federation, crash_point: CrashPoint) -> None:
+        self.crash_point = crash_point
+        self.polls = VoteRecords()
         self.homes = federation.govern(*NAMES, default="approve")
         self.ports = {home.name: home.addresses()[0].split("/p2p/")[0] for home in self.homes}
 
@@ -61,7 +61,7 @@ class Realm:
     def strike(self, row: str, moment: Moment) -> None:
         """Somebody dies there, and starts again."""
         with self.silent(row) as hangs:
-            self.doom.strike(row, moment)
+            self.crash_point.strike(row, moment)
             asked = next(home for home in self.homes if home is not hangs)
             number = len(self.polls.acknowledged)
             asking = threading.Thread(target=self.polls.ask, args=(asked, number))
@@ -71,7 +71,7 @@ class Realm:
         assert victim is not None, f"nobody came by: {row}"
         assert victim.process is not None
         assert victim.process.returncode == -signal.SIGKILL, victim.log()
-        assert not self.doom.pending
+        assert not self.crash_point.pending
         self.polls.read(victim)
         self.start(victim)
         asking.join(PATIENCE_S)
@@ -110,20 +110,20 @@ def _accused(status: Status, home: Home) -> bool:
 
 
 @pytest.fixture(scope="module")
-def realm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Realm]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("crashed")
-    doom = Doom(directory / "doom")
-    with Federation(directory, doom.launch) as federation:
-        yield Realm(federation, doom)
+    crash_point = CrashPoint(directory / "doom")
+    with Federation(directory, crash_point.launch) as federation:
+        yield Cluster(federation, crash_point)
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_a_queen_dies_there_and_all_go_on(row: str, realm: Realm) -> None:
+def test_a_queen_dies_there_and_all_go_on(row: str, cluster: Cluster) -> None:
     for moment in Moment:
-        realm.strike(row, moment)
-        for home in realm.homes:
+        cluster.strike(row, moment)
+        for home in cluster.homes:
             home.wait_until(_all_in_reach, "all four in reach", PATIENCE_S)
-    agree(realm.homes, PATIENCE_S)
-    for home in realm.homes:
-        realm.polls.check(home)
-    assert {one["status"] for one in realm.polls.acknowledged} == {"APPROVED"}
+    agree(cluster.homes, PATIENCE_S)
+    for home in cluster.homes:
+        cluster.polls.check(home)
+    assert {one["status"] for one in cluster.polls.acknowledged} == {"APPROVED"}

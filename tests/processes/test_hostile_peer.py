@@ -66,7 +66,7 @@ CASES: dict[str, Case] = {
 
 
 @dataclass(slots=True)
-class Meadow:
+class HonestNodes:
     """The honest nodes; the first is attacked."""
 
     homes: list[Home]
@@ -124,11 +124,11 @@ def grown(before: dict[str, float], now: dict[str, float]) -> dict[str, float]:
 
 
 @pytest.fixture(scope="module")
-def meadow(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Meadow]:
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HonestNodes]:
     with Federation(tmp_path_factory.mktemp("meadow")) as federation:
         homes = federation.govern("alpha", "beta", "gamma", default="approve")
         homes[0].cli("propose", "FEDERATION_POLICY", *MANY_GUESTS, "--wait")
-        yield Meadow(homes)
+        yield HonestNodes(homes)
 
 
 def test_every_attack_has_its_row() -> None:
@@ -136,15 +136,15 @@ def test_every_attack_has_its_row() -> None:
 
 
 @pytest.mark.parametrize("attack", CASES)
-def test_honest_writes_go_on(meadow: Meadow, attack: str) -> None:
+def test_honest_writes_go_on(nodes: HonestNodes, attack: str) -> None:
     case = CASES[attack]
-    before = meadow.victim.metrics()
-    with meadow.attacked(attack, member=case.member) as peer:
-        meadow.wait_counted(before, case.counts)
+    before = nodes.victim.metrics()
+    with nodes.attacked(attack, member=case.member) as peer:
+        nodes.wait_counted(before, case.counts)
         if case.member and case.scored:
-            meadow.wait_scored(peer)
-    meadow.write_and_read()
-    for home in meadow.homes:
+            nodes.wait_scored(peer)
+    nodes.write_and_read()
+    for home in nodes.homes:
         assert home.process is not None
         assert home.process.poll() is None, home.log()
         assert home.metrics()["process_resident_memory_bytes"] < MAX_RSS

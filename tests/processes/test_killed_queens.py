@@ -14,7 +14,7 @@ from random import Random
 
 import pytest
 
-from tests.support.polls import PATIENCE_S, Polls, journal
+from tests.support.polls import PATIENCE_S, VoteRecords, journal
 from tests.support.processes import Federation, Home, agree
 
 pytestmark = pytest.mark.processes
@@ -29,7 +29,7 @@ def grown(home: Home, since: int, by: int) -> bool:
 
 @pytest.mark.parametrize("kills", [8, pytest.param(200, marks=pytest.mark.soak)])
 def test_no_kill_makes_a_queen_vote_twice_or_a_decision_undone(kills: int, tmp_path: Path) -> None:
-    chance, polls = Random(kills), Polls()
+    chance, polls = Random(kills), VoteRecords()
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
         ports = {home.name: home.addresses()[0].split("/p2p/")[0] for home in homes}

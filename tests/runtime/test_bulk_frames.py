@@ -11,7 +11,7 @@ from libp2p.stream_muxer.yamux.yamux import HEADER_SIZE, TYPE_DATA, YAMUX_HEADER
 
 from mesh.protocol.events import MessageReceived
 from tests.support.bare_libp2p import within
-from tests.support.station import HONEST_SEEDS, open_station
+from tests.support.endpoint import HONEST_SEEDS, open_station
 from wire.frame import pack_message
 from wire.types import MIB, Channel, MessageType
 

@@ -8,7 +8,7 @@ import trio.testing
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
 from mesh.protocol.peers.relaying import through
 from tests.support.bare_libp2p import within
-from tests.support.station import Station, open_station, peers
+from tests.support.endpoint import Endpoint, open_station, peers
 from wire.ids import PeerId
 
 PATIENCE_S = 60
@@ -18,9 +18,9 @@ DEAD = "/ip4/127.0.0.1/tcp/9"
 async def test_a_third_member_carries_a_link_until_a_direct_one_stands() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as carrier, open_station(200) as one, open_station(201) as other:
-            for station in (one, other):
-                await station.link(carrier.address)
-                await carrier.until(PeerUp, peer=station.peer)
+            for endpoint in (one, other):
+                await endpoint.link(carrier.address)
+                await carrier.until(PeerUp, peer=endpoint.peer)
             way = through(carrier.peer)
             one.network.dial(other.peer, (way, DEAD))
             await one.until(PeerUp, peer=other.peer, address=way, inbound=False)
@@ -40,9 +40,9 @@ async def test_a_carried_link_ends_with_its_carrier() -> None:
     with within(PATIENCE_S):
         async with open_station(200) as one, open_station(201) as other:
             async with open_station(1) as carrier:
-                for station in (one, other):
-                    await station.link(carrier.address)
-                    await carrier.until(PeerUp, peer=station.peer)
+                for endpoint in (one, other):
+                    await endpoint.link(carrier.address)
+                    await carrier.until(PeerUp, peer=endpoint.peer)
                 one.network.dial(other.peer, (through(carrier.peer),))
                 await one.converse(await _linked(one, other))
             await one.until(PeerDown, peer=other.peer)
@@ -56,16 +56,16 @@ async def test_strangers_are_not_carried() -> None:
             open_station(200) as one,
             open_station(201) as other,
         ):
-            for station in (one, other):
-                await station.link(carrier.address)
-                await carrier.until(PeerUp, peer=station.peer)
+            for endpoint in (one, other):
+                await endpoint.link(carrier.address)
+                await carrier.until(PeerUp, peer=endpoint.peer)
             for asker, target in ((one, other), (other, one)):
                 asker.network.dial(target.peer, (through(carrier.peer),))
                 failed = await asker.until(DialFailed, peer=target.peer)
                 assert failed.cause == "it relays only between members that have a direct link to it"
 
 
-async def _linked(one: Station, other: Station) -> PeerId:
+async def _linked(one: Endpoint, other: Endpoint) -> PeerId:
     await one.until(PeerUp, peer=other.peer)
     await other.until(PeerUp, peer=one.peer)
     return other.peer

@@ -10,7 +10,7 @@ import trio.testing
 
 from mesh.protocol.events import PeerDown, PeerUp
 from tests.support.bare_libp2p import within
-from tests.support.station import open_station
+from tests.support.endpoint import open_station
 
 PATIENCE_S = 20
 

@@ -26,7 +26,7 @@ from mesh.runtime.relay_server import listener
 from mesh.runtime.relay_server.server import RelayConfig, RelayServer, open_relay
 from mesh.runtime.words import hear, say
 from tests.support.bare_libp2p import within
-from tests.support.station import LOOPBACK, Station, open_station, peers
+from tests.support.endpoint import LOOPBACK, Endpoint, open_station, peers
 from wire.frame import pack_message
 from wire.types import KIB, Channel, MessageType
 
@@ -46,19 +46,19 @@ async def until(holds: Any) -> None:
         await trio.sleep(0.01)
 
 
-def state_of(station: Station, relay: RelayAddress) -> RelayState:
-    told = [event.body.states for event in station.events if isinstance(event, Notice)]
+def state_of(endpoint: Endpoint, relay: RelayAddress) -> RelayState:
+    told = [event.body.states for event in endpoint.events if isinstance(event, Notice)]
     return next((state for state in (told or [()])[-1] if state.relay == relay), RelayState(relay))
 
 
-async def use(station: Station, *relays: RelayAddress) -> RelayState:
+async def use(endpoint: Endpoint, *relays: RelayAddress) -> RelayState:
     """How the attempt at the last address ended."""
-    station.network.relays.use(UseRelays(relays=relays))
-    await until(lambda: state_of(station, relays[-1]) != RelayState(relays[-1]))
-    return state_of(station, relays[-1])
+    endpoint.network.relays.use(UseRelays(relays=relays))
+    await until(lambda: state_of(endpoint, relays[-1]) != RelayState(relays[-1]))
+    return state_of(endpoint, relays[-1])
 
 
-async def link(one: Station, other: Station, relay: RelayAddress) -> None:
+async def link(one: Endpoint, other: Endpoint, relay: RelayAddress) -> None:
     one.network.dial(other.peer, (through(relay.peer),))
     await one.until(PeerUp, peer=other.peer, address=through(relay.peer))
     await other.until(PeerUp, peer=one.peer)
@@ -146,7 +146,12 @@ async def test_a_guest_is_sent_off_when_its_ticket_ends(monkeypatch: pytest.Monk
 async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
     async with running(max_nodes=3, max_links=1) as (_, address), contextlib.AsyncExitStack() as stack:
         one, other, third, fourth = [await stack.enter_async_context(open_station(seed)) for seed in range(200, 204)]
-        assert [(await use(station, address)).error for station in (one, other, third, fourth)] == ["", "", "", FULL]
+        assert [(await use(endpoint, address)).error for endpoint in (one, other, third, fourth)] == [
+            "",
+            "",
+            "",
+            FULL,
+        ]
         await link(one, other, address)
         third.network.dial(one.peer, (through(address.peer),))
         assert (await third.until(DialFailed, peer=one.peer)).cause == "it is at its limit of relayed links"

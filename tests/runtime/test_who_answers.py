@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mesh.protocol.events import DialFailed, PeerFound
 from tests.support.bare_libp2p import within
-from tests.support.station import open_station, peers
+from tests.support.endpoint import open_station, peers
 
 PATIENCE_S = 60
 

@@ -1,7 +1,7 @@
 """Runs agents without a node: tests send orders and wait for reports.
 
-async with working(tmp_path, python(SPEAKER, mode=Mode.LINES)) as desk:
-    ended = await desk.work("test-1", {"lang": "de"})
+async with working(tmp_path, python(SPEAKER, mode=Mode.LINES)) as driver:
+    ended = await driver.work("test-1", {"lang": "de"})
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ def speaker(code: str, **settings: Any) -> Pool:
 
 
 def shell(mode: Mode = Mode.ONCE, **settings: Any) -> Pool:
-    """A pool whose agents run their input as a script in the task's directory, for `Desk.script`. $STATE names the
-    state directory, and $OUT the one whose files go back."""
+    """A pool whose agents run their input as a script in the task's directory, for `AgentDriver.script`. $STATE names
+    the state directory, and $OUT the one whose files go back."""
     if mode is Mode.ONCE:
         return Pool(**{"type": "test", "command": ("sh", "-c", "STATE=$ZENMESH_STATE OUT=$PWD exec sh"), **settings})
     code = """
@@ -91,7 +91,7 @@ async def eventually(condition: Callable[[], object]) -> None:
             await trio.sleep(0.01)
 
 
-class Desk:
+class AgentDriver:
     """Gives orders to agents and keeps what they report."""
 
     def __init__(self, agents: Agents, chunks: ChunkStore) -> None:
@@ -175,13 +175,13 @@ class Desk:
 
 
 @asynccontextmanager
-async def working(directory: Path, *pools: Pool, sandbox: Sandbox | None = None) -> AsyncIterator[Desk]:
+async def working(directory: Path, *pools: Pool, sandbox: Sandbox | None = None) -> AsyncIterator[AgentDriver]:
     """The agents of `pools`; at the end of the block none is left."""
-    desk: Desk
+    driver: AgentDriver
     chunks = ChunkStore(directory / "chunks")
-    agents = Agents(pools, directory / "agents", lambda body: desk.report(body), chunks, sandbox, CALL_SERVER)
-    desk = Desk(agents, chunks)
+    agents = Agents(pools, directory / "agents", lambda body: driver.report(body), chunks, sandbox, CALL_SERVER)
+    driver = AgentDriver(agents, chunks)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(agents.run)
-        yield desk
+        yield driver
         nursery.cancel_scope.cancel()

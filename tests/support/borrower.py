@@ -11,27 +11,27 @@ from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmitMany, TaskWait
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Town
-from tests.unit.protocol.work.test_tasks import ask, pool, refused, submit, town_of
+from tests.support.small_swarms import SimFederation
+from tests.unit.protocol.work.test_tasks import ask, pool, refused, sim_of, submit
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import Channel, MessageType
 
-__all__ = ["ask", "pool", "refused", "submit", "town_of"]
+__all__ = ["ask", "pool", "refused", "sim_of", "submit"]
 
 Row = dict[str, Any]
 
 
-def show(town: Town, task: Row) -> Row:
-    return ask(town, "alpha", TaskShow(task=task["id"]))
+def show(sim: SimFederation, task: Row) -> Row:
+    return ask(sim, "alpha", TaskShow(task=task["id"]))
 
 
-def wait(town: Town, task: Row) -> Row:
-    return ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))
+def wait(sim: SimFederation, task: Row) -> Row:
+    return ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
 
 
-def status(town: Town) -> Row:
-    return ask(town, "alpha", GetStatus())
+def status(sim: SimFederation) -> Row:
+    return ask(sim, "alpha", GetStatus())
 
 
 def batch(count: int, prefix: str = "k", **fields: Any) -> TaskSubmitMany:
@@ -39,12 +39,12 @@ def batch(count: int, prefix: str = "k", **fields: Any) -> TaskSubmitMany:
     return TaskSubmitMany(type="indexer", items=items, **fields)
 
 
-def running(town: Town, agents: SimulatedAgents, takes_s: int = 100, **fields: Any) -> tuple[Row, str]:
+def running(sim: SimFederation, agents: SimulatedAgents, takes_s: int = 100, **fields: Any) -> tuple[Row, str]:
     """Start a long task. Return its row, and the name of its run."""
     agents.takes, before = takes_s * SECOND, len(agents.runs)
-    task = submit(town, **fields)
-    town.world.run_until(lambda: len(agents.runs) > before)
-    town.world.run(SECOND // 10)
+    task = submit(sim, **fields)
+    sim.world.run_until(lambda: len(agents.runs) > before)
+    sim.world.run(SECOND // 10)
     return task, name_of(agents.runs[-1])
 
 
@@ -52,17 +52,17 @@ def name_of(run: Run) -> str:
     return run.order.run.partition("@")[0]
 
 
-def restart(town: Town, name: str = "alpha") -> None:
-    town.world.crash(town[name])
-    town.world.start(town[name])
+def restart(sim: SimFederation, name: str = "alpha") -> None:
+    sim.world.crash(sim[name])
+    sim.world.start(sim[name])
 
 
-def says(town: Town, sender: str, kind: MessageType, body: msgspec.Struct) -> None:
+def says(sim: SimFederation, sender: str, kind: MessageType, body: msgspec.Struct) -> None:
     """The borrower gets this message from `sender`."""
-    town.world.hear(town["alpha"], town[sender], Channel.MESH, pack(kind, body))
+    sim.world.hear(sim["alpha"], sim[sender], Channel.MESH, pack(kind, body))
 
 
-def overhear(town: Town, kind: MessageType) -> list[bytes]:
+def overhear(sim: SimFederation, kind: MessageType) -> list[bytes]:
     """A list that gets the body of each message of this kind from now on."""
     heard: list[bytes] = []
 
@@ -72,5 +72,5 @@ def overhear(town: Town, kind: MessageType) -> list[bytes]:
             heard.append(body)
         return effect.message
 
-    town.world.tamper = tamper
+    sim.world.tamper = tamper
     return heard

@@ -28,7 +28,7 @@ from mesh.api.metrics import Metrics
 from mesh.protocol.commands import GetStatus, Operation, Outcome, Success
 from tests.support.fakecontrol import serving_in_thread
 from tests.support.processes import Ran
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 SCHEMAS = files("bootstrap") / "schemas"
@@ -60,16 +60,16 @@ class Machine:
         return value
 
 
-class TownControl:
+class SimControl:
     """One host of the small world, as the control API sees a node. Each question lets half a second pass."""
 
-    def __init__(self, town: Town, name: str) -> None:
-        self._town = town
+    def __init__(self, sim: SimFederation, name: str) -> None:
+        self._sim = sim
         self._name = name
 
     async def execute(self, operation: Operation) -> Outcome:
-        self._town.world.run(SECOND // 2)
-        outcome = self._town.world.ask(self._town[self._name], operation)
+        self._sim.world.run(SECOND // 2)
+        outcome = self._sim.world.ask(self._sim[self._name], operation)
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
             return Success(result={**outcome.result, "pid": 1, "mdns_problems": []})
         return outcome
@@ -84,21 +84,21 @@ def machine(directory: Path, name: str) -> Machine:
 
 
 @contextlib.contextmanager
-def serving_town(town: Town, directory: Path, *names: str) -> Iterator[list[Machine]]:
-    """Homes whose control sockets are answered by the hosts `names` of `town`; questions come one at a time."""
+def serving_sim(sim: SimFederation, directory: Path, *names: str) -> Iterator[list[Machine]]:
+    """Homes whose control sockets are answered by the hosts `names` of `sim`; questions come one at a time."""
     machines = [machine(directory, name) for name in names]
     with contextlib.ExitStack() as stack:
         for name, one in zip(names, machines, strict=True):
-            stack.enter_context(serving_in_thread(TownControl(town, name), prepare_socket(one.home.path)))
+            stack.enter_context(serving_in_thread(SimControl(sim, name), prepare_socket(one.home.path)))
         yield machines
 
 
 @contextlib.contextmanager
 def street(directory: Path, *names: str) -> Iterator[list[Machine]]:
     """Members of one federation, created by the first."""
-    town = Town(*names)
-    town.form()
-    with serving_town(town, directory, *names) as machines:
+    sim = SimFederation(*names)
+    sim.form()
+    with serving_sim(sim, directory, *names) as machines:
         yield machines
 
 

@@ -1,7 +1,7 @@
 """Governed test federations: whole nodes in the small world that propose, vote and decide.
 
-town = town_of(4)                             # alpha to delta; every queen approves, unless a rule says otherwise
-decided = result(propose(town, "beta"))       # a decision, as `zenmesh propose --wait` gives it
+sim = sim_of(4)                               # alpha to delta; every queen approves, unless a rule says otherwise
+decided = result(propose(sim, "beta"))        # a decision, as `zenmesh propose --wait` gives it
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from mesh.protocol.commands import (
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor, cose
 from wire.ids import sha256
 from wire.time import SECOND
@@ -34,20 +34,20 @@ NAMES = ("alpha", "beta", "gamma", "delta", "epsilon")
 URGENT = {"kind": "task", "target": "t1", "priority": "critical"}
 
 
-def town_of(
+def sim_of(
     size: int,
     default: Choice | None = Choice.APPROVE,
     *,
     seed: int = 1,
     lives_ms: Mapping[str, int] | None = None,
     **rules: Choice | None,
-) -> Town:
+) -> SimFederation:
     """A federation of so many, governed by its queens, who vote by one policy."""
     config = NodeConfig(voting=VotingPolicy(rules=rules, default=default))
-    town = Town(*NAMES[:size], seed=seed, config=config, lives_ms=lives_ms)
-    town.form()
-    town.world.run_until(lambda: all(voting(node) for node in town.nodes()))
-    return town
+    sim = SimFederation(*NAMES[:size], seed=seed, config=config, lives_ms=lives_ms)
+    sim.form()
+    sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
+    return sim
 
 
 def voting(node: Node) -> bool:
@@ -58,17 +58,17 @@ def voting(node: Node) -> bool:
     )
 
 
-def propose(town: Town, name: str, action: str = "set_priority", **details: Any) -> Outcome:
+def propose(sim: SimFederation, name: str, action: str = "set_priority", **details: Any) -> Outcome:
     """Ask the federation through one of its nodes, and wait for the decision."""
     subject = "PRIORITY_CHANGE" if action == "set_priority" else "FEDERATION_POLICY"
     command = Propose(subject=subject, action=action, details=details or URGENT, deadline_s=20, wait=True)
-    return town.world.ask(town[name], command, limit=60 * SECOND)
+    return sim.world.ask(sim[name], command, limit=60 * SECOND)
 
 
-def put_to_vote(town: Town, name: str) -> str:
+def put_to_vote(sim: SimFederation, name: str) -> str:
     """Propose something and wait for nothing; its id."""
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT)
-    return str(result(town.world.ask(town[name], command))["proposal"])
+    return str(result(sim.world.ask(sim[name], command))["proposal"])
 
 
 def result(outcome: Outcome) -> Mapping[str, Any]:
@@ -83,52 +83,54 @@ def refused(outcome: Outcome) -> Failure:
     return outcome
 
 
-def proposals(town: Town, name: str) -> list[str]:
+def proposals(sim: SimFederation, name: str) -> list[str]:
     """Ids of what is open, as one node sees it."""
-    rows: Any = result(town.world.ask(town[name], GetProposals()))["proposals"]
+    rows: Any = result(sim.world.ask(sim[name], GetProposals()))["proposals"]
     return [row["proposal"] for row in rows]
 
 
-def decisions(town: Town, name: str) -> list[tuple[str, str]]:
+def decisions(sim: SimFederation, name: str) -> list[tuple[str, str]]:
     """(id, status) of what was decided, as one node sees it."""
-    rows: Any = result(town.world.ask(town[name], GetDecisions()))["decisions"]
+    rows: Any = result(sim.world.ask(sim[name], GetDecisions()))["decisions"]
     return [(row["proposal"], row["status"]) for row in rows]
 
 
-def everyone_at(town: Town, height: int) -> bool:
+def everyone_at(sim: SimFederation, height: int) -> bool:
     """All running nodes have a chain of this height."""
-    return {node.context.chain.height for node in town.nodes()} == {height}
+    return {node.context.chain.height for node in sim.nodes()} == {height}
 
 
-def swarm_hex(town: Town, name: str) -> str:
+def swarm_hex(sim: SimFederation, name: str) -> str:
     """The id of a swarm."""
-    return town.node(name).context.me.swarm.hex()
+    return sim.node(name).context.me.swarm.hex()
 
 
-def contradiction(town: Town, liar: str, first: bytes = b"one", second: bytes = b"another") -> tuple[bytes, bytes]:
+def contradiction(
+    sim: SimFederation, liar: str, first: bytes = b"one", second: bytes = b"another"
+) -> tuple[bytes, bytes]:
     """Return two conflicting votes of one queen, for the blocks `first` and `second`."""
-    chain, key = town.node("alpha").context.chain, town.swarms[liar].queen()
+    chain, key = sim.node("alpha").context.chain, sim.swarms[liar].queen()
     cores = (chain.core(sha256(block), 0) for block in (first, second))
     one, two = (cose.seal(ContentType.PREPARE, cbor.encode_struct(c), key, chain.federation_id) for c in cores)
     return one, two
 
 
-def settled(size: int) -> Town:
+def settled(size: int) -> SimFederation:
     """A federation in which every node has probed every other."""
-    town = town_of(size)
-    town.world.run(5 * SECOND)
-    return town
+    sim = sim_of(size)
+    sim.world.run(5 * SECOND)
+    return sim
 
 
-def status(town: Town, name: str) -> dict[str, Any]:
-    return dict(result(town.world.ask(town[name], GetStatus())))
+def status(sim: SimFederation, name: str) -> dict[str, Any]:
+    return dict(result(sim.world.ask(sim[name], GetStatus())))
 
 
-def read_only(town: Town, name: str) -> str:
+def read_only(sim: SimFederation, name: str) -> str:
     """Return why a node does not write, or an empty string."""
-    return status(town, name)["read_only"] or ""
+    return status(sim, name)["read_only"] or ""
 
 
-def put(town: Town, name: str, key: str = "k", value: bytes = b"1") -> None:
+def put(sim: SimFederation, name: str, key: str = "k", value: bytes = b"1") -> None:
     """Write to a swarm's memory, and assert success."""
-    result(town.world.ask(town[name], MemoryPut(key=key, value=value)))
+    result(sim.world.ask(sim[name], MemoryPut(key=key, value=value)))

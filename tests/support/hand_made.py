@@ -164,12 +164,12 @@ class Rule:
 class Happening(Protocol):
     """One line of a trace."""
 
-    def shown(self, stage: Stage) -> Iterator[str]:
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
         """Apply the event, and yield the checker's findings."""
         ...
 
 
-class Stage:
+class CheckerHarness:
     """A checker, and a world in which only the played events happen."""
 
     def __init__(self, checker: type[Checker], scenario: Scenario | None = None) -> None:
@@ -214,13 +214,15 @@ class Holds:
         self.host = host
         self.rows = [one if isinstance(one, Signed) else Signed(one, None) for one in rows]
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        actor = stage.actors[self.host]
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        actor = harness.actors[self.host]
         for signed in self.rows:
             actor.rows[signed.row.author] = signed.row
             if signed.head is not None:
                 actor.heads[signed.row.author] = signed.head
-        return stage.checker.changed(stage.world, stage.process(self.host), [signed.row for signed in self.rows])
+        return harness.checker.changed(
+            harness.world, harness.process(self.host), [signed.row for signed in self.rows]
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,9 +233,9 @@ class Persists:
     body: bytes
     kind: RecordKind = RecordKind.BATCH
 
-    def shown(self, stage: Stage) -> Iterator[str]:
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
         record = Persist(kind=self.kind, body=self.body)
-        return stage.checker.persisted(stage.world, stage.process(self.host), record)
+        return harness.checker.persisted(harness.world, harness.process(self.host), record)
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,10 +245,10 @@ class Releases:
     host: str
     effect: Effect
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        if type(self.effect) not in stage.checker.judges:
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        if type(self.effect) not in harness.checker.judges:
             return iter(())
-        return stage.checker.releasing(stage.world, stage.process(self.host), self.effect)
+        return harness.checker.releasing(harness.world, harness.process(self.host), self.effect)
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,8 +259,8 @@ class Asks:
     request: int
     operation: Operation
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        return stage.checker.asking(stage.world, stage.process(self.host), self.request, self.operation)
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        return harness.checker.asking(harness.world, harness.process(self.host), self.request, self.operation)
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,15 +271,15 @@ class Steps:
     state: dict[str, object] = field(default_factory=dict)
     chain: dict[str, object] = field(default_factory=dict)
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        actor = stage.actors[self.host]
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        actor = harness.actors[self.host]
         for name, value in self.state.items():
             setattr(actor, name, value)
         for name, value in self.chain.items():
             setattr(actor.chain, name, value)
-        process = stage.process(self.host)
-        yield from stage.checker.grew(stage.world, process)
-        yield from stage.checker.stepped(stage.world, process, WallClock(ms=0))
+        process = harness.process(self.host)
+        yield from harness.checker.grew(harness.world, process)
+        yield from harness.checker.stepped(harness.world, process, WallClock(ms=0))
 
 
 class Is:
@@ -286,9 +288,9 @@ class Is:
     def __init__(self, host: str, **plight: object) -> None:
         self.host, self.plight = host, plight
 
-    def shown(self, stage: Stage) -> Iterator[str]:
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
         for name, value in self.plight.items():
-            setattr(stage.world.hosts[self.host], name, value)
+            setattr(harness.world.hosts[self.host], name, value)
         return iter(())
 
 
@@ -298,8 +300,8 @@ class Restarts:
 
     host: str
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        stage.boot(stage.world.hosts[self.host])
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        harness.boot(harness.world.hosts[self.host])
         return iter(())
 
 
@@ -309,8 +311,8 @@ class Falls:
 
     host: str
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        stage.world.hosts[self.host].process = None
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        harness.world.hosts[self.host].process = None
         return iter(())
 
 
@@ -323,9 +325,9 @@ class Reads:
     key: str
     value: bytes
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        swarm = stage.world.hosts[self.owner].home.swarm
-        stage.actors[self.host].memory[swarm, self.key] = self.value
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        swarm = harness.world.hosts[self.owner].home.swarm
+        harness.actors[self.host].memory[swarm, self.key] = self.value
         return iter(())
 
 
@@ -335,8 +337,8 @@ class Ends:
     def __init__(self, *core: str) -> None:
         self.core = core
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        return stage.checker.ended(stage.world, [stage.world.hosts[name] for name in self.core])
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        return harness.checker.ended(harness.world, [harness.world.hosts[name] for name in self.core])
 
 
 # what it is made of

@@ -1,6 +1,6 @@
 """Hand-written traces of a governed federation of four: blocks, votes, certificates and stub chains.
 
-    Chamber(OneVote).play(Says("s1", PREPARE_A), Says("s1", PREPARE_B))
+    GovernedHarness(OneVote).play(Says("s1", PREPARE_A), Says("s1", PREPARE_B))
 
 The real `SafetyRules` sign the statements. A queen may have several instances.
 """
@@ -41,7 +41,7 @@ from consensus.governance.proposals import (
 )
 from consensus.governance.state import GovernanceState
 from mesh.protocol.effects import RecordKind, Send
-from tests.support.hand_made import Happening, Persists, Releases, Stage
+from tests.support.hand_made import CheckerHarness, Happening, Persists, Releases
 from wire.frame import pack_message
 from wire.ids import Digest, sha256
 from wire.types import Channel, ContentType, MessageType
@@ -58,11 +58,11 @@ VOTERS = CHAIN.validators()
 PEER = HOMES["s2"].peer
 
 
-class Paper:
+class StubChain:
     """A stub chain that holds only `pages`, from the first height on."""
 
-    def __init__(self, stage: Stage) -> None:
-        self._stage = stage
+    def __init__(self, harness: CheckerHarness) -> None:
+        self._harness = harness
         self.pages: list[tuple[bytes, bytes]] = list(CHAIN.all_blocks())
         self.governed = True
         self.standing = GovernanceState(params=Params(), governed=True)
@@ -79,7 +79,7 @@ class Paper:
 
     @property
     def state_hash(self) -> Digest:
-        return self._stage.world.ledger.chain.state_hash
+        return self._harness.world.ledger.chain.state_hash
 
     def blocks(self, from_height: int, _: int) -> list[tuple[bytes, bytes]]:
         return self.pages[from_height - 1 :][:1]
@@ -94,7 +94,7 @@ class Paper:
         return VOTERS
 
 
-class Chamber(Stage):
+class GovernedHarness(CheckerHarness):
     """A stage whose actors hold stub chains."""
 
     def __init__(self, checker: type[Checker]) -> None:
@@ -102,7 +102,7 @@ class Chamber(Stage):
 
     def boot(self, host: Host) -> None:
         super().boot(host)
-        self.actors[host.name].chain = Paper(self)
+        self.actors[host.name].chain = StubChain(self)
 
 
 # blocks and certificates
@@ -171,9 +171,9 @@ class Keeps:
     host: str
     signed: Signed
 
-    def shown(self, stage: Stage) -> Iterator[str]:
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
         assert self.signed.record is not None, "it was signed for the first time"
-        return Persists(self.host, self.signed.record, RecordKind.VOTE).shown(stage)
+        return Persists(self.host, self.signed.record, RecordKind.VOTE).shown(harness)
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,8 +183,8 @@ class Says:
     host: str
     signed: Signed
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        return sent(self.host, self.signed.message, self.signed.body).shown(stage)
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        return sent(self.host, self.signed.message, self.signed.body).shown(harness)
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,12 +196,12 @@ class Holds:
     proof: bytes
     state: dict[str, object] = field(default_factory=dict)
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        chain = stage.actors[self.host].chain
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        chain = harness.actors[self.host].chain
         chain.pages.append((self.raw, self.proof))
         for name, value in self.state.items():
             setattr(chain, name, value)
-        return stage.checker.grew(stage.world, stage.process(self.host))
+        return harness.checker.grew(harness.world, harness.process(self.host))
 
 
 def sent(host: str, kind: MessageType, body: bytes) -> Happening:

@@ -5,7 +5,7 @@ plain functions are shared. The `anchors` keep their identity and receive the im
 
 image = Image.of(anchors)                 # of the state that they have
 image.restore(others)                     # others, made in the same way, have it now, too
-once(town.found, anchors)                 # run it, or restore what it led to from the same state
+once(sim.found, anchors)                  # run it, or restore what it led to from the same state
 """
 
 from __future__ import annotations

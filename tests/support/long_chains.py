@@ -14,9 +14,9 @@ from consensus.chain import Chain
 from consensus.history import Record
 from consensus.snapshot import encode
 from consensus.state import State
-from tests.support.council import ballot_tx, proposal_tx
-from tests.support.realm import CREATED_MS, Realm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import CREATED_MS, ChainBuilder
+from tests.support.replica_group import ballot_tx, proposal_tx
+from tests.support.replica_harness import ReplicaHarness
 from wire.ids import Digest
 
 SPACING = 10
@@ -26,8 +26,8 @@ class Story:
     """A chain that grows by decisions, with a renewed certificate at the end of each epoch."""
 
     def __init__(self, epochs: int = 3, calm: int = 20, size: int = 4) -> None:
-        self.chamber = Chamber(size)
-        self.chain = self.chamber.chain
+        self.harness = ReplicaHarness(size)
+        self.chain = self.harness.chain
         self.chain.checkpoints.spacing = SPACING
         self.states: dict[int, State] = {self.chain.height: self.chain.state}
         self._number = 0
@@ -41,21 +41,21 @@ class Story:
     def decide(self) -> None:
         """One more proposal; the ones before it are approved, one after another, some blocks later."""
         self._number += 1
-        chamber, names = self.chamber, self.chamber.order
-        tx, raw = proposal_tx(chamber.federation, names[self._number % len(names)], self._number, chamber.wall_ms)
-        ballots = [ballot_tx(chamber.federation, name, self._number, raw) for name in names]
+        harness, names = self.harness, self.harness.order
+        tx, raw = proposal_tx(harness.federation, names[self._number % len(names)], self._number, harness.wall_ms)
+        ballots = [ballot_tx(harness.federation, name, self._number, raw) for name in names]
         half = ballots if self._number % 3 else ballots[:1]  # every third stays open, and expires
         self.grow(tx, *half)
 
     def renew(self, number: int) -> None:
         """Change the validator set by renewing one certificate."""
-        name = self.chamber.order[number % len(self.chamber.order)]
+        name = self.harness.order[number % len(self.harness.order)]
         end = CREATED_MS + YEAR_MS + 1 + number
-        self.grow(encode_tx(RenewTx(self.chamber.realm.certificate(name, not_after_ms=end))))
+        self.grow(encode_tx(RenewTx(self.harness.builder.certificate(name, not_after_ms=end))))
 
     def grow(self, *txs: bytes) -> None:
-        self.chamber.wall_ms += 1_000
-        self.chamber.grow(self.chamber.block(1, *txs))
+        self.harness.wall_ms += 1_000
+        self.harness.grow(self.harness.block(1, *txs))
         self.states[self.chain.height] = self.chain.state
 
     def fresh(self) -> Chain:
@@ -90,11 +90,11 @@ def caught_up(chain: Chain, story: Story) -> Chain:
     return chain
 
 
-def creators(blocks: int) -> Realm:
+def creators(blocks: int) -> ChainBuilder:
     """A chain that its creator governs alone."""
-    realm = Realm()
-    realm.chain.checkpoints.spacing = SPACING
-    realm.order(realm.approve("beta"))
+    builder = ChainBuilder()
+    builder.chain.checkpoints.spacing = SPACING
+    builder.order(builder.approve("beta"))
     for number in range(blocks):
-        realm.order(realm.bump("beta", number + 2))
-    return realm
+        builder.order(builder.bump("beta", number + 2))
+    return builder

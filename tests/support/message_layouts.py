@@ -11,13 +11,13 @@ import sys
 import msgspec
 from msgspec import inspect
 
-from tests.support.governed import town_of
+from tests.support.governed import sim_of
 from wire.types import REGISTRY
 
 
 def layouts() -> dict[str, object]:
     """By code: the limit in bytes, and the body. Only a body that is a struct is described."""
-    bodies = {kind: row.body for kind, row in town_of(1).node("alpha").services.messages.items()}
+    bodies = {kind: row.body for kind, row in sim_of(1).node("alpha").services.messages.items()}
     return {
         f"{kind.value} {kind.name}": [spec.limit, _layout(inspect.type_info(bodies.get(kind, bytes)))]
         for kind, spec in REGISTRY.items()

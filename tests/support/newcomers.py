@@ -17,7 +17,7 @@ from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.node.node import Node
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.trace import TraceKind
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 VALUE = b'"' + b"x" * 10_000 + b'"'
@@ -29,20 +29,20 @@ class Arrival:
 
     def __init__(self, members: int, keys: int, line: int) -> None:
         self.members = [f"m{number}" for number in range(members)]
-        self.town = Town(*self.members, "late")
-        self.world, self.late = self.town.world, self.town["late"]
+        self.sim = SimFederation(*self.members, "late")
+        self.world, self.late = self.sim.world, self.sim["late"]
         shared = Conditions(bytes_per_s=line)
         self.world.links._conditions |= {(member, "late"): shared for member in self.members}
-        self.town.form(self.members)
+        self.sim.form(self.members)
         for _ in range(3):
             self.write({f"k{key}": VALUE for key in range(keys)})
-        self.world.run_until(self.town.equal)
+        self.world.run_until(self.sim.equal)
         self.need = members * keys * len(VALUE) * SECOND // line
         self.shown = [0.0]  # its progress, step by step
 
     def write(self, values: dict[str, bytes]) -> None:
         """Every member that is up writes these."""
-        hosts = [self.town[name] for name in self.members if self.town[name].machine is not None]
+        hosts = [self.sim[name] for name in self.members if self.sim[name].machine is not None]
         for request, (key, value) in enumerate(values.items()):
             for host in hosts:
                 self.world.deliver(host, Command(request_id=request, operation=MemoryPut(key=key, value=value)))
@@ -53,10 +53,10 @@ class Arrival:
 
     def start(self) -> None:
         """The newcomer comes with a ticket."""
-        self.town.swarms["late"].intent = JoinIntent(ticket=parse_ticket(self.town.ticket(self.members[0])))
+        self.sim.swarms["late"].intent = JoinIntent(ticket=parse_ticket(self.sim.ticket(self.members[0])))
         self.world.start(self.late)
         self.began = self.world.now
-        rows = self.town.node(self.members[0]).context.replica.rows()
+        rows = self.sim.node(self.members[0]).context.replica.rows()
         self._goal = {row.author: row.seq for row in rows}
 
     @property

@@ -36,7 +36,7 @@ def votes(home: Home) -> Iterator[tuple[tuple[object, ...], bytes]]:
 
 
 @dataclass(slots=True)
-class Polls:
+class VoteRecords:
     """The acknowledged decisions, and each queen's vote in each slot."""
 
     acknowledged: list[dict[str, Any]] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""A world without nodes: each host runs an `Ear`, which records the events for its process.
+"""A world without nodes: each host runs an `EventRecorder`, which records the events for its process.
 
     world = quiet(3)
     meet(world, "s1", "s2")                             # they are linked and trust each other
@@ -26,7 +26,7 @@ from wire.types import Channel
 TOPIC = "state"
 
 
-class Ear:
+class EventRecorder:
     """Replaces a process, and records its events."""
 
     def __init__(self, host: Host, world: World) -> None:
@@ -56,15 +56,15 @@ def quiet(swarms: int, seed: int = 1, rules: type[Rules] = Rules, closed: tuple[
     return world
 
 
-def awake(world: World, host: Host) -> Ear:
+def awake(world: World, host: Host) -> EventRecorder:
     """Another process in `host`: a new ear."""
-    new = Ear(host, world)
+    new = EventRecorder(host, world)
     host.process = cast(Process, new)
     return new
 
 
-def ear(world: World, name: str) -> Ear:
-    return cast(Ear, world.hosts[name].process)
+def recorder(world: World, name: str) -> EventRecorder:
+    return cast(EventRecorder, world.hosts[name].process)
 
 
 def meet(world: World, *names: str) -> None:
@@ -77,7 +77,7 @@ def meet(world: World, *names: str) -> None:
     for one, other in pairs:
         world.links.trust(one, other.peer, True)
     for name in names:
-        ear(world, name).told.clear()
+        recorder(world, name).told.clear()
 
 
 def say(world: World, source: str, target: str, *messages: bytes, channel: Channel = Channel.MESH) -> None:
@@ -88,19 +88,19 @@ def say(world: World, source: str, target: str, *messages: bytes, channel: Chann
 
 def heard(world: World, name: str) -> list[bytes]:
     """The messages that came on links, in their order."""
-    return [event.message for _, event in ear(world, name).told if isinstance(event, MessageReceived)]
+    return [event.message for _, event in recorder(world, name).told if isinstance(event, MessageReceived)]
 
 
 def arrivals(world: World, name: str) -> list[int]:
     """When these messages came."""
-    return [at for at, event in ear(world, name).told if isinstance(event, MessageReceived)]
+    return [at for at, event in recorder(world, name).told if isinstance(event, MessageReceived)]
 
 
 def gossip_of(world: World, name: str) -> list[bytes]:
     """The gossip that came, in its order."""
-    return [event.message for _, event in ear(world, name).told if isinstance(event, GossipReceived)]
+    return [event.message for _, event in recorder(world, name).told if isinstance(event, GossipReceived)]
 
 
 def losses(world: World, name: str) -> list[str]:
     """Why links of a host ended, in its order."""
-    return [event.reason for _, event in ear(world, name).told if isinstance(event, PeerDown)]
+    return [event.reason for _, event in recorder(world, name).told if isinstance(event, PeerDown)]

@@ -17,7 +17,7 @@ import trio
 
 from mesh.protocol.peers.relay_address import RelayAddress, parse_relay
 from mesh.protocol.peers.relay_io import UseRelays
-from tests.support.station import open_station
+from tests.support.endpoint import open_station
 
 ROUNDS = 400
 PAUSE_S = 0.25
@@ -35,8 +35,8 @@ async def _connect(relay: RelayAddress, source: str, says: bytes) -> None:
 
 
 async def _guess(relay: RelayAddress, seed: int) -> None:
-    async with open_station(seed) as station:
-        station.network.relays.use(UseRelays(relays=(replace(relay, token=os.urandom(16).hex()),)))
+    async with open_station(seed) as endpoint:
+        endpoint.network.relays.use(UseRelays(relays=(replace(relay, token=os.urandom(16).hex()),)))
         await trio.sleep_forever()
 
 

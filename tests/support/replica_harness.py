@@ -1,9 +1,9 @@
 """A harness with one replica under test. The test holds the keys of all other validators.
 
-    chamber = Chamber()                                     # four validators; the replica is the second of them
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))   # by the leader, unless another name is given
-    assert chamber.says(PREPARE)
+    harness = ReplicaHarness()                              # four validators; the replica is the second of them
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))   # by the leader, unless another name is given
+    assert harness.says(PREPARE)
 
 The test drives everything: no timer runs, and the replica's messages are not delivered.
 """
@@ -35,8 +35,8 @@ from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
 from consensus.blocks import Block, Core, block_hash, sign_core
 from consensus.chain import Chain
-from tests.support.council import NAMES, ballot_tx, governed_realm, proposal_tx
-from tests.support.realm import Realm, queen, swarm
+from tests.support.chain_builder import ChainBuilder, queen, swarm
+from tests.support.replica_group import NAMES, ballot_tx, governed_builder, proposal_tx
 from wire import cbor, cose, keys
 from wire.ids import ZERO_DIGEST
 from wire.time import Instant, seconds
@@ -46,9 +46,9 @@ EffectT = TypeVar("EffectT", bound=Effect)
 
 
 @cache
-def _governed(size: int) -> Realm:
-    """Nobody changes it: each chamber has a copy of its chain."""
-    return governed_realm([*NAMES, *(f"m{number}" for number in range(size - len(NAMES)))][:size])
+def _governed(size: int) -> ChainBuilder:
+    """Nobody changes it: each harness has a copy of its chain."""
+    return governed_builder([*NAMES, *(f"m{number}" for number in range(size - len(NAMES)))][:size])
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,22 +60,22 @@ class Locked:
     block: bytes
 
 
-class Chamber:
+class ReplicaHarness:
     """The replica of `me`, the validator at place `at` in the order of swarm ids."""
 
     def __init__(
-        self, size: int = 4, at: int = 1, config: ReplicaConfig | None = None, realm: Realm | None = None
+        self, size: int = 4, at: int = 1, config: ReplicaConfig | None = None, builder: ChainBuilder | None = None
     ) -> None:
-        self.realm = realm or _governed(size)
-        voters = {validator.swarm for validator in self.realm.chain.validators().validators}
-        self.order = sorted((m.name for m in self.realm.chain.members() if m.swarm in voters), key=swarm)
+        self.builder = builder or _governed(size)
+        voters = {validator.swarm for validator in self.builder.chain.validators().validators}
+        self.order = sorted((m.name for m in self.builder.chain.members() if m.swarm in voters), key=swarm)
         self.me = self.order[at]
-        self.federation = self.realm.federation
-        self.chain: Chain = self.realm.chain.copy(keys.verify)
+        self.federation = self.builder.federation
+        self.chain: Chain = self.builder.chain.copy(keys.verify)
         self.config = config or ReplicaConfig()
         self.journal: list[bytes] = []
         self.now: Instant = seconds(100)
-        self.wall_ms = self.realm.now_ms + 5_000
+        self.wall_ms = self.builder.now_ms + 5_000
         self.effects: list[Effect] = []
         self.restart()
 
@@ -174,11 +174,11 @@ class Chamber:
 
     # transactions and blocks
 
-    def writer(self) -> Realm:
-        """Return a `Realm` that makes transactions for this chain."""
-        realm = copy.copy(self.realm)
-        realm.chain = self.chain
-        return realm
+    def writer(self) -> ChainBuilder:
+        """Return a `ChainBuilder` that makes transactions for this chain."""
+        builder = copy.copy(self.builder)
+        builder.chain = self.chain
+        return builder
 
     def proposal_tx(self, number: int = 1) -> bytes:
         """A proposal by the first of the validators."""

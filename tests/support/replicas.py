@@ -1,8 +1,8 @@
 """Writers of owner logs, faults in their batches, and Hypothesis strategies for both.
 
     ring = Ring()
-    alice = Scribe(ring, "alpha")
-    first = alice.write(put("k", b"v"))     # a sealed batch; the scribe holds what it wrote
+    alice = LogWriter(ring, "alpha")
+    first = alice.write(put("k", b"v"))     # a sealed batch; the writer holds what it wrote
     twin = alice.twin()                     # the same key and the same past: from here on they contradict each other
     forged = alice.forge([put("k", b"w")], hlc=0)       # the next batch, signed, with a header that breaks a rule
 
@@ -56,7 +56,7 @@ def verify(key: bytes, message: bytes, signature: bytes) -> bool:
     return keys.verify(key, message, signature)
 
 
-class Scribe:
+class LogWriter:
     """Writes one author's log, valid or not."""
 
     def __init__(self, ring: Ring, name: str = "alpha", term: int = 1, limits: Limits | None = None) -> None:
@@ -71,14 +71,14 @@ class Scribe:
         return self.replica.logs[self.author]
 
     def write(self, *ops: Op, hlc: int | None = None) -> bytes:
-        """The next batch, held here too. Removals name what this scribe has seen of older terms."""
+        """The next batch, held here too. Removals name what this writer has seen of older terms."""
         named = [self.naming(op) for op in ops]
         batch = self.replica.compose(self.author, named, self.stamp() if hlc is None else hlc, self.key)
         self.batches.append(batch)
         return batch
 
     def __repr__(self) -> str:
-        return f"Scribe(term={self.author.term}, {len(self.batches)} batches)"
+        return f"LogWriter(term={self.author.term}, {len(self.batches)} batches)"
 
     def naming(self, op: Op) -> Op:
         if op.kind not in (OpKind.DEL, OpKind.RM):
@@ -90,13 +90,13 @@ class Scribe:
         head = self.replica.head(self.author)
         return head.hlc + 1 if head else 1
 
-    def read(self, *others: Scribe) -> None:
+    def read(self, *others: LogWriter) -> None:
         """Take over what other scribes wrote."""
         deliver(self.replica, [batch for other in others for batch in other.batches])
 
-    def twin(self, common: int | None = None) -> Scribe:
-        """Another scribe of this author, whose log is the first `common` batches (all of them)."""
-        twin = object.__new__(Scribe)
+    def twin(self, common: int | None = None) -> LogWriter:
+        """Another writer of this author, whose log is the first `common` batches (all of them)."""
+        twin = object.__new__(LogWriter)
         twin.ring, twin.author, twin.key = self.ring, self.author, self.key
         twin.replica = Replica(FEDERATION, self.ring, self.replica.limits, verify)
         twin.batches = self.batches[:common]
@@ -150,17 +150,17 @@ class View:
 NOW_MS = 1_000_000
 
 
-def scribe_of(count: int, limits: Limits | None = None) -> Scribe:
-    """A scribe whose `count` batches each rewrite key a and add a new key."""
-    writer = Scribe(Ring(), limits=limits)
+def writer_of(count: int, limits: Limits | None = None) -> LogWriter:
+    """A writer whose `count` batches each rewrite key a and add a new key."""
+    writer = LogWriter(Ring(), limits=limits)
     for number in range(1, count + 1):
         writer.write(put("a", b"%d" % number), put(f"k{number}"))
     return writer
 
 
-def parted(common: int, one: int, other: int) -> tuple[Scribe, Scribe]:
+def parted(common: int, one: int, other: int) -> tuple[LogWriter, LogWriter]:
     """Two scribes of one author with a common past, and then so many batches that contradict each other."""
-    left = scribe_of(common)
+    left = writer_of(common)
     right = left.twin()
     for number in range(one):
         left.write(put(f"left {number}"), put("a", b"left"))
@@ -169,23 +169,23 @@ def parted(common: int, one: int, other: int) -> tuple[Scribe, Scribe]:
     return left, right
 
 
-def fork_proof(one: Scribe, other: Scribe, seq: int) -> bytes:
+def fork_proof(one: LogWriter, other: LogWriter, seq: int) -> bytes:
     return fork.build(one.envelope(seq), other.envelope(seq))
 
 
-def receiver(scribe: Scribe, count: int = 0, limits: Limits | None = None) -> Replica:
+def receiver(writer: LogWriter, count: int = 0, limits: Limits | None = None) -> Replica:
     """A replica that received the first `count` batches, and knows of closes what it is told."""
-    replica = replica_of(View(scribe.ring), limits)
-    deliver(replica, scribe.batches[:count])
+    replica = replica_of(View(writer.ring), limits)
+    deliver(replica, writer.batches[:count])
     return replica
 
 
-def close_term(replica: Replica, scribe: Scribe, seq: int) -> None:
-    """The chain, as far as `replica` knows it, closes the term of `scribe` at one of its batches."""
+def close_term(replica: Replica, writer: LogWriter, seq: int) -> None:
+    """The chain, as far as `replica` knows it, closes the term of `writer` at one of its batches."""
     assert isinstance(replica.key_ring, View)
-    head = scribe.log.head_at(seq)
-    replica.key_ring.closes[scribe.author] = (seq, head.hash if head else ZERO_DIGEST)
-    replica.enforce_cut(scribe.author)
+    head = writer.log.head_at(seq)
+    replica.key_ring.closes[writer.author] = (seq, head.hash if head else ZERO_DIGEST)
+    replica.enforce_cut(writer.author)
 
 
 # delivering
@@ -250,10 +250,10 @@ some_ops = st.lists(registers | elements, min_size=1, max_size=4)
 stories = st.lists(some_ops, min_size=1, max_size=8)
 
 
-def write_all(scribe: Scribe, story: Iterable[Sequence[Op]]) -> Scribe:
+def write_all(writer: LogWriter, story: Iterable[Sequence[Op]]) -> LogWriter:
     for ops in story:
-        scribe.write(*ops)
-    return scribe
+        writer.write(*ops)
+    return writer
 
 
 # damage

@@ -1,6 +1,6 @@
 """Connects the agents of `chaos.workers` to the small world, with a behaviour that the test sets.
 
-    agents = SimulatedAgents(town, {"beta": (Pool(type="indexer", command=("x",), count=2),)})
+    agents = SimulatedAgents(sim, {"beta": (Pool(type="indexer", command=("x",), count=2),)})
     agents.takes = 3 * SECOND                       # each task
     agents.runs                                     # every run that began
 
@@ -22,7 +22,7 @@ from chaos.workers import Run, Site, Workers
 from mesh.protocol.agent_io import Pool, RunEnded, RunTask
 from mesh.protocol.chunk_io import MissingFound
 from mesh.protocol.events import Notice
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from wire.rng import Rng
 from wire.time import SECOND
@@ -42,13 +42,13 @@ class _SharedChunks(SimulatedChunks):
 
 
 class SimulatedAgents:
-    """The agents of all hosts of a town."""
+    """The agents of all hosts of a federation."""
 
     load = 1000
 
-    def __init__(self, town: Town, pools: dict[str, tuple[Pool, ...]]) -> None:
-        self.town = town
-        self.pools = town.pools = pools
+    def __init__(self, sim: SimFederation, pools: dict[str, tuple[Pool, ...]]) -> None:
+        self.sim = sim
+        self.pools = sim.pools = pools
         self.takes = SECOND // 10
         self.runs: list[Run] = []
         self.work: Callable[[Run], bytes] = lambda run: json.dumps({"by": run.host}).encode()
@@ -61,7 +61,7 @@ class SimulatedAgents:
         self._disk = SimulatedDisk(rng=Rng(0))
         self.shelf = _SharedChunks(self._disk)
         self._workers: dict[object, Workers] = {}  # by machine
-        town.world.instruct = self.take
+        sim.world.instruct = self.take
 
     def plan(self, run: Run) -> None:
         run.takes, run.effects, run.asks = self.takes, self.effects, self.asks
@@ -83,7 +83,7 @@ class SimulatedAgents:
 
     def of(self, host: Host) -> Workers:
         """The agents of the process that runs on `host` now."""
-        world, machine = self.town.world, host.machine
+        world, machine = self.sim.world, host.machine
 
         def later(delay: int, act: Callable[[], None]) -> None:
             world.later(delay, lambda: act() if host.machine is machine else None)

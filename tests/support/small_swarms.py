@@ -1,8 +1,8 @@
 """A test federation: keys from a seed, a federation with a creator, applicants, and their boot code.
 
-town = Town("alpha", "beta", "gamma")        # alpha created the federation; the others hold its tickets
-town.form()                                   # all started, admitted and OPERATIONAL
-town.world.ask(town["beta"], MemoryPut(key="plan", value=b"1"))
+sim = SimFederation("alpha", "beta", "gamma")  # alpha created the federation; the others hold its tickets
+sim.form()                                    # all started, admitted and OPERATIONAL
+sim.world.ask(sim["beta"], MemoryPut(key="plan", value=b"1"))
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class Spare(Swarm):
 CREATORS_RULE = NodeConfig(govern=False)
 
 
-class Town:
+class SimFederation:
     """A simulated world with named swarms; the first created the federation."""
 
     def __init__(
@@ -211,7 +211,7 @@ class Town:
     def form(self, names: Sequence[str] | None = None) -> None:
         """Start everyone, admit everyone, wait until all are OPERATIONAL and equal.
 
-        It runs once per initial state; equal towns get an image of the first.
+        It runs once per initial state; equal federations get an image of the first.
         """
         names = tuple(names or self.swarms)
         anchors = (self, self.world, *self.swarms.values(), *self.hosts.values())

@@ -1,6 +1,6 @@
 """Stand-ins: a home's real node with a change, run as its own process in place of `zenmesh run`.
 
-    home.launch = launching("tests.support.doomed", word)       # its node is that module's from the next start on
+    home.launch = launching("tests.support.crashing_node", word)  # its node is that module's from the next start on
 
     if __name__ == "__main__":                                  # and there:
         stand_in(sys.argv[1:], change)

@@ -1,8 +1,8 @@
 """A legacy federation, and a hand-made block by which its members take over from its creator.
 
-realm = of_before("beta", "gamma", "delta")
-block = supported(realm, "beta", "gamma")
-realm.chain.append(block, certificate(realm, block, "beta", "gamma", "delta"))
+builder = of_before("beta", "gamma", "delta")
+block = supported(builder, "beta", "gamma")
+builder.chain.append(block, certificate(builder, block, "beta", "gamma", "delta"))
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from consensus.blocks import Core, block_hash, make_certificate, sign_core, supp
 from consensus.chain import draft_takeover
 from consensus.takeover import roots
 from consensus.validators import ValidatorSet
-from tests.support.realm import Realm, queen, root, swarm
+from tests.support.chain_builder import ChainBuilder, queen, root, swarm
 from wire.ids import SwarmId
 from wire.keys import SigningKey
 from wire.types import ContentType
@@ -21,48 +21,48 @@ from wire.types import ContentType
 OTHERS = ("beta", "gamma", "delta")
 
 
-def of_before(*names: str) -> Realm:
+def of_before(*names: str) -> ChainBuilder:
     """alpha governs; these have their weight."""
-    realm = Realm()
+    builder = ChainBuilder()
     for name in names:
-        realm.order(realm.approve(name))
-        realm.order(realm.promote(name))
-    return realm
+        builder.order(builder.approve(name))
+        builder.order(builder.promote(name))
+    return builder
 
 
-def supports(realm: Realm, *names: str) -> dict[SwarmId, bytes]:
-    return {swarm(name): support(realm.federation, swarm(name), 1, queen(name)) for name in names}
+def supports(builder: ChainBuilder, *names: str) -> dict[SwarmId, bytes]:
+    return {swarm(name): support(builder.federation, swarm(name), 1, queen(name)) for name in names}
 
 
-def supported(realm: Realm, *names: str) -> bytes:
+def supported(builder: ChainBuilder, *names: str) -> bytes:
     """The block by which these take over."""
-    return draft_takeover(realm.chain, supports(realm, *names))
+    return draft_takeover(builder.chain, supports(builder, *names))
 
 
 def signatures(
-    realm: Realm,
+    builder: ChainBuilder,
     block: bytes,
     names: Iterable[str],
     by: Callable[[str], SigningKey] = root,
     content: ContentType = ContentType.TAKEOVER,
 ) -> Mapping[SwarmId, bytes]:
-    core = realm.chain.core(block_hash(block), view=0)
+    core = builder.chain.core(block_hash(block), view=0)
     return {swarm(name): sign_core(core, by(name), content) for name in names}
 
 
-def certificate(realm: Realm, block: bytes, *names: str, voters: ValidatorSet | None = None) -> bytes:
-    voters = voters or roots(realm.chain)
-    return voters.certify(realm.chain.core(block_hash(block), view=0), signatures(realm, block, names))
+def certificate(builder: ChainBuilder, block: bytes, *names: str, voters: ValidatorSet | None = None) -> bytes:
+    voters = voters or roots(builder.chain)
+    return voters.certify(builder.chain.core(block_hash(block), view=0), signatures(builder, block, names))
 
 
-def unweighed(realm: Realm, block: bytes, signed: Mapping[SwarmId, bytes]) -> bytes:
+def unweighed(builder: ChainBuilder, block: bytes, signed: Mapping[SwarmId, bytes]) -> bytes:
     """A certificate of these signatures, quorum or not."""
-    voters = roots(realm.chain)
+    voters = roots(builder.chain)
     places = {voters.position(one): signature for one, signature in signed.items()}
     chosen = sorted(place for place in places if place is not None)
-    core = realm.chain.core(block_hash(block), view=0)
+    core = builder.chain.core(block_hash(block), view=0)
     return make_certificate(core, chosen, [places[place] for place in chosen], len(voters))
 
 
-def core(realm: Realm, block: bytes) -> Core:
-    return realm.chain.core(block_hash(block), view=0)
+def core(builder: ChainBuilder, block: bytes) -> Core:
+    return builder.chain.core(block_hash(block), view=0)

@@ -1,4 +1,4 @@
-"""A borrower who talks with one coding agent of a `Desk`: she reads its events, steers it and replies."""
+"""A borrower who talks with one coding agent of a `AgentDriver`: she reads its events, steers it and replies."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 from mesh.protocol.agent_io import Reply, RunEnded, RunOutput, TellRun, Words
 from mesh.protocol.task_events import Event, decode
-from tests.support.agents import Desk, eventually
+from tests.support.agents import AgentDriver, eventually
 from zenmesh import files
 
 Kind = TypeVar("Kind", bound=Event)
@@ -17,14 +17,14 @@ Kind = TypeVar("Kind", bound=Event)
 class Turn:
     """One run on the agent `test-1`."""
 
-    def __init__(self, desk: Desk, run: str) -> None:
-        self._desk, self.run = desk, run
+    def __init__(self, driver: AgentDriver, run: str) -> None:
+        self._desk, self.run = driver, run
 
     @classmethod
-    async def begin(cls, desk: Desk, prompt: str, **fields: Any) -> Turn:
+    async def begin(cls, driver: AgentDriver, prompt: str, **fields: Any) -> Turn:
         """Give the agent a turn of the conversation `one`."""
         usual = {"borrower": "bob", "conversation": "one", "saves": True, "want_files": True}
-        return cls(desk, await desk.start("test-1", prompt, **usual | fields))
+        return cls(driver, await driver.start("test-1", prompt, **usual | fields))
 
     @property
     def pairs(self) -> list[tuple[str, str]]:

@@ -121,7 +121,7 @@ def killed_at(step: int, work: Callable[[], object]) -> bool:
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 9
 
 
-class Loan:
+class LentDirectory:
     """A borrower's directory, and turns of an agent on it. `task` is the agent's directory."""
 
     def __init__(self, directory: Path, task: Path) -> None:

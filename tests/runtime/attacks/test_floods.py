@@ -16,8 +16,8 @@ from mesh.protocol.events import GossipReceived, PeerDown
 from mesh.runtime import reader
 from mesh.runtime.hardening import tcp, yamux
 from tests.support.bare_libp2p import MESHSUB, within
+from tests.support.endpoint import EVERYBODY, HONEST_SEEDS, TOPIC, Endpoint, open_station, serving
 from tests.support.hostile import IDENTIFY, connected_attacker, control, field, signed_by, subscriptions
-from tests.support.station import EVERYBODY, HONEST_SEEDS, TOPIC, Station, open_station, serving
 from wire.frame import encode_frame
 from wire.ids import PeerId
 from wire.types import MIB, Channel
@@ -27,9 +27,9 @@ INCOMPRESSIBLE = random.Random(1).randbytes(MIB)
 PING = "/ipfs/ping/1.0.0"
 
 
-def buffered(station: Station) -> int:
+def buffered(endpoint: Endpoint) -> int:
     """Bytes that the station holds for streams and that nobody has read, over all links."""
-    return sum(len(buffer) for link in station.links() for buffer in link.muxed_conn.stream_buffers.values())
+    return sum(len(buffer) for link in endpoint.links() for buffer in link.muxed_conn.stream_buffers.values())
 
 
 async def test_streams_opened_without_end_cost_the_opener_its_link() -> None:

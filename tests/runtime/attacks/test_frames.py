@@ -8,8 +8,8 @@ from mesh.protocol.events import MessageReceived, StreamOffence
 from mesh.runtime import reader
 from tests.support.bad_frames import BAD_FRAMES
 from tests.support.bare_libp2p import within
+from tests.support.endpoint import open_station, serving
 from tests.support.hostile import connected_attacker
-from tests.support.station import open_station, serving
 from wire.frame import encode_frame
 from wire.types import Channel
 

@@ -9,6 +9,7 @@ from libp2p.abc import ISubscriptionAPI
 
 from mesh.protocol.events import GossipReceived, PeerUp
 from tests.support.bare_libp2p import bare_host, ed25519_keys, within
+from tests.support.endpoint import EVERYBODY, TOPIC, Endpoint, open_station, serving
 from tests.support.hostile import (
     IDENTIFY,
     Attacker,
@@ -19,7 +20,6 @@ from tests.support.hostile import (
     signed_by,
     subscriptions,
 )
-from tests.support.station import EVERYBODY, TOPIC, Station, open_station, serving
 from wire.ids import PeerId
 
 PATIENCE_S = 60
@@ -84,7 +84,7 @@ async def test_topics_that_nobody_asked_for_do_not_arrive() -> None:
 
 
 async def heard_by(
-    attacker: Attacker, subscription: ISubscriptionAPI, speaker: Station, honest: Station
+    attacker: Attacker, subscription: ISubscriptionAPI, speaker: Endpoint, honest: Endpoint
 ) -> list[bytes]:
     """What the attacker has read by the time an honest station heard the same and more."""
     await honest.converse(speaker.peer)

@@ -11,15 +11,15 @@ import trio.testing
 from mesh.protocol.events import GossipReceived, StreamOffence
 from mesh.runtime.hardening import pubsub
 from tests.support.bare_libp2p import within
+from tests.support.endpoint import TOPIC, Endpoint, open_station, serving
 from tests.support.hostile import Attacker, connected_attacker, control, field, signed_by
-from tests.support.station import TOPIC, Station, open_station, serving
 from wire.errors import BadSignature, Offence
 from wire.ids import PeerId
 
 PATIENCE_S = 60
 
 
-async def join_topic(victim: Station, attacker: Attacker) -> PeerId:
+async def join_topic(victim: Endpoint, attacker: Attacker) -> PeerId:
     """Be in the victim's mesh, as a member is."""
     peer = PeerId(str(attacker.bare.peer))
     victim.network.set_trusted(peer, True)

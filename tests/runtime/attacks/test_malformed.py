@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from tests.support.bare_libp2p import within
+from tests.support.endpoint import EVERYBODY, TOPIC, open_station, serving
 from tests.support.hostile import MALFORMED, connected_attacker
-from tests.support.station import EVERYBODY, TOPIC, open_station, serving
 
 ROOT = Path(__file__).parents[3]
 PATIENCE_S = 60
@@ -22,7 +22,7 @@ from mesh.runtime.stubs import import_libp2p_lean
 assert import_libp2p_lean()
 import sys
 import trio
-from tests.support.station import EVERYBODY, open_station
+from tests.support.endpoint import EVERYBODY, open_station
 
 async def main():
     async with open_station(1, trusts=EVERYBODY) as station:

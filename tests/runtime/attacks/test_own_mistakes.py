@@ -12,8 +12,8 @@ from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
 from tests.support.bare_libp2p import within
+from tests.support.endpoint import open_station, serving
 from tests.support.hostile import IDENTIFY, connected_attacker
-from tests.support.station import open_station, serving
 
 PATIENCE_S = 60
 FAULTY = TProtocol("/faulty/1")

@@ -11,8 +11,8 @@ from mesh.protocol.events import MessageReceived, StreamOffence
 from mesh.runtime import reader
 from mesh.runtime.tokens import Tokens
 from tests.support.bare_libp2p import within
+from tests.support.endpoint import open_station, serving
 from tests.support.hostile import connected_attacker
-from tests.support.station import open_station, serving
 from wire.errors import Offence
 from wire.frame import encode_frame, pack_message
 from wire.ids import PeerId

@@ -10,7 +10,7 @@ from libp2p.stream_muxer.yamux.yamux import FLAG_SYN, TYPE_PING, YAMUX_HEADER_FO
 
 from mesh.protocol.events import MessageReceived
 from tests.support.bare_libp2p import within
-from tests.support.station import ECHO, HONEST_SEEDS, Station, open_station
+from tests.support.endpoint import ECHO, HONEST_SEEDS, Endpoint, open_station
 from wire.frame import pack_message
 from wire.ids import PeerId
 from wire.types import MIB, Channel, MessageType
@@ -21,21 +21,21 @@ ROUNDS, AT_ONCE = 4, 6  # what is under way, with echoes, fits the bounds of a l
 INCOMPRESSIBLE = random.Random(1).randbytes(MIB)
 
 
-async def talk(station: Station, peer: PeerId, lane: Channel) -> None:
+async def talk(endpoint: Endpoint, peer: PeerId, lane: Channel) -> None:
     """Keep several large messages and their echoes under way on a lane, until all echoes are there."""
     for round_ in range(ROUNDS):
-        texts = [b"%d.%d of %s" % (round_, number, station.peer.encode()) for number in range(AT_ONCE)]
+        texts = [b"%d.%d of %s" % (round_, number, endpoint.peer.encode()) for number in range(AT_ONCE)]
         messages = [pack_message(MessageType.HELLO, text + INCOMPRESSIBLE) for text in texts]
         for message in messages:
-            station.network.send(peer, lane, message)
+            endpoint.network.send(peer, lane, message)
         for message in messages:
             echo = pack_message(MessageType.HELLO, ECHO + message)
-            await station.until(MessageReceived, channel=lane, message=echo)
+            await endpoint.until(MessageReceived, channel=lane, message=echo)
 
 
-async def ping(station: Station, peer: PeerId, until: trio.Event) -> None:
+async def ping(endpoint: Endpoint, peer: PeerId, until: trio.Event) -> None:
     """Ask for a pong again and again: its answer is written by the task that reads. A write may not be cancelled."""
-    [link] = station.links(peer)
+    [link] = endpoint.links(peer)
     while not until.is_set():
         await link.muxed_conn._write_frame(struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_PING, FLAG_SYN, 0, 7))
 

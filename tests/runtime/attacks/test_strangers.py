@@ -27,8 +27,8 @@ from multiaddr import Multiaddr
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
 from mesh.runtime.hardening import tcp
 from tests.support.bare_libp2p import YAMUX, ed25519_keys, within
+from tests.support.endpoint import open_station, serving
 from tests.support.hostile import MULTISTREAM, connected_attacker, prefixed, tarpit, tcp_to
-from tests.support.station import open_station, serving
 from wire.ids import peer_id_of
 from wire.keys import SigningKey
 

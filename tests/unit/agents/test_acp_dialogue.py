@@ -254,9 +254,9 @@ def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
 
 
 async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_command(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        text, image = (files.pack_file(*file, desk.chunks) for file in (("a.md", b"In cents."), ("b", b"GIF89a")))
-        turn = await Turn.begin(desk, "first", attachments=(text,), attended=True, words=(Words("1", "ask"),))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        text, image = (files.pack_file(*file, driver.chunks) for file in (("a.md", b"In cents."), ("b", b"GIF89a")))
+        turn = await Turn.begin(driver, "first", attachments=(text,), attended=True, words=(Words("1", "ask"),))
         question = await turn.event(Question)
         turn.tell(words=Words("2", "look", (image,)))
         turn.reply(question.id, text="Teal")
@@ -265,21 +265,21 @@ async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_comman
         assert set(turn.outcome.heard) == {"1", "2", question.id}
 
         server = "$ setsid sh -c 'touch up; exec sleep 999' & until test -e up; do sleep 0.01; done"
-        turn = await Turn.begin(desk, server, state=turn.outcome.state)
+        turn = await Turn.begin(driver, server, state=turn.outcome.state)
         assert (await turn.ended()).warning.startswith("background commands ended with the turn")
         look = "$ cat /proc/*/comm >> ~/history"
-        turn = await Turn.begin(desk, look, state=turn.outcome.state)
+        turn = await Turn.begin(driver, look, state=turn.outcome.state)
         assert "sleep" not in (await turn.answer()).partition(look)[2]
 
-        turn = await Turn.begin(desk, "wait", state=turn.outcome.state)
+        turn = await Turn.begin(driver, "wait", state=turn.outcome.state)
         await eventually(lambda: ("text", "waiting") in turn.pairs)
         turn.tell(duration_s=0)
         assert (await turn.ended()).error.startswith("it took longer")
 
 
 async def test_a_turn_without_an_approved_plan_returns_no_changes_and_runs_no_check(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        turn = await Turn.begin(desk, "think", plan=True, attended=True, project=Project(check="false"))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        turn = await Turn.begin(driver, "think", plan=True, attended=True, project=Project(check="false"))
         await eventually(lambda: any(kind == "plan" for kind, _ in turn.pairs))
         (tmp_path / "agents/test-1/task/early").touch()
         turn.tell(attended=False)
@@ -287,8 +287,8 @@ async def test_a_turn_without_an_approved_plan_returns_no_changes_and_runs_no_ch
 
 
 async def test_no_check_sends_an_agent_to_work_after_its_own_plan_was_rejected(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        turn = await Turn.begin(desk, "propose", attended=True, project=Project(check="echo '$ touch made'; false"))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        turn = await Turn.begin(driver, "propose", attended=True, project=Project(check="echo '$ touch made'; false"))
         turn.reply((await turn.event(Plan)).id, approve=False)
         assert ((await turn.ended()).check, await turn.changed()) == (None, [])
 
@@ -296,21 +296,21 @@ async def test_no_check_sends_an_agent_to_work_after_its_own_plan_was_rejected(t
 @pytest.mark.parametrize("approved", [False, True])
 async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkeypatch, approved):
     monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        turn = await Turn.begin(desk, "wait", plan=True, attended=True, saves_meanwhile=True)
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        turn = await Turn.begin(driver, "wait", plan=True, attended=True, saves_meanwhile=True)
         plan = await turn.event(Plan)
         (tmp_path / "agents/test-1/task/early").touch()
-        await desk.heard(RunSaved)
-        assert {one.files for one in desk.history if isinstance(one, RunSaved)} == {None}
+        await driver.heard(RunSaved)
+        assert {one.files for one in driver.history if isinstance(one, RunSaved)} == {None}
         if approved:
             turn.reply(plan.id, approve=True)
-            await eventually(lambda: any(isinstance(one, RunSaved) and one.files for one in desk.history))
+            await eventually(lambda: any(isinstance(one, RunSaved) and one.files for one in driver.history))
     for _ in range(2):  # the report after the node's end, and its repeat
-        async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-            assert await Turn(desk, turn.run).changed() == ["early"] * approved
+        async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+            assert await Turn(driver, turn.run).changed() == ["early"] * approved
 
 
 async def test_a_model_that_is_not_on_offer_fails_the_task(tmp_path):
-    async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as desk:
-        ended = await (await Turn.begin(desk, "hello", model="large")).ended()
+    async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
+        ended = await (await Turn.begin(driver, "hello", model="large")).ended()
     assert (ended.error, ended.lost) == ("the model large is not on offer; choose small", False)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from mesh.protocol.agent_io import AgentReady, RunEnded
-from tests.support.agents import Desk, python, speaker, working
+from tests.support.agents import AgentDriver, python, speaker, working
 from zenmesh.files import pack, unpack
 
 COPY = """
@@ -50,38 +50,38 @@ def texts(directory: Path) -> dict[str, str]:
     return found
 
 
-def made(desk: Desk, ended: RunEnded, copy: Path) -> dict[str, str]:
+def made(driver: AgentDriver, ended: RunEnded, copy: Path) -> dict[str, str]:
     """What came back."""
     assert ended.files is not None, ended
-    unpack(ended.files, desk.chunks, copy)
+    unpack(ended.files, driver.chunks, copy)
     return texts(copy)
 
 
 async def test_a_program_runs_in_the_directory_and_its_changes_come_back(tmp_path: Path, corpus: Path) -> None:
-    async with working(tmp_path, python(CHANGE)) as desk:
-        ended = await desk.work("test-1", files=pack(corpus, desk.chunks), want_files=True)
+    async with working(tmp_path, python(CHANGE)) as driver:
+        ended = await driver.work("test-1", files=pack(corpus, driver.chunks), want_files=True)
         assert ended.value == b"\"['notes', 'sub']\""
-        assert made(desk, ended, tmp_path / "back") == {"notes": "somemore", "new": "new", "locked/x": ""}
-        assert await desk.result("test-1") == [], "the next task finds nothing"
+        assert made(driver, ended, tmp_path / "back") == {"notes": "somemore", "new": "new", "locked/x": ""}
+        assert await driver.result("test-1") == [], "the next task finds nothing"
 
 
 async def test_an_agent_in_lines_gets_one_directory_and_fills_another(tmp_path: Path, corpus: Path) -> None:
-    async with working(tmp_path, speaker(COPY)) as desk:
-        root = pack(corpus, desk.chunks)
-        ended = await desk.work("test-1", files=root, want_files=True)
+    async with working(tmp_path, speaker(COPY)) as driver:
+        root = pack(corpus, driver.chunks)
+        ended = await driver.work("test-1", files=root, want_files=True)
         assert ended.value == b'["notes", "sub"]'
         expected = {f"copy/{name}": text for name, text in texts(corpus).items()}
-        assert made(desk, ended, tmp_path / "back") == expected
+        assert made(driver, ended, tmp_path / "back") == expected
         assert "pipe: left out" in ended.log
         assert not (tmp_path / "back" / "leads-out").is_symlink(), "it travels as data, and the borrower drops it"
-        assert await desk.result("test-1") == []
-        assert (await desk.work("test-1", files=root)).files is None
+        assert await driver.result("test-1") == []
+        assert (await driver.work("test-1", files=root)).files is None
 
 
 async def test_a_directory_that_is_not_whole_is_an_error(tmp_path: Path) -> None:
-    async with working(tmp_path, python(""), speaker("for line in heard(): pass", type="other")) as desk:
+    async with working(tmp_path, python(""), speaker("for line in heard(): pass", type="other")) as driver:
         for agent in ("test-1", "other-1"):
-            ended = await desk.work(agent, files=bytes(32))
+            ended = await driver.work(agent, files=bytes(32))
             assert "a part of it is missing here" in ended.error
             assert str(tmp_path) not in ended.error, "where the lender keeps things is nobody's business"
             assert ended.lost
@@ -92,8 +92,8 @@ async def test_what_a_killed_node_left_is_gone_before_the_next_task(tmp_path: Pa
     left.mkdir(parents=True)
     (left / "file").touch()
     left.chmod(0o500)
-    async with working(tmp_path, python("import os; print(os.listdir())")) as desk:
-        assert await desk.result("test-1") == []
+    async with working(tmp_path, python("import os; print(os.listdir())")) as driver:
+        assert await driver.result("test-1") == []
 
 
 async def test_an_agent_keeps_its_own_directory(tmp_path: Path) -> None:
@@ -104,8 +104,8 @@ for line in heard():
     if line["op"] == "task": say("result", task=line["id"], value=seen)
 """
     for expected in (False, True):
-        async with working(tmp_path, speaker(code)) as desk:
-            assert await desk.result("test-1") is expected
+        async with working(tmp_path, speaker(code)) as driver:
+            assert await driver.result("test-1") is expected
 
 
 async def test_an_agent_that_dies_while_its_directory_is_unpacked_is_no_trouble(tmp_path: Path, corpus: Path) -> None:
@@ -114,10 +114,10 @@ pid = os.getpid()
 for line in heard():
     if line["op"] == "task": say("result", task=line["id"], value=[pid, os.listdir(line["dir"])])
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        pid, _ = await desk.result("test-1")
-        await desk.heard(AgentReady)
+    async with working(tmp_path, speaker(code)) as driver:
+        pid, _ = await driver.result("test-1")
+        await driver.heard(AgentReady)
         os.kill(pid, 9)
-        run = desk.begin("test-1", files=pack(corpus, desk.chunks))
-        assert (await desk.ended(run)).lost
-        assert (await desk.result("test-1"))[1] == []
+        run = driver.begin("test-1", files=pack(corpus, driver.chunks))
+        assert (await driver.ended(run)).lost
+        assert (await driver.result("test-1"))[1] == []

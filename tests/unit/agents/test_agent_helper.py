@@ -33,27 +33,27 @@ async def test_values_errors_and_output_reach_the_node(tmp_path: Path, closed: b
     body = """if task.input == "busy": raise Failed("429", retry_after_s=7)
     os.system("cat"); print('{"op": "error"}'); task.say("ls", kind="tool")
     return eval(task.input)"""
-    async with working(tmp_path, helped(body, kind=kind, closed=closed), sandbox=bubblewrap(tmp_path)) as desk:
-        busy = await desk.work("test-1", "busy")
+    async with working(tmp_path, helped(body, kind=kind, closed=closed), sandbox=bubblewrap(tmp_path)) as driver:
+        busy = await driver.work("test-1", "busy")
         assert (busy.error, busy.retry_after_s, busy.lost) == ("429", 7, False)
-        assert (await desk.work("test-1", "1 / 0")).error == "ZeroDivisionError: division by zero"
-        assert "not JSON serializable" in (await desk.work("test-1", "{1}")).error
-        assert await desk.result("test-1", "['grüße']") == ["grüße"]
-    assert any(("tool", "ls") in report.lines for report in desk.history if isinstance(report, RunOutput))
+        assert (await driver.work("test-1", "1 / 0")).error == "ZeroDivisionError: division by zero"
+        assert "not JSON serializable" in (await driver.work("test-1", "{1}")).error
+        assert await driver.result("test-1", "['grüße']") == ["grüße"]
+    assert any(("tool", "ls") in report.lines for report in driver.history if isinstance(report, RunOutput))
 
 
 async def test_a_task_is_cancelled_or_moves_with_what_it_saved(tmp_path: Path) -> None:
     body = """if task.resumed: return task.saved
     task.save({"step": task.input}); task.progress(0.5); task.sleep(600)"""
-    async with working(tmp_path, helped(body, count=2)) as desk:
-        run = await desk.start("test-1", 1)
-        await desk.heard(RunProgress)
-        desk.stop(run)
-        assert "[zenmesh]" not in (await desk.ended(run)).log, "its process was not killed"
-        run = await desk.start("test-1", 2)
-        await desk.heard(RunProgress)
-        run = await desk.start("test-2", checkpoint=await desk.freeze(run))
-        assert (await desk.ended(run)).value == b'{"step": 2}'
+    async with working(tmp_path, helped(body, count=2)) as driver:
+        run = await driver.start("test-1", 1)
+        await driver.heard(RunProgress)
+        driver.stop(run)
+        assert "[zenmesh]" not in (await driver.ended(run)).log, "its process was not killed"
+        run = await driver.start("test-1", 2)
+        await driver.heard(RunProgress)
+        run = await driver.start("test-2", checkpoint=await driver.freeze(run))
+        assert (await driver.ended(run)).value == b'{"step": 2}'
 
 
 async def test_an_action_happens_once(tmp_path: Path) -> None:
@@ -61,13 +61,13 @@ async def test_an_action_happens_once(tmp_path: Path) -> None:
     task.once("mail", lambda: acts.append(1), happened=happened)
     return len(acts)"""
     cases = [("", None, b"1"), ("done", None, b"0"), ("unknown", True, b"0"), ("unknown", False, b"1")]
-    async with working(tmp_path, helped(body)) as desk:
+    async with working(tmp_path, helped(body)) as driver:
         for before, happened, value in [*cases, ("unknown", None, None)]:
-            run = await desk.start("test-1", happened)
-            await desk.heard(EffectAsked, key="mail")
-            desk.order(AnswerEffect(run=run, key="mail", granted=not before, before=before))
-            assert (await desk.ended(run)).value == value
-            assert (EffectDone(run=run, key="mail") in desk.history) == (value is not None and before != "done")
+            run = await driver.start("test-1", happened)
+            await driver.heard(EffectAsked, key="mail")
+            driver.order(AnswerEffect(run=run, key="mail", granted=not before, before=before))
+            assert (await driver.ended(run)).value == value
+            assert (EffectDone(run=run, key="mail") in driver.history) == (value is not None and before != "done")
 
 
 async def test_dependencies_are_checked_as_the_agent_sees_them(
@@ -79,8 +79,8 @@ async def test_dependencies_are_checked_as_the_agent_sees_them(
         monkeypatch.setenv(name, "1")
     needs = 'programs=["sh", "unseen", "/bin/sh"], variables=["GIVEN", "WITHHELD"]'
     pool = helped("pass", needs, closed=True, environment=("GIVEN",))
-    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
-        ready = await desk.heard(AgentReady)
-        desk.order(CheckDependencies(check=b"1", type="test", dependencies=ready.dependencies))
-        checked = await desk.heard(DependenciesChecked, check=b"1")
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        ready = await driver.heard(AgentReady)
+        driver.order(CheckDependencies(check=b"1", type="test", dependencies=ready.dependencies))
+        checked = await driver.heard(DependenciesChecked, check=b"1")
     assert checked.missing == ("program:unseen", "program:/bin/sh", "variable:WITHHELD")

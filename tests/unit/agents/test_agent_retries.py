@@ -33,32 +33,32 @@ RESUMED = b'[true, "saved", ["half"]]'
 
 
 async def test_only_the_same_work_of_the_same_borrower_is_resumed(tmp_path: Path) -> None:
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        assert (await desk.script("crash", key="k")).lost
-        assert (await desk.script("crash", "test-2", key="k", borrower="another")).lost
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        assert (await driver.script("crash", key="k")).lost
+        assert (await driver.script("crash", "test-2", key="k", borrower="another")).lost
         for _ in range(2):  # other input; and an agent that reports an error starts anew
-            assert (await desk.script("fail", "test-2", key="k")).error == "it cannot"
-        assert (await desk.script("crash", "test-2", key="k")).value == RESUMED
-        assert (await desk.script("crash", "test-2", key="k")).lost
+            assert (await driver.script("fail", "test-2", key="k")).error == "it cannot"
+        assert (await driver.script("crash", "test-2", key="k")).value == RESUMED
+        assert (await driver.script("crash", "test-2", key="k")).lost
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
 async def test_saved_work_outlives_the_node(tmp_path: Path, cancelled: bool) -> None:
-    async with working(tmp_path, POOL) as desk:
-        run = await desk.start("test-1", "wait", key="k")
-        await desk.heard(RunProgress)
+    async with working(tmp_path, POOL) as driver:
+        run = await driver.start("test-1", "wait", key="k")
+        await driver.heard(RunProgress)
         if cancelled:
-            desk.stop(run)
-            await desk.ended(run)
-    async with working(tmp_path, POOL) as desk:
-        assert (await desk.work("test-1", "wait", key="k")).value == RESUMED
+            driver.stop(run)
+            await driver.ended(run)
+    async with working(tmp_path, POOL) as driver:
+        assert (await driver.work("test-1", "wait", key="k")).value == RESUMED
 
 
 async def test_saved_work_is_removed_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = tmp_path / "agents" / ".private" / "interrupted"
-    async with working(tmp_path, POOL) as desk:
+    async with working(tmp_path, POOL) as driver:
         for _ in range(2):
-            await desk.script("crash")
+            await driver.script("crash")
         assert len(list(kept.iterdir())) == 1
         monkeypatch.setattr(interrupted, "KEPT_S", 0)
         await eventually(lambda: not list(kept.iterdir()))

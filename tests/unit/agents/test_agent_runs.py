@@ -16,17 +16,17 @@ from mesh.agents.context import MAX_VALUE
 from mesh.agents.trash import Trash
 from mesh.protocol.agent_io import AnswerCall, EffectAsked, EffectDone, Mode, Pool, RunCall, RunEnded, RunOutput
 from mesh.protocol.task_events import Wait, decode
-from tests.support.agents import Desk, bubblewrap, shell, speaker, working
+from tests.support.agents import AgentDriver, bubblewrap, shell, speaker, working
 from zenmesh import files
 
 MODES = [Mode.ONCE, Mode.LINES]
 
 
-def exact(desk: Desk, ended: RunEnded) -> bytes:
+def exact(driver: AgentDriver, ended: RunEnded) -> bytes:
     """What the borrower takes for the output."""
     assert len(ended.value or b"") + len(ended.output or b"") <= MAX_VALUE
     if ended.output_files is not None:
-        return b"".join(files.read_file(ended.output_files, desk.chunks))
+        return b"".join(files.read_file(ended.output_files, driver.chunks))
     if ended.output is not None:
         return ended.output
     assert ended.value is not None, ended
@@ -38,41 +38,41 @@ async def test_any_bytes_come_back_through_cat(tmp_path: Path) -> None:
     pieces = [b"\n", b"\r\n", b" ", b'"', b"1", b"\xf6", b"\0", "grüße".encode(), b"\xef\xbb\xbf", b'{"op": "ready"}']
     cases = [b"".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(40)]
     cases += [b'"a"\n', b"1\n" * 400_000, b"x" * (MAX_VALUE - 2), b"1" * (MAX_VALUE + 1), rng.randbytes(3_000_000)]
-    async with working(tmp_path, Pool(type="test", command=("cat",))) as desk:
+    async with working(tmp_path, Pool(type="test", command=("cat",))) as driver:
         for data in cases:
             large = len(data) > MAX_VALUE
-            given = {"input_files": files.pack_file("input", data, desk.chunks)} if large else {"input": data}
-            ended = await desk.work("test-1", raw=True, exact_output=True, **given)
-            assert (ended.error, exact(desk, ended) == data) == ("", True), data[:50]
+            given = {"input_files": files.pack_file("input", data, driver.chunks)} if large else {"input": data}
+            ended = await driver.work("test-1", raw=True, exact_output=True, **given)
+            assert (ended.error, exact(driver, ended) == data) == ("", True), data[:50]
 
 
 async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_path: Path) -> None:
-    async with working(tmp_path, shell()) as desk:
-        assert "more than 1048576 bytes as JSON" in (await desk.script("seq 150000")).error
+    async with working(tmp_path, shell()) as driver:
+        assert "more than 1048576 bytes as JSON" in (await driver.script("seq 150000")).error
 
 
 async def test_a_large_result_in_lines_travels_as_a_file(tmp_path: Path) -> None:
-    async with working(tmp_path, shell(Mode.LINES)) as desk:
-        ended = await desk.script("seq 400000", exact_output=True)
-        assert json.loads(exact(desk, ended)).split() == [str(number) for number in range(1, 400001)]
-        assert "write files instead" in (await desk.script("seq 3000000", exact_output=True)).error
+    async with working(tmp_path, shell(Mode.LINES)) as driver:
+        ended = await driver.script("seq 400000", exact_output=True)
+        assert json.loads(exact(driver, ended)).split() == [str(number) for number in range(1, 400001)]
+        assert "write files instead" in (await driver.script("seq 3000000", exact_output=True)).error
 
 
 async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path) -> None:
-    async with working(tmp_path, shell()) as desk:
+    async with working(tmp_path, shell()) as driver:
         script = "echo warning >&2; echo 1 failed | tee report; exit 3"
-        ended = await desk.script(script, exact_output=True, want_files=True)
-        assert (ended.exit_status, exact(desk, ended)) == (3, b"1 failed\n")
-        assert [entry.path for entry in files.entries_of(ended.files, desk.chunks)] == [b"report"]
+        ended = await driver.script(script, exact_output=True, want_files=True)
+        assert (ended.exit_status, exact(driver, ended)) == (3, b"1 failed\n")
+        assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"report"]
 
 
 async def test_an_agent_in_lines_gets_text_or_the_task_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "MAX_INPUT", 1 << 20)
-    async with working(tmp_path, shell(Mode.LINES)) as desk:
+    async with working(tmp_path, shell(Mode.LINES)) as driver:
         for data, error in {b"\xf6": "not UTF-8", b"#" * (2 << 20): "at most 1 MiB"}.items():
-            ended = await desk.script("", input_files=files.pack_file("input", data, desk.chunks))
+            ended = await driver.script("", input_files=files.pack_file("input", data, driver.chunks))
             assert (error in ended.error, ended.lost) == (True, False)
-        assert await desk.printed("", input_files=files.pack_file("input", "echo ü".encode(), desk.chunks)) == "ü"
+        assert await driver.printed("", input_files=files.pack_file("input", "echo ü".encode(), driver.chunks)) == "ü"
 
 
 @pytest.mark.parametrize("answer", ["json.dumps(m, indent=2)", 'json.dumps({"v": float("nan"), **m})', "m"])
@@ -81,20 +81,20 @@ async def test_an_answer_that_cannot_be_read_fails_at_once(tmp_path: Path, answe
 for line in heard():
     if line["op"] == "task": m = dict(task=line["id"], op=line["input"]); print({answer}, flush=True)
 """
-    async with working(tmp_path, speaker(code)) as desk:
+    async with working(tmp_path, speaker(code)) as driver:
         for op in ("result", "error"):
-            assert (await desk.work("test-1", op)).error.startswith(f"its {op} is not valid JSON")
+            assert (await driver.work("test-1", op)).error.startswith(f"its {op} is not valid JSON")
 
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_output_is_shown_while_the_agent_works(tmp_path: Path, mode: Mode) -> None:
-    async with working(tmp_path, shell(mode)) as desk:
+    async with working(tmp_path, shell(mode)) as driver:
         script = rb"printf '\033[1mred\007\n' >&2; until test -e go; do sleep 0.01; done; printf end >&2"
-        run = await desk.start("test-1", input=script, raw=True)
-        assert (await desk.heard(RunOutput, run=run)).lines == (("stderr", "red\\x07"),)
+        run = await driver.start("test-1", input=script, raw=True)
+        assert (await driver.heard(RunOutput, run=run)).lines == (("stderr", "red\\x07"),)
         (tmp_path / "agents" / "test-1" / "task" / "go").touch()
-        assert (await desk.heard(RunOutput, run=run)).lines == (("stderr", "end"),)
-        assert not (await desk.ended(run)).error
+        assert (await driver.heard(RunOutput, run=run)).lines == (("stderr", "end"),)
+        assert not (await driver.ended(run)).error
 
 
 def test_a_wait_is_told_at_once_and_ends_also_with_an_error() -> None:
@@ -111,9 +111,9 @@ async def test_an_agent_sends_its_own_events_but_not_those_of_its_lender(tmp_pat
     lines = [f'{{"op": "event", "kind": "{kind}", "value": {{{fields}}}}}' for kind, fields in told]
     script = """echo '{"op": "ready"}'; read start; read task; """
     script += "".join(f"echo '{line}'; " for line in (*lines, '{"op": "error"}')) + "read drain"
-    async with working(tmp_path, Pool(type="test", command=("sh", "-c", script), mode=Mode.LINES)) as desk:
-        assert (await desk.work("test-1", 1)).log.count("is unknown or has wrong fields") == 2
-    assert [report.lines for report in desk.history if isinstance(report, RunOutput)] == [
+    async with working(tmp_path, Pool(type="test", command=("sh", "-c", script), mode=Mode.LINES)) as driver:
+        assert (await driver.work("test-1", 1)).log.count("is unknown or has wrong fields") == 2
+    assert [report.lines for report in driver.history if isinstance(report, RunOutput)] == [
         (("todos", '{"items":[]}'),)
     ]
 
@@ -133,21 +133,21 @@ async def test_a_repository_has_one_commit_and_its_changes_come_back(tmp_path: P
     for name in ("edited", "removed", "same", ".gitignore"):
         (repo / name).write_text("built\n")
     script = "git status -s; git log --format=tformat:one; date > edited; mv removed built; git commit -qam x"
-    async with working(tmp_path, shell(mode, closed=True), sandbox=bubblewrap(tmp_path)) as desk:
-        sent = files.pack(repo, desk.chunks)
-        ended = await desk.script(script, files=sent, repo=True, want_files=True)
+    async with working(tmp_path, shell(mode, closed=True), sandbox=bubblewrap(tmp_path)) as driver:
+        sent = files.pack(repo, driver.chunks)
+        ended = await driver.script(script, files=sent, repo=True, want_files=True)
         assert ended.value == b'"one"', ended
-        changes = files.changes(sent, ended.files, desk.chunks, pytest.fail)
+        changes = files.changes(sent, ended.files, driver.chunks, pytest.fail)
     assert [(change.path, change.status) for change in changes] == [("edited", "modified"), ("removed", "deleted")]
 
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_state_reaches_the_next_turn_and_no_other_task(tmp_path: Path, mode: Mode) -> None:
-    async with working(tmp_path, shell(mode)) as desk:
-        first = await desk.script("echo first > $STATE/history", conversation="a")
-        other = await desk.script("ls -A $STATE", conversation="b")
+    async with working(tmp_path, shell(mode)) as driver:
+        first = await driver.script("echo first > $STATE/history", conversation="a")
+        other = await driver.script("ls -A $STATE", conversation="b")
         assert (other.value, other.state) == (b'""', None)
-        assert await desk.printed("cat $STATE/history", conversation="a", state=first.state) == "first"
+        assert await driver.printed("cat $STATE/history", conversation="a", state=first.state) == "first"
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -155,9 +155,9 @@ async def test_cleaning_up_holds_no_agent(tmp_path: Path, mode: Mode, monkeypatc
     slow_disk = threading.Event()
     monkeypatch.setattr(Trash, "empty", lambda trash: slow_disk.wait())
     try:
-        async with working(tmp_path, shell(mode)) as desk:
-            await desk.printed("mkdir modules; touch modules/left")
-            assert await desk.printed("ls") == ""
+        async with working(tmp_path, shell(mode)) as driver:
+            await driver.printed("mkdir modules; touch modules/left")
+            assert await driver.printed("ls") == ""
             assert list((tmp_path / "agents" / ".private" / "trash").rglob("left"))
     finally:
         slow_disk.set()
@@ -172,14 +172,14 @@ import zenmesh
 for _ in range(2):
     try: print(zenmesh.connect().call("memory/get", dict(key="plan")))
     except zenmesh.ZenmeshError as error: print(error)'"""
-    async with working(tmp_path, shell(mode, closed=closed), sandbox=bubblewrap(tmp_path)) as desk:
-        run = await desk.start("test-1", input=script.encode(), raw=True, calls=True)
+    async with working(tmp_path, shell(mode, closed=closed), sandbox=bubblewrap(tmp_path)) as driver:
+        run = await driver.start("test-1", input=script.encode(), raw=True, calls=True)
         for answer in ({"result": b'{"step": 1}'}, {"failure": "rejected", "message": "not yours"}):
-            call = await desk.heard(RunCall, run=run, operation="memory/get")
+            call = await driver.heard(RunCall, run=run, operation="memory/get")
             assert json.loads(call.body) == {"key": "plan"}
-            desk.order(AnswerCall(run=run, call=call.call, **answer))
-        assert json.loads((await desk.ended(run)).value) == "{'step': 1}\nnot yours"
-        assert await desk.printed('test -e "$ZENMESH_SOCKET" || echo none') == "none"
+            driver.order(AnswerCall(run=run, call=call.call, **answer))
+        assert json.loads((await driver.ended(run)).value) == "{'step': 1}\nnot yours"
+        assert await driver.printed('test -e "$ZENMESH_SOCKET" || echo none') == "none"
 
 
 @pytest.mark.parametrize(("op", "report"), [("effect", EffectAsked), ("done", EffectDone)])
@@ -190,6 +190,6 @@ for line in heard():
         for _ in range({2 * dialogue.MAX_ASKED}): say("{op}", key="the same")
         say("result", task=line["id"], value=1)
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        await desk.work("test-1")
-    assert sum(isinstance(body, report) for body in desk.history) == dialogue.MAX_ASKED
+    async with working(tmp_path, speaker(code)) as driver:
+        await driver.work("test-1")
+    assert sum(isinstance(body, report) for body in driver.history) == dialogue.MAX_ASKED

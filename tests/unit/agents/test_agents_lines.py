@@ -32,9 +32,9 @@ for line in heard():
 
 
 async def test_one_process_takes_task_after_task(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(ECHO)) as desk:
-        first = await desk.work("test-1", "a")
-        second = await desk.work("test-1", "b")
+    async with working(tmp_path, speaker(ECHO)) as driver:
+        first = await driver.work("test-1", "a")
+        second = await driver.work("test-1", "b")
     assert first.value is not None
     assert second.value is not None
     (process, a), (same, b) = msgspec.json.decode(first.value), msgspec.json.decode(second.value)
@@ -42,11 +42,11 @@ async def test_one_process_takes_task_after_task(tmp_path: Path) -> None:
 
 
 async def test_who_is_free_is_said_again_when_the_node_asks(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(ECHO)) as desk:
-        ready = await desk.heard(AgentReady)
+    async with working(tmp_path, speaker(ECHO)) as driver:
+        ready = await driver.heard(AgentReady)
         assert ready == AgentReady(agent="test-1", type="test", version="1")
-        desk.order(ReportAgents())
-        assert await desk.heard(AgentReady) == ready
+        driver.order(ReportAgents())
+        assert await driver.heard(AgentReady) == ready
 
 
 async def test_progress_and_effects(tmp_path: Path) -> None:
@@ -64,14 +64,14 @@ for line in heard():
         say("done", key=line["key"])
         say("result", task=task, value=line)
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1")
-        assert await desk.heard(RunProgress) == RunProgress(run=run, permille=400, note="reading")
-        assert await desk.heard(EffectAsked) == EffectAsked(run=run, key="mail-17")
-        desk.order(AnswerEffect(run=run, key="mail-17", granted=False, before="unknown"))
-        assert await desk.heard(EffectDone) == EffectDone(run=run, key="mail-17")
-        ended = await desk.ended(run)
+    async with working(tmp_path, speaker(code)) as driver:
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1")
+        assert await driver.heard(RunProgress) == RunProgress(run=run, permille=400, note="reading")
+        assert await driver.heard(EffectAsked) == EffectAsked(run=run, key="mail-17")
+        driver.order(AnswerEffect(run=run, key="mail-17", granted=False, before="unknown"))
+        assert await driver.heard(EffectDone) == EffectDone(run=run, key="mail-17")
+        ended = await driver.ended(run)
     assert ended.value is not None
     assert msgspec.json.decode(ended.value) == {
         "op": "effect",
@@ -87,12 +87,12 @@ async def test_progress_in_per_cent_is_not_the_end(tmp_path: Path) -> None:
 for line in heard():
     if line["op"] == "task": say("progress", task=line["id"], value=line["input"])
 """
-    async with working(tmp_path, speaker(code, count=3)) as desk:
+    async with working(tmp_path, speaker(code, count=3)) as driver:
         for number, (value, permille) in enumerate({50: 500, 300: 1000, 1: 1000}.items(), 1):
-            desk.order(ReportAgents())
-            await desk.heard(AgentReady, agent=f"test-{number}")
-            run = desk.begin(f"test-{number}", value)
-            assert (await desk.heard(RunProgress, run=run)).permille == permille
+            driver.order(ReportAgents())
+            await driver.heard(AgentReady, agent=f"test-{number}")
+            run = driver.begin(f"test-{number}", value)
+            assert (await driver.heard(RunProgress, run=run)).permille == permille
 
 
 async def test_the_latest_progress_is_shown(tmp_path: Path) -> None:
@@ -101,11 +101,11 @@ for line in heard():
     if line["op"] == "task":
         for done in range(1, 4): say("progress", task=line["id"], value=done / 4)
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1")
-        assert await desk.heard(RunProgress, permille=250)
-        assert await desk.heard(RunProgress) == RunProgress(run=run, permille=750)
+    async with working(tmp_path, speaker(code)) as driver:
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1")
+        assert await driver.heard(RunProgress, permille=250)
+        assert await driver.heard(RunProgress) == RunProgress(run=run, permille=750)
 
 
 async def test_an_agent_that_ends_loses_its_run_and_comes_back(tmp_path: Path) -> None:
@@ -116,15 +116,15 @@ for line in heard():
         os._exit(3)
     if line["op"] == "task": say("result", task=line["id"], value=1)
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        ended = await desk.work("test-1", "die")
+    async with working(tmp_path, speaker(code)) as driver:
+        ended = await driver.work("test-1", "die")
         assert (ended.error, ended.lost, ended.log) == (
             "it ended with exit status 3: goodbye",
             True,
             "goodbye\n[zenmesh] it ended with exit status 3: goodbye\n",
         )
-        assert (await desk.heard(AgentGone)).reason == "it ended with exit status 3: goodbye"
-        assert (await desk.work("test-1", "live")).value == b"1"
+        assert (await driver.heard(AgentGone)).reason == "it ended with exit status 3: goodbye"
+        assert (await driver.work("test-1", "live")).value == b"1"
 
 
 async def test_tasks_that_end_an_agent_cause_no_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,10 +133,10 @@ async def test_tasks_that_end_an_agent_cause_no_pause(tmp_path: Path, monkeypatc
 for line in heard():
     if line["op"] == "task": say("result", task=line["id"], value=len(line["input"]))
 """
-    async with working(tmp_path, speaker(code)) as desk:
+    async with working(tmp_path, speaker(code)) as driver:
         for _ in range(3):
-            assert (await desk.work("test-1", None)).lost
-        assert await desk.result("test-1", "good") == 4
+            assert (await driver.work("test-1", None)).lost
+        assert await driver.result("test-1", "good") == 4
 
 
 async def test_an_agent_says_why_it_failed_and_goes_on(tmp_path: Path) -> None:
@@ -145,10 +145,10 @@ for line in heard():
     if line["op"] == "task" and line["input"]: say("error", task=line["id"], message="no such language")
     elif line["op"] == "task": say("error", task=line["id"])
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        ended = await desk.work("test-1", 1)
+    async with working(tmp_path, speaker(code)) as driver:
+        ended = await driver.work("test-1", 1)
         assert (ended.error, ended.lost) == ("no such language", False)
-        assert (await desk.work("test-1", 0)).error == "it reported a failure without a reason"
+        assert (await driver.work("test-1", 0)).error == "it reported a failure without a reason"
 
 
 async def test_a_cancelled_agent_keeps_living_when_it_listens(tmp_path: Path) -> None:
@@ -157,14 +157,14 @@ for line in heard():
     if line["op"] == "cancel": say("error", task=line["task"], message="given up")
     if line["op"] == "task" and line["input"] == "pid": say("result", task=line["id"], value=os.getpid())
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        before = await desk.work("test-1", "pid")
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1", "wait")
-        desk.stop(run)
-        assert (await desk.ended(run)).error == "it was stopped"
-        assert (await desk.work("test-1", "wait", duration_s=0)).error == "it took longer than 0 s"
-        assert (await desk.work("test-1", "pid")).value == before.value
+    async with working(tmp_path, speaker(code)) as driver:
+        before = await driver.work("test-1", "pid")
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1", "wait")
+        driver.stop(run)
+        assert (await driver.ended(run)).error == "it was stopped"
+        assert (await driver.work("test-1", "wait", duration_s=0)).error == "it took longer than 0 s"
+        assert (await driver.work("test-1", "pid")).value == before.value
 
 
 async def test_a_result_that_is_no_json_fails_at_once(tmp_path: Path) -> None:
@@ -173,11 +173,11 @@ for line in heard():
     if line["op"] == "task":
         print('{"op": "result", "task": "%s", "value": %s}' % (line["id"], line["input"]), flush=True)
 """
-    async with working(tmp_path, speaker(code)) as desk:
+    async with working(tmp_path, speaker(code)) as driver:
         for value in ("NaN", "half"):
-            assert (await desk.work("test-1", value)).error.startswith("its result is not valid JSON")
-        assert (await desk.work("test-1", "1e999")).error == "its result has a number that is out of range"
-        assert await desk.result("test-1", "1.5") == 1.5
+            assert (await driver.work("test-1", value)).error.startswith("its result is not valid JSON")
+        assert (await driver.work("test-1", "1e999")).error == "its result has a number that is out of range"
+        assert await driver.result("test-1", "1.5") == 1.5
 
 
 async def test_a_message_is_heard_beside_what_libraries_print(tmp_path: Path) -> None:
@@ -190,17 +190,17 @@ for line in heard():
         print("sent", end=" ")
         sys.stdout.write(json.dumps({"op": "result", "task": task, "value": line["granted"]})); sys.stdout.flush()
 """
-    async with working(tmp_path, speaker(code)) as desk:
+    async with working(tmp_path, speaker(code)) as driver:
         for _ in range(2):
-            await desk.heard(AgentReady)
-            run = desk.begin("test-1")
-            assert await desk.heard(EffectAsked) == EffectAsked(run=run, key="mail")
-            desk.order(AnswerEffect(run=run, key="mail", granted=True))
-            ended = await desk.ended(run)
+            await driver.heard(AgentReady)
+            run = driver.begin("test-1")
+            assert await driver.heard(EffectAsked) == EffectAsked(run=run, key="mail")
+            driver.order(AnswerEffect(run=run, key="mail", granted=True))
+            ended = await driver.ended(run)
             assert ended.value == b"true"
             assert ended.log.count("heard {") >= 2
             assert "50 %\\r\\x1b[0m\nheard {'op': 'effect'" in ended.log
-            assert not any(isinstance(report, EffectAsked) for report in desk.reports)
+            assert not any(isinstance(report, EffectAsked) for report in driver.reports)
 
 
 async def test_an_agent_in_python_need_not_flush(tmp_path: Path) -> None:
@@ -213,8 +213,8 @@ for line in map(json.loads, sys.stdin):
         print("one\\n\\ntwo")
         print(json.dumps({"op": "result", "task": line["id"], "value": 1}))
 """
-    async with working(tmp_path, Pool(type="test", command=(sys.executable, "-c", code), mode=Mode.LINES)) as desk:
-        ended = await desk.work("test-1")
+    async with working(tmp_path, Pool(type="test", command=(sys.executable, "-c", code), mode=Mode.LINES)) as driver:
+        ended = await driver.work("test-1")
         assert (ended.value, ended.log) == (b"1", "one\n\ntwo\n")
 
 
@@ -230,29 +230,29 @@ for line in heard():
         else: say(value)
         last = line["id"]
 """
-    async with working(tmp_path, speaker(code)) as desk:
+    async with working(tmp_path, speaker(code)) as driver:
         for op in ("result", "error"):
-            assert f'its {op} does not say "task": "t' in (await desk.work("test-1", op)).error
-        assert "no single quotes" in (await desk.work("test-1", "dictionary")).error
-        assert await desk.result("test-1", "late") == 2
+            assert f'its {op} does not say "task": "t' in (await driver.work("test-1", op)).error
+        assert "no single quotes" in (await driver.work("test-1", "dictionary")).error
+        assert await driver.result("test-1", "late") == 2
 
 
 async def test_who_never_says_that_it_is_ready_has_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A plain program among these agents waits for its input, or ends without one."""
-    async with working(tmp_path, python("", mode=Mode.LINES)) as desk:
-        assert 'needs mode = "once"' in (await desk.heard(AgentGone)).reason
+    async with working(tmp_path, python("", mode=Mode.LINES)) as driver:
+        assert 'needs mode = "once"' in (await driver.heard(AgentGone)).reason
     monkeypatch.setattr("mesh.agents.lines.LOAD_S", 0.1)
-    async with working(tmp_path, python("print('hello', flush=True); input()", mode=Mode.LINES)) as desk:
-        assert '"ready"} for 0 s' in (await desk.heard(AgentGone)).reason
+    async with working(tmp_path, python("print('hello', flush=True); input()", mode=Mode.LINES)) as driver:
+        assert '"ready"} for 0 s' in (await driver.heard(AgentGone)).reason
 
 
 async def test_an_input_cannot_speak_for_the_node(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(ECHO)) as desk:
-        await desk.heard(AgentReady)
+    async with working(tmp_path, speaker(ECHO)) as driver:
+        await driver.heard(AgentReady)
         for text in (b'1}\n{"op": "drain"}', b'1, "dir": "/etc"', b"", b"\xff"):
-            run = desk.begin("test-1", input=text)
-            assert (await desk.ended(run)).error == "its input is not valid JSON"
-        ended = await desk.ended(desk.begin("test-1", input=b'{"a":\r\n [1,\n2]}\n'))
+            run = driver.begin("test-1", input=text)
+            assert (await driver.ended(run)).error == "its input is not valid JSON"
+        ended = await driver.ended(driver.begin("test-1", input=b'{"a":\r\n [1,\n2]}\n'))
         assert ended.value is not None
         assert msgspec.json.decode(ended.value)[1] == {"a": [1, 2]}
 
@@ -263,17 +263,17 @@ for line in heard():
     if line["op"] == "task": task = line["id"]; say("effect", key="k" * 257)
     if line["op"] == "effect": say("result", task=task, value=[line["granted"], line["before"]])
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        assert await desk.result("test-1") == [False, "unknown"]
+    async with working(tmp_path, speaker(code)) as driver:
+        assert await driver.result("test-1") == [False, "unknown"]
 
 
 async def test_a_disk_that_refuses_costs_the_agent_alone(tmp_path: Path) -> None:
     (tmp_path / "agents").mkdir()
     (tmp_path / "agents" / "test-1").touch()
-    async with working(tmp_path, speaker(ECHO, count=2)) as desk:
-        assert (await desk.heard(AgentGone)).reason.startswith("its directory cannot be used: ")
+    async with working(tmp_path, speaker(ECHO, count=2)) as driver:
+        assert (await driver.heard(AgentGone)).reason.startswith("its directory cannot be used: ")
         (tmp_path / "agents" / "test-1").unlink()
-        assert (await desk.result("test-1", 5))[1] == 5
+        assert (await driver.result("test-1", 5))[1] == 5
 
 
 @pytest.mark.parametrize("place", ["test-standby", "test-standby/1"])
@@ -281,8 +281,8 @@ async def test_a_disk_that_refuses_spare_processes_costs_nothing_else(tmp_path: 
     """The node ended with them."""
     (tmp_path / "agents" / place).parent.mkdir(parents=True)
     (tmp_path / "agents" / place).touch()
-    async with working(tmp_path, speaker(ECHO, standby=1)) as desk:
-        assert (await desk.result("test-1", 5))[1] == 5
+    async with working(tmp_path, speaker(ECHO, standby=1)) as driver:
+        assert (await driver.result("test-1", 5))[1] == 5
 
 
 async def test_a_large_input_arrives_whole(tmp_path: Path) -> None:
@@ -290,8 +290,8 @@ async def test_a_large_input_arrives_whole(tmp_path: Path) -> None:
 for line in heard():
     if line["op"] == "task": say("result", task=line["id"], value=len(line["input"]))
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        assert (await desk.work("test-1", "x" * 1_000_000)).value == b"1000000"
+    async with working(tmp_path, speaker(code)) as driver:
+        assert (await driver.work("test-1", "x" * 1_000_000)).value == b"1000000"
 
 
 async def test_a_line_without_end_ends_the_agent(tmp_path: Path) -> None:
@@ -300,15 +300,15 @@ for line in heard():
     if line["op"] == "task":
         while True: sys.stdout.write("y" * 10_000)
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        ended = await desk.work("test-1")
+    async with working(tmp_path, speaker(code)) as driver:
+        ended = await driver.work("test-1")
     assert ended.error == "it wrote a line of more than 1052672 bytes: write files instead"
 
 
 async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
     broken = Pool(type="test", command=(sys.executable, "no-such-file.py"), mode=Mode.LINES)
-    async with working(tmp_path, broken) as desk:
-        reason = (await desk.heard(AgentGone)).reason
+    async with working(tmp_path, broken) as driver:
+        reason = (await driver.heard(AgentGone)).reason
     assert reason.startswith("it ended with exit status 2: ")
     assert "can't open file" in reason
 
@@ -319,12 +319,12 @@ for line in heard():
     if line["op"] == "task":
         while True: print("noise")
 """
-    async with working(tmp_path, speaker(noise, type="noisy"), speaker(ECHO)) as desk:
-        await desk.heard(AgentReady, agent="noisy-1")
-        desk.begin("noisy-1")
-        desk.order(ReportAgents())
+    async with working(tmp_path, speaker(noise, type="noisy"), speaker(ECHO)) as driver:
+        await driver.heard(AgentReady, agent="noisy-1")
+        driver.begin("noisy-1")
+        driver.order(ReportAgents())
         for number in range(50):
-            assert (await desk.result("test-1", number))[1] == number
+            assert (await driver.result("test-1", number))[1] == number
     log = tmp_path / "agents" / "noisy-1.log"
     assert log.stat().st_size <= 1024 * 1024
 
@@ -338,15 +338,15 @@ for line in heard():
         held.append(os.urandom(10_000_000))
         time.sleep(600)
 """
-    async with working(tmp_path, speaker(code, memory_mib=100)) as desk:
-        ended = await desk.work("test-1")
+    async with working(tmp_path, speaker(code, memory_mib=100)) as driver:
+        ended = await driver.work("test-1")
     assert (ended.error, ended.lost) == ("it used more than 100 MiB of memory", True)
 
 
 async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(ECHO)) as desk:
-        await desk.result("test-1", epoch=2)
-        ended = await desk.work("test-1", epoch=1)
+    async with working(tmp_path, speaker(ECHO)) as driver:
+        await driver.result("test-1", epoch=2)
+        ended = await driver.work("test-1", epoch=1)
     assert ended.error == "agent test-1 has moved: this order comes from an earlier owner"
 
 
@@ -363,15 +363,15 @@ for line in heard():
         note = open("left/note").read() if os.path.exists("left") else ""
         say("result", task=line["id"], value=[os.getpid(), os.getcwd(), agent, note])
 """
-    async with working(tmp_path, speaker(code, standby=1)) as desk:
-        before, work, *_ = await desk.result("test-1")
+    async with working(tmp_path, speaker(code, standby=1)) as driver:
+        before, work, *_ = await driver.result("test-1")
         assert work == str(tmp_path / "agents" / "test-1" / "work")
         for _ in range(3):
             with trio.fail_after(30):
                 while len(waiting := processes_in(tmp_path / "agents" / "test-standby")) != 1:  # noqa: ASYNC110
                     await trio.sleep(0.005)
-            assert (await desk.work("test-1", "die")).lost
-            assert await desk.result("test-1") == [*waiting, work, "test-1", "mine"]
+            assert (await driver.work("test-1", "die")).lost
+            assert await driver.result("test-1") == [*waiting, work, "test-1", "mine"]
             assert before not in waiting
     assert "test-standby" not in caplog.text, "none of them failed to start"
 
@@ -396,17 +396,17 @@ for line in heard():
         open(os.path.join(line["out"], "made"), "w").write("mine")
         say("result", task=line["id"], value=[os.getpid(), found])
 """
-    async with working(tmp_path, speaker(code, runs_code=True, lend_to=("beta",))) as desk:
+    async with working(tmp_path, speaker(code, runs_code=True, lend_to=("beta",))) as driver:
         seen = []
         for _ in range(4):
-            ended = await desk.work("test-1", want_files=True)
+            ended = await driver.work("test-1", want_files=True)
             assert ended.value is not None
             assert ended.files is not None
-            assert [entry.path for entry in entries_of(ended.files, desk.chunks)] == [b"made"]
+            assert [entry.path for entry in entries_of(ended.files, driver.chunks)] == [b"made"]
             seen.append(msgspec.json.decode(ended.value))
         assert len({pid for pid, _ in seen}) == 4
         assert all(found == [] for _, found in seen)
-        assert not any(isinstance(report, AgentGone) for report in desk.reports), "it did nothing wrong"
+        assert not any(isinstance(report, AgentGone) for report in driver.reports), "it did nothing wrong"
 
 
 async def test_an_agent_that_removes_its_directory_gets_a_new_one(tmp_path: Path) -> None:
@@ -416,6 +416,6 @@ for line in heard():
     if line["op"] == "task" and line["input"] == "clean up": shutil.rmtree(os.getcwd()); os._exit(0)
     if line["op"] == "task": say("result", task=line["id"], value=os.listdir("."))
 """
-    async with working(tmp_path, speaker(code)) as desk:
-        assert (await desk.work("test-1", "clean up")).lost
-        assert await desk.result("test-1") == []
+    async with working(tmp_path, speaker(code)) as driver:
+        assert (await driver.work("test-1", "clean up")).lost
+        assert await driver.result("test-1") == []

@@ -25,7 +25,7 @@ from mesh.protocol.agent_io import (
     RunProgress,
     ThawRun,
 )
-from tests.support.agents import SPEAKER, Desk, bubblewrap, python, speaker, working
+from tests.support.agents import SPEAKER, AgentDriver, bubblewrap, python, speaker, working
 from zenmesh import files
 
 # Works until it is drained, and writes down how often it began.
@@ -47,34 +47,34 @@ for line in heard():
 
 
 async def test_a_frozen_run_goes_on_here_or_elsewhere(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(WORKER, count=2)) as desk:
-        await desk.heard(AgentReady, agent="test-1")
-        run = desk.begin("test-1", 3)
-        await desk.heard(RunProgress, run=run)
-        desk.order(FreezeRun(run=run))
-        assert (await desk.heard(RunCopied)).final
-        desk.order(ThawRun(run=run))
-        await desk.heard(RunProgress, run=run)
-        desk.order(FreezeRun(run=run))
-        copied = await desk.heard(RunCopied, final=True)
-        desk.order(DropRun(run=run))
-        desk.order(ReportAgents())
-        await desk.heard(AgentReady, agent="test-2")
-        assert (await desk.ended(desk.begin("test-2", 3, checkpoint=copied.root))).value == b"3"
+    async with working(tmp_path, speaker(WORKER, count=2)) as driver:
+        await driver.heard(AgentReady, agent="test-1")
+        run = driver.begin("test-1", 3)
+        await driver.heard(RunProgress, run=run)
+        driver.order(FreezeRun(run=run))
+        assert (await driver.heard(RunCopied)).final
+        driver.order(ThawRun(run=run))
+        await driver.heard(RunProgress, run=run)
+        driver.order(FreezeRun(run=run))
+        copied = await driver.heard(RunCopied, final=True)
+        driver.order(DropRun(run=run))
+        driver.order(ReportAgents())
+        await driver.heard(AgentReady, agent="test-2")
+        assert (await driver.ended(driver.begin("test-2", 3, checkpoint=copied.root))).value == b"3"
 
 
 async def test_an_agent_that_moves_on_at_once_takes_along_what_it_came_with(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(WORKER, count=2)) as desk:
-        await desk.heard(AgentReady, agent="test-1")
-        run = desk.begin("test-1", 0)
-        await desk.heard(RunProgress, run=run)
-        desk.order(FreezeRun(run=run))
-        came = (await desk.heard(RunCopied)).root
-        desk.order(ReportAgents())  # it may have been ready long before
-        await desk.heard(AgentReady, agent="test-2")
-        run = desk.begin("test-2", 0, checkpoint=came)
-        desk.order(FreezeRun(run=run))
-        assert (await desk.heard(RunCopied, run=run)).root == came
+    async with working(tmp_path, speaker(WORKER, count=2)) as driver:
+        await driver.heard(AgentReady, agent="test-1")
+        run = driver.begin("test-1", 0)
+        await driver.heard(RunProgress, run=run)
+        driver.order(FreezeRun(run=run))
+        came = (await driver.heard(RunCopied)).root
+        driver.order(ReportAgents())  # it may have been ready long before
+        await driver.heard(AgentReady, agent="test-2")
+        run = driver.begin("test-2", 0, checkpoint=came)
+        driver.order(FreezeRun(run=run))
+        assert (await driver.heard(RunCopied, run=run)).root == came
 
 
 async def test_what_an_agent_brought_ends_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,29 +89,29 @@ for line in heard():
     if line["op"] == "task": say("result", task=line["id"], value="begun anew")
 """
     monkeypatch.setattr("mesh.agents.lines.MOVE_DRAIN_S", 0.1)
-    async with working(tmp_path, speaker(code, count=2)) as desk:
-        await desk.heard(AgentReady, agent="test-1")
-        run = desk.begin("test-1", "works")
-        await desk.heard(RunProgress, run=run)
-        desk.order(FreezeRun(run=run))
-        copied = await desk.heard(RunCopied)
+    async with working(tmp_path, speaker(code, count=2)) as driver:
+        await driver.heard(AgentReady, agent="test-1")
+        run = driver.begin("test-1", "works")
+        await driver.heard(RunProgress, run=run)
+        driver.order(FreezeRun(run=run))
+        copied = await driver.heard(RunCopied)
         assert "did not exit within 0 s of drain" in (tmp_path / "agents" / "test-1.log").read_text()
-        desk.order(ReportAgents())
-        await desk.heard(AgentReady, agent="test-2")
-        ended = await desk.ended(desk.begin("test-2", checkpoint=copied.root))
+        driver.order(ReportAgents())
+        await driver.heard(AgentReady, agent="test-2")
+        ended = await driver.ended(driver.begin("test-2", checkpoint=copied.root))
         assert (ended.lost, "JSONDecodeError" in ended.error) == (True, True)
-        assert await desk.result("test-2") == "begun anew"
+        assert await driver.result("test-2") == "begun anew"
 
 
 async def test_an_agent_may_end_its_task_while_it_is_drained(tmp_path: Path) -> None:
     """Then there is nothing to move, and it is free for the next task."""
-    async with working(tmp_path, speaker(LAST_STEP)) as desk:
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1")
-        desk.order(FreezeRun(run=run))
-        assert (await desk.heard(RunEnded)).value == b'"done"'
-        assert (await desk.heard(RunCopied)).error == "the run has ended"
-        assert await desk.heard(AgentReady)
+    async with working(tmp_path, speaker(LAST_STEP)) as driver:
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1")
+        driver.order(FreezeRun(run=run))
+        assert (await driver.heard(RunEnded)).value == b'"done"'
+        assert (await driver.heard(RunCopied)).error == "the run has ended"
+        assert await driver.heard(AgentReady)
 
 
 # Runs the first script of its input. If there is a second, it waits to be moved, and runs that afterwards.
@@ -127,17 +127,17 @@ for line in heard():
 """
 
 
-async def moved(desk: Desk, before: str, after: str, **fields: Any) -> str:
+async def moved(driver: AgentDriver, before: str, after: str, **fields: Any) -> str:
     """Move a run of `SCRIPTS` from the first agent to the second; its name there."""
-    run = await desk.start("test-1", [before, after], **fields)
-    await desk.heard(RunProgress, run=run)
-    checkpoint = await desk.freeze(run)
-    desk.order(DropRun(run=run))
-    return await desk.start("test-2", [before, after], **{**fields, "files": None, "checkpoint": checkpoint})
+    run = await driver.start("test-1", [before, after], **fields)
+    await driver.heard(RunProgress, run=run)
+    checkpoint = await driver.freeze(run)
+    driver.order(DropRun(run=run))
+    return await driver.start("test-2", [before, after], **{**fields, "files": None, "checkpoint": checkpoint})
 
 
-async def said_by(desk: Desk, agent: str, script: str) -> Any:
-    return json.loads((await desk.ended(await desk.start(agent, [script]))).value)
+async def said_by(driver: AgentDriver, agent: str, script: str) -> Any:
+    return json.loads((await driver.ended(await driver.start(agent, [script]))).value)
 
 
 @pytest.mark.parametrize("standby", [0, 1])
@@ -145,27 +145,30 @@ async def said_by(desk: Desk, agent: str, script: str) -> Any:
 async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, seen: str, standby: int) -> None:
     """An agent that says `state` leaves its working directory at home."""
     code = SPEAKER.replace("version=1", f"state={state}") + SCRIPTS
-    async with working(tmp_path, python(code, mode=Mode.LINES, count=2, standby=standby)) as desk:
-        await said_by(desk, "test-2", "touch host")
-        ended = await desk.ended(await moved(desk, "touch source $STATE/step", "ls; ls $STATE"))
+    async with working(tmp_path, python(code, mode=Mode.LINES, count=2, standby=standby)) as driver:
+        await said_by(driver, "test-2", "touch host")
+        ended = await driver.ended(await moved(driver, "touch source $STATE/step", "ls; ls $STATE"))
         assert json.loads(ended.value) == [seen, "step"]
-        assert await said_by(desk, "test-2", "ls; ls $STATE") == ["host"]
-        assert await said_by(desk, "test-1", "ls; ls $STATE") == ["source"]
+        assert await said_by(driver, "test-2", "ls; ls $STATE") == ["host"]
+        assert await said_by(driver, "test-1", "ls; ls $STATE") == ["source"]
 
 
 async def test_an_agent_that_says_state_takes_no_working_directory_of_others(tmp_path: Path) -> None:
     (tmp_path / "brought" / "work" / "planted").mkdir(parents=True)
     code = SPEAKER.replace("version=1", "state=True") + SCRIPTS
-    async with working(tmp_path, python(code, mode=Mode.LINES)) as desk:
-        assert await desk.result("test-1", ["", "ls"], checkpoint=files.pack(tmp_path / "brought", desk.chunks)) == []
+    async with working(tmp_path, python(code, mode=Mode.LINES)) as driver:
+        assert (
+            await driver.result("test-1", ["", "ls"], checkpoint=files.pack(tmp_path / "brought", driver.chunks))
+            == []
+        )
 
 
 async def test_the_hosts_files_are_back_after_a_node_stopped_under_a_guest(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(SCRIPTS, count=2)) as desk:
-        await said_by(desk, "test-2", "touch host")
-        await desk.heard(RunOutput, run=await moved(desk, "touch source", "echo here >&2; read drain"))
-    async with working(tmp_path, speaker(SCRIPTS, count=2)) as desk:
-        assert await said_by(desk, "test-2", "ls") == ["host"]
+    async with working(tmp_path, speaker(SCRIPTS, count=2)) as driver:
+        await said_by(driver, "test-2", "touch host")
+        await driver.heard(RunOutput, run=await moved(driver, "touch source", "echo here >&2; read drain"))
+    async with working(tmp_path, speaker(SCRIPTS, count=2)) as driver:
+        assert await said_by(driver, "test-2", "ls") == ["host"]
 
 
 async def test_a_venv_and_the_changes_of_a_repository_survive_a_move(tmp_path: Path) -> None:
@@ -175,12 +178,12 @@ async def test_a_venv_and_the_changes_of_a_repository_survive_a_move(tmp_path: P
     before = f"""{sys.executable} -m venv --without-pip v; rm $TASK/early
         printf '#!%s\\nprint("works")' $PWD/v/bin/python > v/bin/tool; chmod +x v/bin/tool"""
     pool = speaker(SCRIPTS, count=2, closed=True, standby=1)
-    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
-        fields = {"files": files.pack(repo, desk.chunks), "repo": True, "want_files": True}
-        ended = await desk.ended(await moved(desk, before, "v/bin/tool; date > $TASK/late", **fields))
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        fields = {"files": files.pack(repo, driver.chunks), "repo": True, "want_files": True}
+        ended = await driver.ended(await moved(driver, before, "v/bin/tool; date > $TASK/late", **fields))
         assert ended.value == b'["works"]', ended
-        assert [entry.path for entry in files.entries_of(ended.files, desk.chunks)] == [b"late"]
-        assert files.deleted(ended.files, desk.chunks) == ["early"]
+        assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"late"]
+        assert files.deleted(ended.files, driver.chunks) == ["early"]
 
 
 # Asks for one effect after another, and exits as soon as it reads drain.
@@ -193,24 +196,24 @@ for number, line in enumerate(heard()):
 
 
 async def test_a_move_leaves_no_effect_granted_and_undone(tmp_path: Path) -> None:
-    async with working(tmp_path, speaker(POSTER)) as desk:
-        run = await desk.start("test-1")
-        await desk.heard(EffectAsked)
-        desk.order(FreezeRun(run=run))
+    async with working(tmp_path, speaker(POSTER)) as driver:
+        run = await driver.start("test-1")
+        await driver.heard(EffectAsked)
+        driver.order(FreezeRun(run=run))
         await trio.testing.wait_all_tasks_blocked()
-        desk.order(AnswerEffect(run=run, key="1", granted=True))
-        assert (await desk.heard(RunCopied)).root
-    effects = [report for report in desk.history if isinstance(report, EffectAsked | EffectDone)]
+        driver.order(AnswerEffect(run=run, key="1", granted=True))
+        assert (await driver.heard(RunCopied)).root
+    effects = [report for report in driver.history if isinstance(report, EffectAsked | EffectDone)]
     assert effects == [EffectAsked(run=run, key="1"), EffectDone(run=run, key="1")]
 
 
 async def test_an_agent_stays_while_its_effect_has_no_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.agents.lines.ANSWER_S", 0.01)
-    async with working(tmp_path, speaker(POSTER)) as desk:
-        run = await desk.start("test-1")
-        await desk.heard(EffectAsked)
-        desk.order(FreezeRun(run=run))
-        assert "waits for the borrower" in (await desk.heard(RunCopied, final=True)).error
-        desk.order(ThawRun(run=run))
-        desk.order(AnswerEffect(run=run, key="1", granted=True))
-        assert await desk.heard(EffectAsked, key="2")
+    async with working(tmp_path, speaker(POSTER)) as driver:
+        run = await driver.start("test-1")
+        await driver.heard(EffectAsked)
+        driver.order(FreezeRun(run=run))
+        assert "waits for the borrower" in (await driver.heard(RunCopied, final=True)).error
+        driver.order(ThawRun(run=run))
+        driver.order(AnswerEffect(run=run, key="1", granted=True))
+        assert await driver.heard(EffectAsked, key="2")

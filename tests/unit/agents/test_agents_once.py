@@ -20,10 +20,10 @@ from tests.support.agents import python, speaker, working
 
 async def test_the_output_is_the_result(tmp_path: Path) -> None:
     code = "import json, sys; print(json.dumps({'got': json.load(sys.stdin)})); print('thinking', file=sys.stderr)"
-    async with working(tmp_path, python(code)) as desk:
-        ended = await desk.work("test-1", {"lang": "de"})
+    async with working(tmp_path, python(code)) as driver:
+        ended = await driver.work("test-1", {"lang": "de"})
         assert ended == RunEnded(run="r1", value=b'{"got": {"lang": "de"}}', log="thinking\n", exit_status=0)
-        assert (await desk.work("test-1", 7)).value == b'{"got": 7}'
+        assert (await driver.work("test-1", 7)).value == b'{"got": 7}'
 
 
 @pytest.mark.parametrize(
@@ -45,30 +45,30 @@ def test_output_is_json_where_it_is_json_and_else_text(output: bytes, value: obj
 
 
 async def test_another_exit_status_is_an_error_with_what_was_said(tmp_path: Path) -> None:
-    async with working(tmp_path, python("import sys; print('half'); sys.exit('no such \\x1b[1mword')")) as desk:
-        ended = await desk.work("test-1")
+    async with working(tmp_path, python("import sys; print('half'); sys.exit('no such \\x1b[1mword')")) as driver:
+        ended = await driver.work("test-1")
     assert ended.error == "it ended with exit status 1: no such word"
     assert (ended.value, ended.lost) == (None, False)
 
 
 async def test_a_program_that_was_killed_may_do_better_elsewhere(tmp_path: Path) -> None:
-    async with working(tmp_path, python("import os; os.kill(os.getpid(), 9)")) as desk:
-        ended = await desk.work("test-1")
+    async with working(tmp_path, python("import os; os.kill(os.getpid(), 9)")) as driver:
+        ended = await driver.work("test-1")
     assert (ended.error, ended.lost) == ("it was ended by SIGKILL", True)
 
 
 async def test_a_run_ends_when_it_takes_too_long_or_is_stopped(tmp_path: Path) -> None:
-    async with working(tmp_path, python("import time; time.sleep(600)", count=2)) as desk:
-        assert (await desk.work("test-1", duration_s=0)).error == "it took longer than 0 s"
-        await desk.heard(AgentReady, agent="test-1")
-        run = desk.begin("test-1")
-        desk.stop(run)
-        assert (await desk.ended(run)).error == "it was stopped"
+    async with working(tmp_path, python("import time; time.sleep(600)", count=2)) as driver:
+        assert (await driver.work("test-1", duration_s=0)).error == "it took longer than 0 s"
+        await driver.heard(AgentReady, agent="test-1")
+        run = driver.begin("test-1")
+        driver.stop(run)
+        assert (await driver.ended(run)).error == "it was stopped"
 
 
 async def test_an_agent_in_json_lines_is_no_plain_program(tmp_path: Path) -> None:
-    async with working(tmp_path, replace(speaker("next(heard())['op']"), mode=Mode.ONCE)) as desk:
-        assert (await desk.work("test-1", 5)).error == 'it speaks JSON lines: its pool needs mode = "lines"'
+    async with working(tmp_path, replace(speaker("next(heard())['op']"), mode=Mode.ONCE)) as driver:
+        assert (await driver.work("test-1", 5)).error == 'it speaks JSON lines: its pool needs mode = "lines"'
 
 
 async def test_what_a_long_program_says_is_its_progress(tmp_path: Path) -> None:
@@ -77,38 +77,38 @@ import sys, time
 print("starting", end="\n 10 %\r\033[1m 20 %\r", file=sys.stderr, flush=True)
 time.sleep(600)
 """
-    async with working(tmp_path, python(code)) as desk:
-        await desk.heard(AgentReady)
-        run = desk.begin("test-1")
-        assert await desk.heard(RunProgress) == RunProgress(run=run, permille=0, note="20 %")
+    async with working(tmp_path, python(code)) as driver:
+        await driver.heard(AgentReady)
+        run = driver.begin("test-1")
+        assert await driver.heard(RunProgress) == RunProgress(run=run, permille=0, note="20 %")
 
 
 async def test_a_program_may_remove_its_directory(tmp_path: Path) -> None:
-    async with working(tmp_path, python("import os, shutil; shutil.rmtree(os.getcwd()); print(5)")) as desk:
+    async with working(tmp_path, python("import os, shutil; shutil.rmtree(os.getcwd()); print(5)")) as driver:
         for _ in range(2):
-            assert await desk.result("test-1") == 5
-        assert not any(isinstance(report, AgentGone) for report in desk.reports)
+            assert await driver.result("test-1") == 5
+        assert not any(isinstance(report, AgentGone) for report in driver.reports)
 
 
 async def test_too_much_output_is_an_error(tmp_path: Path) -> None:
-    async with working(tmp_path, python("while True: print('y' * 1000)")) as desk:
-        assert (await desk.work("test-1")).error == "it wrote more than 1048576 bytes: write files instead"
+    async with working(tmp_path, python("while True: print('y' * 1000)")) as driver:
+        assert (await driver.work("test-1")).error == "it wrote more than 1048576 bytes: write files instead"
 
 
 async def test_nobody_works_twice_or_without_a_program(tmp_path: Path) -> None:
     missing = Pool(type="missing", command=("no-such-program",))
-    async with working(tmp_path, missing, python("import time; time.sleep(600)")) as desk:
-        gone = await desk.heard(AgentGone)
+    async with working(tmp_path, missing, python("import time; time.sleep(600)")) as driver:
+        gone = await driver.heard(AgentGone)
         assert gone == AgentGone(agent="missing-1", reason="there is no program 'no-such-program'")
-        desk.order(ReportAgents())
-        assert await desk.heard(AgentGone) == gone
-        desk.begin("test-1")
+        driver.order(ReportAgents())
+        assert await driver.heard(AgentGone) == gone
+        driver.begin("test-1")
         for agent, error in {
             "test-1": "agent test-1 is not free",
             "missing-1": "agent missing-1 is not free",
             "other-1": "there is no agent other-1",
         }.items():
-            ended = await desk.ended(desk.begin(agent))
+            ended = await driver.ended(driver.begin(agent))
             assert (ended.error, ended.lost) == (error, True)
 
 
@@ -139,8 +139,8 @@ async def test_a_script_that_cannot_run_says_why(tmp_path: Path, mode: str, text
     script = tmp_path / "count.sh"
     script.write_bytes(text.encode())
     script.chmod(rights)
-    async with working(tmp_path, Pool(type="test", command=(str(script),), mode=Mode(mode))) as desk:
-        assert (await desk.heard(AgentGone)).reason == f"'{script}' {why}"
+    async with working(tmp_path, Pool(type="test", command=(str(script),), mode=Mode(mode))) as driver:
+        assert (await driver.heard(AgentGone)).reason == f"'{script}' {why}"
 
 
 @pytest.mark.parametrize(
@@ -166,10 +166,10 @@ async def test_a_script_that_is_missing_is_waited_for(tmp_path: Path, monkeypatc
     monkeypatch.setattr("mesh.agents.once.LOOK_S", 0.01)
     script = tmp_path / "five.py"
     pool = Pool(type="test", command=(sys.executable, "-u", str(script), str(tmp_path / "made-later.py")))
-    async with working(tmp_path, pool) as desk:
-        assert (await desk.heard(AgentGone)).reason.startswith(f"there is no '{script}'")
+    async with working(tmp_path, pool) as driver:
+        assert (await driver.heard(AgentGone)).reason.startswith(f"there is no '{script}'")
         script.write_text("print(5)")
-        assert await desk.result("test-1") == 5
+        assert await driver.result("test-1") == 5
 
 
 def test_a_line_for_the_shell_is_no_program() -> None:
@@ -179,18 +179,18 @@ def test_a_line_for_the_shell_is_no_program() -> None:
 async def test_an_upgrade_while_the_node_runs_leaves_its_agents_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with working(tmp_path, python("print(5)")) as desk:
-        await desk.heard(AgentReady)
+    async with working(tmp_path, python("print(5)")) as driver:
+        await driver.heard(AgentReady)
         monkeypatch.setattr(supervisor, "__file__", str(tmp_path / "replaced.py"))
-        assert (await desk.ended(desk.begin("test-1"))).value == b"5"
+        assert (await driver.ended(driver.begin("test-1"))).value == b"5"
 
 
 async def test_secrets_of_the_node_stay_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OPERATOR_TOKEN", "hush")
     monkeypatch.setenv("MODEL_KEY", "for the agent")
     code = "import json, os; print(json.dumps(dict(os.environ)))"
-    async with working(tmp_path, python(code, environment=("MODEL_KEY",))) as desk:
-        ended = await desk.work("test-1", epoch=3)
+    async with working(tmp_path, python(code, environment=("MODEL_KEY",))) as driver:
+        ended = await driver.work("test-1", epoch=3)
     assert ended.value is not None
     environment = msgspec.json.decode(ended.value)
     assert "OPERATOR_TOKEN" not in environment
@@ -210,25 +210,25 @@ async def test_secrets_of_the_node_stay_with_it(tmp_path: Path, monkeypatch: pyt
 
 async def test_a_program_inherits_nothing_but_its_three_streams(tmp_path: Path) -> None:
     code = "import json, os; print(json.dumps([n for n in range(3, 1024) if os.path.exists(f'/proc/self/fd/{n}')]))"
-    async with working(tmp_path, python(code, count=3)) as desk:
-        assert await desk.result("test-3") == []
+    async with working(tmp_path, python(code, count=3)) as driver:
+        assert await driver.result("test-3") == []
 
 
 async def test_no_agent_takes_the_last_room_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = "import sys, time\nfor line in sys.stdin: time.sleep(600)"
-    async with working(tmp_path, python(wait), speaker("for line in heard(): pass", type="other")) as desk:
+    async with working(tmp_path, python(wait), speaker("for line in heard(): pass", type="other")) as driver:
         runs = []
         for agent in ("test-1", "other-1"):
-            desk.order(ReportAgents())
-            await desk.heard(AgentReady, agent=agent)
-            runs.append(desk.begin(agent))
+            driver.order(ReportAgents())
+            await driver.heard(AgentReady, agent=agent)
+            runs.append(driver.begin(agent))
         usage = shutil.disk_usage(tmp_path)
         monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=SPARE_DISK - 1))
         for _ in runs:
-            ended = await desk.heard(RunEnded)
+            ended = await driver.heard(RunEnded)
             assert (ended.error, ended.lost) == (FULL, True)
-        desk.order(ReportAgents())  # what it said before was dropped
-        assert (await desk.heard(AgentGone, agent="test-1")).reason == FULL, "it would take task after task"
-        assert (await desk.ended(desk.begin("test-1"))).lost
+        driver.order(ReportAgents())  # what it said before was dropped
+        assert (await driver.heard(AgentGone, agent="test-1")).reason == FULL, "it would take task after task"
+        assert (await driver.ended(driver.begin("test-1"))).lost
         monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=ROOM))
-        assert await desk.heard(AgentReady, agent="test-1")
+        assert await driver.heard(AgentReady, agent="test-1")

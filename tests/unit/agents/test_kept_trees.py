@@ -21,35 +21,37 @@ def kept(home):
     return list(map(Path, glob.glob(f"{home}/agents/.private/pools/*/trees/*/tree")))
 
 
-async def turn(desk, script="true", borrower="bob"):
-    return await desk.printed(script, files=files.pack_file("a", b"sent", desk.chunks), repo=True, borrower=borrower)
+async def turn(driver, script="true", borrower="bob"):
+    return await driver.printed(
+        script, files=files.pack_file("a", b"sent", driver.chunks), repo=True, borrower=borrower
+    )
 
 
 @pytest.mark.parametrize("pool", [shell(closed=True), shell(Mode.LINES, runs_code=True, standby=1)])
 @pytest.mark.parametrize("large", [trees.LARGE, 0], ids=["in the node", "in a side process"])
 async def test_only_the_same_borrower_gets_kept_files(tmp_path, monkeypatch, pool, large):
     monkeypatch.setattr(trees, "LARGE", large)
-    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
-        await turn(desk, "touch left")
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        await turn(driver, "touch left")
         [tree] = kept(tmp_path)
         await eventually(lambda: not (tree / "left").exists())
         with (tree / "a").open() as file:  # so that no new file gets its number
             inode = str(os.fstat(file.fileno()).st_ino)
-            assert await turn(desk, "stat -c %i a", "carol") != inode
-            assert await turn(desk, "stat -c %i a; git status -s; echo more >> a") == inode
-        assert await turn(desk, "cat *") == "sent"
+            assert await turn(driver, "stat -c %i a", "carol") != inode
+            assert await turn(driver, "stat -c %i a; git status -s; echo more >> a") == inode
+        assert await turn(driver, "cat *") == "sent"
 
 
 async def test_a_link_in_place_of_the_directory_is_not_followed(tmp_path):
-    async with working(tmp_path, shell()) as desk:
-        await turn(desk, f"touch left; cd ..; mv task '{tmp_path}/decoy'; ln -s '{tmp_path}/decoy' task")
-        assert await turn(desk, "ls") == "a"
+    async with working(tmp_path, shell()) as driver:
+        await turn(driver, f"touch left; cd ..; mv task '{tmp_path}/decoy'; ln -s '{tmp_path}/decoy' task")
+        assert await turn(driver, "ls") == "a"
     assert sorted(os.listdir(tmp_path / "decoy")) == [".git", "a", "left"]
 
 
 async def test_nothing_is_kept_under_a_process_that_stays(tmp_path):
-    async with working(tmp_path, shell(Mode.LINES)) as desk:
-        await turn(desk)
+    async with working(tmp_path, shell(Mode.LINES)) as driver:
+        await turn(driver)
         assert not kept(tmp_path)
 
 
@@ -58,20 +60,20 @@ async def test_nothing_is_kept_under_a_process_that_stays(tmp_path):
 )
 async def test_limits(tmp_path, monkeypatch, limit, value, left):
     monkeypatch.setattr(kept_trees, limit, value)
-    async with working(tmp_path, shell()) as desk:
+    async with working(tmp_path, shell()) as driver:
         for borrower in ("bob", "carol"):
-            await turn(desk, borrower=borrower)
+            await turn(driver, borrower=borrower)
         await eventually(lambda: len(kept(tmp_path)) == left)
 
 
 async def test_a_start_and_time_remove_trees(tmp_path, monkeypatch):
-    async with working(tmp_path, shell()) as desk:
-        await turn(desk)
+    async with working(tmp_path, shell()) as driver:
+        await turn(driver)
     assert kept(tmp_path)
     monkeypatch.setattr(kept_trees, "KEPT_S", 0.05)
     monkeypatch.setattr(kept_trees, "LOOK_S", 0.01)
-    async with working(tmp_path, shell()) as desk:
-        await turn(desk)
+    async with working(tmp_path, shell()) as driver:
+        await turn(driver)
         await eventually(lambda: not kept(tmp_path))
 
 
@@ -86,8 +88,8 @@ async def test_a_task_holds_no_inventory_in_memory(tmp_path, monkeypatch):
     gc.collect()
     counts, keep = [count()], kept_trees.KeptTrees.keep
     monkeypatch.setattr(kept_trees.KeptTrees, "keep", counting)
-    async with working(tmp_path, shell()) as desk:
-        await turn(desk)
+    async with working(tmp_path, shell()) as driver:
+        await turn(driver)
     before, at_its_end = counts
     assert at_its_end <= before
 
@@ -100,7 +102,7 @@ async def test_tasks_do_without_an_inventory(tmp_path, monkeypatch, fault):
             raise OSError(errno.ENOSPC, "full")
 
     monkeypatch.setattr(Inventory, "save", save)
-    async with working(tmp_path, shell()) as desk:
+    async with working(tmp_path, shell()) as driver:
         for _ in range(2):
-            assert await turn(desk, "cat *; echo more | tee left >> a") == "sent"
+            assert await turn(driver, "cat *; echo more | tee left >> a") == "sent"
         await eventually(lambda: not kept(tmp_path))

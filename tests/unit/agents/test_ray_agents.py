@@ -53,7 +53,7 @@ urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions",
 
 @pytest.fixture
 def on_workers(tmp_path, monkeypatch):
-    """Like `working`. `desk.actors` has the request and the scope of each worker so far."""
+    """Like `working`. `driver.actors` has the request and the scope of each worker so far."""
     monkeypatch.setenv("ZENMESH_RAY_DIR", str(tmp_path / "ray"))
     actors = []
 
@@ -74,107 +74,109 @@ def on_workers(tmp_path, monkeypatch):
 
         monkeypatch.setattr(cluster.Cluster, "connect", connect)
         pool = replace(pool, engine=Engine.RAY)
-        async with trio.open_nursery() as nursery, working(tmp_path, pool, sandbox=sandbox) as desk:
-            desk.actors = actors
-            yield desk
+        async with trio.open_nursery() as nursery, working(tmp_path, pool, sandbox=sandbox) as driver:
+            driver.actors = actors
+            yield driver
         assert not list(tmp_path.glob("ray/workers/*"))
 
     return start
 
 
 async def test_state_large_output_and_the_log_reach_the_node(on_workers, tmp_path):
-    async with on_workers(shell(count=2)) as desk:
+    async with on_workers(shell(count=2)) as driver:
         script = "echo $ZENMESH_AGENT | tee $STATE/name >&2; head -c 3000000 /dev/zero"
-        first = await desk.script(script, "test-2", conversation="c", exact_output=True)
-        assert b"".join(files.read_file(first.output_files, desk.chunks)) == bytes(3_000_000)
-        assert await desk.printed("cat $STATE/name", "test-1", state=first.state) == "test-2"
+        first = await driver.script(script, "test-2", conversation="c", exact_output=True)
+        assert b"".join(files.read_file(first.output_files, driver.chunks)) == bytes(3_000_000)
+        assert await driver.printed("cat $STATE/name", "test-1", state=first.state) == "test-2"
         await eventually(lambda: "\ntest-2\n" in (tmp_path / "agents" / "test-2.log").read_text())
-        desk.order(CheckDependencies(check=b"c", type="test", dependencies=("program:sh", "program:none-such")))
-        assert (await desk.heard(DependenciesChecked)).missing == ("program:none-such",)
+        driver.order(CheckDependencies(check=b"c", type="test", dependencies=("program:sh", "program:none-such")))
+        assert (await driver.heard(DependenciesChecked)).missing == ("program:none-such",)
 
 
 async def test_the_agent_is_free_again_after_files_that_never_arrive(on_workers):
-    async with on_workers(shell()) as desk:
-        assert (await desk.script("true", files=bytes(32))).lost
-        await desk.heard(AgentReady)
-        desk.stop(run := desk.begin("test-1", files=bytes(32)))
-        assert (await desk.ended(run)).error == "it was stopped"
-        await desk.heard(AgentReady)
+    async with on_workers(shell()) as driver:
+        assert (await driver.script("true", files=bytes(32))).lost
+        await driver.heard(AgentReady)
+        driver.stop(run := driver.begin("test-1", files=bytes(32)))
+        assert (await driver.ended(run)).error == "it was stopped"
+        await driver.heard(AgentReady)
 
 
 async def test_calls_of_a_task_reach_the_node(on_workers):
     script = f"""{sys.executable} -c 'import zenmesh; print(zenmesh.connect().call("memory/get")["step"])'"""
-    async with on_workers(shell()) as desk:
+    async with on_workers(shell()) as driver:
         for step in (b"1", b"2"):
-            run = await desk.start("test-1", input=script.encode(), raw=True, calls=True)
-            call = await desk.heard(RunCall, run=run, operation="memory/get")
-            desk.order(AnswerCall(run=run, call=call.call, result=b'{"step": %s}' % step))
-            assert json.loads((await desk.ended(run)).value) == int(step)
+            run = await driver.start("test-1", input=script.encode(), raw=True, calls=True)
+            call = await driver.heard(RunCall, run=run, operation="memory/get")
+            driver.order(AnswerCall(run=run, call=call.call, result=b'{"step": %s}' % step))
+            assert json.loads((await driver.ended(run)).value) == int(step)
 
 
 async def test_the_node_limits_and_counts_tokens_also_of_a_lost_worker(on_workers, tmp_path):
     bubblewrap()
     (key := tmp_path / "key").write_text(KEY)
     with ScriptedModel(KEY) as model:
-        async with on_workers(shell(closed=True, model_api="openai", model_url=model.url, key_file=str(key))) as desk:
-            assert (await desk.script(ASK * 2 + "sleep 600", max_tokens=10)).out_of_tokens
+        async with on_workers(
+            shell(closed=True, model_api="openai", model_url=model.url, key_file=str(key))
+        ) as driver:
+            assert (await driver.script(ASK * 2 + "sleep 600", max_tokens=10)).out_of_tokens
             model.queue.append(Raw(401))
-            assert (await desk.script(ASK)).trouble
+            assert (await driver.script(ASK)).trouble
 
-            run = await desk.start("test-1", input=f"{ASK}sleep 600".encode(), raw=True)
-            await desk.heard(RunUsage, run=run, input_tokens=INPUT_TOKENS)
-            desk.actors[0][1].cancel()
-            assert (await desk.ended(run)).lost
+            run = await driver.start("test-1", input=f"{ASK}sleep 600".encode(), raw=True)
+            await driver.heard(RunUsage, run=run, input_tokens=INPUT_TOKENS)
+            driver.actors[0][1].cancel()
+            assert (await driver.ended(run)).lost
 
             key.unlink()
-            assert (await desk.script(ASK)).error == "it cannot begin: the lender's node cannot read its API key"
+            assert (await driver.script(ASK)).error == "it cannot begin: the lender's node cannot read its API key"
 
 
 async def test_the_known_project_follows_the_lender(on_workers, tmp_path):
     bubblewrap()
     project = repository(tmp_path / "project", {"old": "", "secret": "", ".gitignore": "secret"})
-    async with on_workers(shell(closed=True, knows=str(project))) as desk:
-        assert await desk.printed("ls /knows") == "old"
+    async with on_workers(shell(closed=True, knows=str(project))) as driver:
+        assert await driver.printed("ls /knows") == "old"
         (project / "old").rename(project / "new")
-        assert await desk.printed("ls /knows") == "new"
+        assert await driver.printed("ls /knows") == "new"
 
 
 async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_path):
     (program := tmp_path / "agents" / "say.sh").parent.mkdir()
     program.write_text("echo one")
-    async with on_workers(Pool(type="test", command=("sh", str(program)), readable=(str(program),))) as desk:
-        assert await desk.printed("") == "one"
-        desk.agents.change(desk.agents.pools, desk.agents.sandbox)
-        assert await desk.printed("") == "one"
+    async with on_workers(Pool(type="test", command=("sh", str(program)), readable=(str(program),))) as driver:
+        assert await driver.printed("") == "one"
+        driver.agents.change(driver.agents.pools, driver.agents.sandbox)
+        assert await driver.printed("") == "one"
         program.write_text("echo two")
-        desk.agents.change(desk.agents.pools, desk.agents.sandbox)
-        await desk.heard(AgentGone)
-        assert await desk.printed("") == "two"
-        assert len(desk.actors) == 2
+        driver.agents.change(driver.agents.pools, driver.agents.sandbox)
+        await driver.heard(AgentGone)
+        assert await driver.printed("") == "two"
+        assert len(driver.actors) == 2
 
 
 async def test_tasks_that_end_their_worker_cause_no_pause(on_workers, monkeypatch):
     monkeypatch.setattr(agent.Backoff, "FIRST_S", 3600.0)
-    async with on_workers(speaker(WAITER)) as desk:
+    async with on_workers(speaker(WAITER)) as driver:
         for _ in range(2):
-            run = await desk.start("test-1")
-            await desk.heard(RunProgress, run=run)
-            desk.actors[-1][1].cancel()
-            assert (await desk.ended(run)).lost
-        await desk.heard(AgentReady)
+            run = await driver.start("test-1")
+            await driver.heard(RunProgress, run=run)
+            driver.actors[-1][1].cancel()
+            assert (await driver.ended(run)).lost
+        await driver.heard(AgentReady)
 
 
 @pytest.mark.parametrize(("order", "ends"), [(DropRun, []), (ThawRun, [True])])
 async def test_a_frozen_run_can_move_on_after_its_worker_is_lost(on_workers, order, ends):
-    async with on_workers(speaker(WAITER)) as desk:
-        run = await desk.start("test-1")
-        await desk.heard(RunProgress)
-        checkpoint = await desk.freeze(run)
-        desk.actors[0][1].cancel()
-        await eventually(lambda: not desk.agents.on_ray("test"))
-        desk.order(order(run=run))
-        await desk.heard(RunProgress, run=await desk.start("test-1", checkpoint=checkpoint))
-        assert [report.lost for report in desk.history if isinstance(report, RunEnded)] == ends
+    async with on_workers(speaker(WAITER)) as driver:
+        run = await driver.start("test-1")
+        await driver.heard(RunProgress)
+        checkpoint = await driver.freeze(run)
+        driver.actors[0][1].cancel()
+        await eventually(lambda: not driver.agents.on_ray("test"))
+        driver.order(order(run=run))
+        await driver.heard(RunProgress, run=await driver.start("test-1", checkpoint=checkpoint))
+        assert [report.lost for report in driver.history if isinstance(report, RunEnded)] == ends
 
 
 @pytest.mark.parametrize(
@@ -186,17 +188,17 @@ async def test_a_frozen_run_can_move_on_after_its_worker_is_lost(on_workers, ord
 )
 async def test_an_unfit_worker_is_avoided(on_workers, monkeypatch, name, value, reason):
     monkeypatch.setattr(worker, name, value)
-    async with on_workers(shell(runs_code=True)) as desk:
-        await desk.heard(AgentGone, reason=f"far: {reason}")
-        await desk.heard(AgentGone, reason=f"far: {reason}")
-        assert desk.actors[1][0].avoid == ("node1",)
-        assert not any(isinstance(report, AgentReady) for report in desk.history)
+    async with on_workers(shell(runs_code=True)) as driver:
+        await driver.heard(AgentGone, reason=f"far: {reason}")
+        await driver.heard(AgentGone, reason=f"far: {reason}")
+        assert driver.actors[1][0].avoid == ("node1",)
+        assert not any(isinstance(report, AgentReady) for report in driver.history)
 
 
 async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "ray", None)
-    async with working(tmp_path, shell(engine=Engine.RAY)) as desk:
-        await desk.heard(AgentGone, reason="Ray is not installed: install zenmesh with the extra `ray`")
+    async with working(tmp_path, shell(engine=Engine.RAY)) as driver:
+        await driver.heard(AgentGone, reason="Ray is not installed: install zenmesh with the extra `ray`")
 
 
 async def test_all_agents_hear_why_the_bridge_gave_up_and_ray_does_nothing_unasked(tmp_path, monkeypatch):
@@ -207,9 +209,9 @@ def init(**_):
 """)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
-    async with working(tmp_path, shell(engine=Engine.RAY, address="auto", count=3)) as desk:
+    async with working(tmp_path, shell(engine=Engine.RAY, address="auto", count=3)) as driver:
         reason = "the Ray cluster at auto cannot be used: uploads=0 starts=0"
-        assert len({(await desk.heard(AgentGone, reason=reason)).agent for _ in range(3)}) == 3
+        assert len({(await driver.heard(AgentGone, reason=reason)).agent for _ in range(3)}) == 3
 
 
 async def test_a_key_in_the_directory_of_the_program_does_not_travel(on_workers, tmp_path):
@@ -217,28 +219,30 @@ async def test_a_key_in_the_directory_of_the_program_does_not_travel(on_workers,
     (key := project / ".env").write_text(KEY)
     (program := tmp_path / "agents" / "bot").parent.mkdir()
     program.symlink_to(project)
-    async with on_workers(shell(readable=(str(program),)), Sandbox(hidden=(key,))) as desk:
-        await desk.heard(AgentGone, reason=f"agents/bot would go to the Ray workers with {key} in it: move that out")
-        assert (desk.actors, len(desk.chunks)) == ([], 0)
+    async with on_workers(shell(readable=(str(program),)), Sandbox(hidden=(key,))) as driver:
+        await driver.heard(
+            AgentGone, reason=f"agents/bot would go to the Ray workers with {key} in it: move that out"
+        )
+        assert (driver.actors, len(driver.chunks)) == ([], 0)
 
 
 async def test_a_worker_reports_only_on_its_own_agent(on_workers, monkeypatch):
     others = [PoolsChanged(pools=()), RunEnded(run="other"), AgentGone(agent="other-1", reason="")]
     others.append(RunUsage(run="r1", input_tokens=0, output_tokens=0))
     monkeypatch.setattr(worker.Worker, "_report", lambda self, own: [*map(self._channel.send, [*others, own])])
-    async with on_workers(shell()) as desk:
-        assert await desk.printed("echo done") == "done"
-        assert not [report for report in desk.history if report in others or "other" in str(report)]
+    async with on_workers(shell()) as driver:
+        assert await driver.printed("echo done") == "done"
+        assert not [report for report in driver.history if report in others or "other" in str(report)]
 
 
 async def test_a_worker_that_does_not_stop_a_task_is_replaced(on_workers, monkeypatch):
     monkeypatch.setattr(agent, "STUCK_S", 0)
     monkeypatch.setattr(worker.Worker, "_take", lambda *_: None)
-    async with on_workers(shell()) as desk:
-        desk.stop(run := await desk.start("test-1"))
-        assert (await desk.ended(run)).error == "it was stopped"
-        await desk.heard(AgentReady)
-        assert len(desk.actors) == 2
+    async with on_workers(shell()) as driver:
+        driver.stop(run := await driver.start("test-1"))
+        assert (await driver.ended(run)).error == "it was stopped"
+        await driver.heard(AgentReady)
+        assert len(driver.actors) == 2
 
 
 async def test_live_output_does_not_pile_up_behind_a_slow_link(tmp_path, nursery):

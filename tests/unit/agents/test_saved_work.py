@@ -22,42 +22,42 @@ WORK = "$ echo half >> a; git rm -q b; git commit -qam halfway; echo more > c; m
 LOOK = "$ echo $(cat a; ls; git log -1 --format=%s) > seen"
 
 
-def order(desk, tmp_path, **fields):
+def order(driver, tmp_path, **fields):
     source = tmp_path / "source"
     if not source.exists():
         repository(source, {"a": "a\n", "b": "b\n", ".gitignore": "deps/\n"})
-    root = files.add_git(files.send_repository(source, desk.chunks, print), desk.chunks, print, source)
+    root = files.add_git(files.send_repository(source, driver.chunks, print), driver.chunks, print, source)
     return dict(files=root, repo=True, want_files=True, borrower="bob", conversation="one", saves=True, **fields)
 
 
-def contents(desk, root, tmp_path):
+def contents(driver, root, tmp_path):
     files.remove(target := tmp_path / "unpacked")
-    files.restore(root, desk.chunks, target)
+    files.restore(root, driver.chunks, target)
     return {path.name: path.read_text().strip() for path in target.iterdir() if path.is_file()}
 
 
-async def begun(desk, tmp_path, **fields):
-    run = await desk.start("test-1", WORK, task="task", **order(desk, tmp_path, **fields))
+async def begun(driver, tmp_path, **fields):
+    run = await driver.start("test-1", WORK, task="task", **order(driver, tmp_path, **fields))
     await eventually((tmp_path / "agents/test-1/task/deps/begun").exists)
     return run
 
 
-async def go_on(desk, tmp_path, changes, state):
+async def go_on(driver, tmp_path, changes, state):
     """Return what the next attempt saw, and all that its agent was ever told."""
-    run = await desk.start("test-1", LOOK, task="task", **order(desk, tmp_path, changes=changes, state=state))
-    ended = await desk.ended(run)
-    found = contents(desk, ended.files, tmp_path)
-    assert (found["a"], found["c"], files.deleted(ended.files, desk.chunks)) == ("a\nhalf", "more", ["b"])
+    run = await driver.start("test-1", LOOK, task="task", **order(driver, tmp_path, changes=changes, state=state))
+    ended = await driver.ended(run)
+    found = contents(driver, ended.files, tmp_path)
+    assert (found["a"], found["c"], files.deleted(ended.files, driver.chunks)) == ("a\nhalf", "more", ["b"])
     return found["seen"], msgspec.json.decode(ended.value)
 
 
 @pytest.mark.parametrize("end", ["stop", "abort", "time_out"])
 async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        run = await begun(desk, tmp_path)
-        getattr(desk.agents._agents["test-1"].run, end)(*["no room"] * (end == "abort"))
-        ended = await desk.ended(run)
-        seen, told = await go_on(desk, tmp_path, ended.files, ended.state)
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        run = await begun(driver, tmp_path)
+        getattr(driver.agents._agents["test-1"].run, end)(*["no room"] * (end == "abort"))
+        ended = await driver.ended(run)
+        seen, told = await go_on(driver, tmp_path, ended.files, ended.state)
     assert seen == ("a half a c halfway" if end == "abort" else "a half a c deps halfway")
     assert WORK in told
     assert "Go on with this request" in told
@@ -65,72 +65,72 @@ async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
 
 
 async def test_the_work_of_a_node_that_ended_is_reported_at_its_next_start(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        run = await begun(desk, tmp_path)
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        run = await begun(driver, tmp_path)
     for _ in range(2):  # it may end again before the report is durable
-        async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-            await desk.heard(AgentReady)
-            [ended] = [one for one in desk.history if isinstance(one, RunEnded)]
-            assert (ended.run, ended.lost, sorted(contents(desk, ended.files, tmp_path))) == (run, True, ["a", "c"])
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        seen, told = await go_on(desk, tmp_path, ended.files, ended.state)
+        async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+            await driver.heard(AgentReady)
+            [ended] = [one for one in driver.history if isinstance(one, RunEnded)]
+            assert (ended.run, ended.lost, sorted(contents(driver, ended.files, tmp_path))) == (run, True, ["a", "c"])
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        seen, told = await go_on(driver, tmp_path, ended.files, ended.state)
     assert (seen, WORK in told) == ("a half a c deps halfway", True)
 
 
 async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(tmp_path, monkeypatch):
     monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        await begun(desk, tmp_path, saves_meanwhile=True)
-        saved = await desk.heard(RunSaved)
-        while "c" not in contents(desk, saved.files, tmp_path) or "history" not in contents(
-            desk, saved.state, tmp_path
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        await begun(driver, tmp_path, saves_meanwhile=True)
+        saved = await driver.heard(RunSaved)
+        while "c" not in contents(driver, saved.files, tmp_path) or "history" not in contents(
+            driver, saved.state, tmp_path
         ):
-            saved = await desk.heard(RunSaved)
+            saved = await driver.heard(RunSaved)
     files.remove(tmp_path / "agents")
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        seen, told = await go_on(desk, tmp_path, saved.files, saved.state)
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        seen, told = await go_on(driver, tmp_path, saved.files, saved.state)
     assert (seen, WORK in told, NEW_WORKSPACE in told) == ("a half a c halfway", True, True)
 
 
 @pytest.mark.parametrize(("rounds", "status", "tries"), [(0, 1, 0), (1, 1, 1), (3, 0, 2)])
 async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, status, tries):
     project = Project(check="echo '$ echo try >> tries'; test $(cat tries | wc -l) = 2", check_rounds=rounds)
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        ended = await desk.work("test-1", "$ touch tries", **order(desk, tmp_path, project=project))
-        assert contents(desk, ended.files, tmp_path) == {"tries": "\n".join(["try"] * tries)}
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        ended = await driver.work("test-1", "$ touch tries", **order(driver, tmp_path, project=project))
+        assert contents(driver, ended.files, tmp_path) == {"tries": "\n".join(["try"] * tries)}
     assert (ended.check.exit_status, ended.check.rounds, bool(ended.error)) == (status, tries, bool(status))
     told = msgspec.json.decode(ended.value)
     assert (told.count("failed with exit status 1"), "Go on with" in told) == (tries, False)
 
 
 async def test_an_agent_hears_of_a_set_up_that_fails_in_a_later_turn(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        first = await desk.work("test-1", "hello", **order(desk, tmp_path))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        first = await driver.work("test-1", "hello", **order(driver, tmp_path))
         project = Project(setup="echo '``` broken lock file'; false")
-        told = await desk.result("test-1", "again", **order(desk, tmp_path, state=first.state, project=project))
+        told = await driver.result("test-1", "again", **order(driver, tmp_path, state=first.state, project=project))
     assert "````\n``` broken lock file\n````" in told
 
 
 async def test_an_agent_is_told_if_its_workspace_is_not_that_of_its_last_turn(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        first = await desk.work("test-1", "one", **order(desk, tmp_path))
-        second = await desk.work("test-1", "two", **order(desk, tmp_path, state=first.state))
-        told = await desk.result("test-1", "three", **order(desk, tmp_path, state=first.state))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        first = await driver.work("test-1", "one", **order(driver, tmp_path))
+        second = await driver.work("test-1", "two", **order(driver, tmp_path, state=first.state))
+        told = await driver.result("test-1", "three", **order(driver, tmp_path, state=first.state))
     assert (b"workspace" in second.value, OTHER_WORKSPACE in told) == (False, True)
 
 
 async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path):
     project = Project(setup="mkdir env; touch env/python")
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        moved = await desk.freeze(run := await begun(desk, tmp_path, project=project))
-        desk.order(DropRun(run=run))
-        first = await desk.work("test-1", "go on", **order(desk, tmp_path, project=project, checkpoint=moved))
-        fields = order(desk, tmp_path, project=project, state=first.state)
-        second = await desk.work("test-1", "$ cp env/python seen", **fields)
-        assert [entry.path for entry in files.entries_of(second.files, desk.chunks)] == [b"seen"]
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        moved = await driver.freeze(run := await begun(driver, tmp_path, project=project))
+        driver.order(DropRun(run=run))
+        first = await driver.work("test-1", "go on", **order(driver, tmp_path, project=project, checkpoint=moved))
+        fields = order(driver, tmp_path, project=project, state=first.state)
+        second = await driver.work("test-1", "$ cp env/python seen", **fields)
+        assert [entry.path for entry in files.entries_of(second.files, driver.chunks)] == [b"seen"]
 
 
 async def test_a_command_of_the_agent_needs_no_model(tmp_path):
     pool = replace(POOL, model_api="openai", model_url="http://127.0.0.1:9", models=("unused",))
-    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
-        assert await desk.result("test-1", "/review") == "/review"
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        assert await driver.result("test-1", "/review") == "/review"

@@ -76,10 +76,10 @@ def home(tmp_path, monkeypatch):
 async def test_tools_of_each_kind_run_and_show_no_token(home, tmp_path, monkeypatch):
     pool = shell(closed=True, tools=tuple(find_tools(TOOLS)))
     monkeypatch.setenv("PATH", os.defpath)  # the node has another PATH than the lender's shell
-    async with working(tmp_path / "node", pool, sandbox=bubblewrap()) as desk:
-        printed = await desk.printed(f"for tool in {' '.join(TOOLS)}; do echo $($tool 2>&1); done")
+    async with working(tmp_path / "node", pool, sandbox=bubblewrap()) as driver:
+        printed = await driver.printed(f"for tool in {' '.join(TOOLS)}; do echo $($tool 2>&1); done")
         assert tuple(printed.splitlines()) == TOOLS
-        assert await desk.printed(f"grep -rl '{SECRET}' {home}; echo $?") == "1"
+        assert await driver.printed(f"grep -rl '{SECRET}' {home}; echo $?") == "1"
 
 
 @pytest.mark.parametrize(("name", "why"), [("absent", "no such program"), ("inactive", "pyenv does not run")])
@@ -120,17 +120,17 @@ def test_settings_are_shown_without_their_secrets(tmp_path):
 
 
 async def test_the_sandbox_has_the_settings_of_this_machine(tmp_path):
-    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap()) as desk:
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap()) as driver:
         lacks = f"for path in {' '.join(system.settings())} /etc/profile; do test -e $path || echo $path; done"
-        assert await desk.printed(lacks) == "/etc/profile"
+        assert await driver.printed(lacks) == "/etc/profile"
 
 
 async def test_a_task_finds_what_it_installed_also_in_a_login_shell(tmp_path, monkeypatch):
     monkeypatch.setenv("GOPATH", "/of/the/lender")
     monkeypatch.setenv("CARGO_HOME", "/of/the/lender")
-    async with working(tmp_path, shell(closed=True, environment=("GOPATH",)), sandbox=bubblewrap()) as desk:
+    async with working(tmp_path, shell(closed=True, environment=("GOPATH",)), sandbox=bubblewrap()) as driver:
         script = "mkdir -p $XDG_BIN_HOME; ln -s /bin/echo $XDG_BIN_HOME/say; sh -lc 'say $CARGO_HOME $GOPATH'"
-        assert await desk.printed(script) == "/home/agent/.local/share/cargo /of/the/lender"
+        assert await driver.printed(script) == "/home/agent/.local/share/cargo /of/the/lender"
 
 
 @pytest.mark.parametrize("script", ["true", "sleep 777"])
@@ -144,6 +144,6 @@ if {script == "true"}: command.wait()
 print(background["leftovers"](before) or "nothing")
 """
     pool = python(code, closed=True, readable=(background.__file__,))
-    async with working(tmp_path, pool, sandbox=bubblewrap()) as desk:
-        told = await desk.result("test-1")
+    async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+        told = await driver.result("test-1")
     assert told == ("nothing" if script == "true" else "background commands ended with the turn: `sleep 777`")

@@ -22,14 +22,14 @@ BEGIN = f"$ echo agent >> a; git commit -qam mine; mkdir deps; touch deps/lib\n{
 class Talk:
     """Bob's conversation, with the files that his client would send."""
 
-    def __init__(self, desk, tmp_path):
-        self.desk, self.source = desk, tmp_path / "source"
+    def __init__(self, driver, tmp_path):
+        self.driver, self.source = driver, tmp_path / "source"
         self.last = None
         if not self.source.exists():
             repository(self.source, {"a": "a\n", ".gitignore": "deps/\n"})
 
     async def start(self, prompt, agent="test-1", **fields):
-        store, sent, ended = self.desk.chunks, *(self.last or (None, None))
+        store, sent, ended = self.driver.chunks, *(self.last or (None, None))
         if ended is None:
             root = files.send_repository(self.source, store, print)
         else:
@@ -38,13 +38,13 @@ class Talk:
         self.sent = fields.get("files", root)
         order = {"repo": True, "want_files": True, "borrower": "bob", "conversation": "one", "saves": True}
         order |= {"files": self.sent, "state": ended and ended.state}
-        return await self.desk.start(agent, prompt, **order | fields)
+        return await self.driver.start(agent, prompt, **order | fields)
 
     async def end(self, run):
         """Return what the agent saw."""
-        self.last = self.sent, (ended := await self.desk.ended(run))
+        self.last = self.sent, (ended := await self.driver.ended(run))
         files.remove(target := self.source.with_name("unpacked"))
-        files.restore(ended.files, self.desk.chunks, target)
+        files.restore(ended.files, self.driver.chunks, target)
         return (target / "seen").read_text().strip() if (target / "seen").exists() else ""
 
     async def turn(self, prompt=LOOK, agent="test-1", **fields):
@@ -53,8 +53,8 @@ class Talk:
 
 @asynccontextmanager
 async def talking(tmp_path, **settings):
-    async with working(tmp_path, replace(POOL, **settings), sandbox=bubblewrap(tmp_path)) as desk:
-        yield Talk(desk, tmp_path)
+    async with working(tmp_path, replace(POOL, **settings), sandbox=bubblewrap(tmp_path)) as driver:
+        yield Talk(driver, tmp_path)
 
 
 def paused():
@@ -71,10 +71,10 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
         assert paused()
         assert await talk.turn(files=talk.sent, changes=talk.last[1].files) == "2 a agent lib mine"  # `task say`
         assert await talk.turn() == "3 a agent lib mine"
-        files.apply(talk.sent, talk.last[1].files, talk.desk.chunks, print)
+        files.apply(talk.sent, talk.last[1].files, talk.driver.chunks, print)
         (talk.source / "a").write_text("person\n")
         assert await talk.turn() == "4 person lib mine"
-        assert [entry.path for entry in files.entries_of(talk.last[1].files, talk.desk.chunks)] == [b"seen"]
+        assert [entry.path for entry in files.entries_of(talk.last[1].files, talk.driver.chunks)] == [b"seen"]
         git(talk.source, "commit", "-qam", "hers")
         assert (await talk.turn()).startswith("1 person lib The files")  # her commit replaces the agent's
     assert not paused()
@@ -84,7 +84,7 @@ async def test_a_turn_after_a_cancel_or_a_failed_check_is_warm(tmp_path):
     async with talking(tmp_path) as talk:
         run = await talk.start(f"{BEGIN}\nwait")
         await eventually((tmp_path / "agents/test-1/task/seen").exists)
-        talk.desk.stop(run)
+        talk.driver.stop(run)
         await talk.end(run)
         project = Project(check=f"echo '{LOOK}'; grep -q ^3 seen")
         assert await talk.turn(project=project) == "3 a agent lib mine"
@@ -99,7 +99,7 @@ async def test_nobody_else_gets_the_process_and_the_workspace_stays(tmp_path):
             assert await talk.turn(**other) == "1 a agent mine"  # with the very same checkpoint
             talk.last = own
             assert await talk.turn() == "1 a agent lib mine"
-        assert not [one for one in talk.desk.history if isinstance(one, AgentGone)]
+        assert not [one for one in talk.driver.history if isinstance(one, AgentGone)]
 
 
 async def test_a_turn_from_an_older_checkpoint_or_on_another_agent_starts_anew(tmp_path):
@@ -120,9 +120,9 @@ async def test_a_warm_process_gives_way_and_nothing_is_lost(tmp_path):
 
     async with talking(tmp_path) as talk:
         await talk.turn(BEGIN)
-        agents = talk.desk.agents
+        agents = talk.driver.agents
         for cause in (
-            lambda: [talk.desk.order(AllowWarm(allowed=allowed)) for allowed in (False, True)],
+            lambda: [talk.driver.order(AllowWarm(allowed=allowed)) for allowed in (False, True)],
             lambda: agents.change(agents.pools, agents.sandbox),
             lambda: paused()[-1].kill(),
         ):

@@ -18,7 +18,7 @@ SHOP = {".gitignore": "deps/\n*.o\n", "src/a.c": "a\n", "deps.lock": "1\n"}
 INSTALL = Project(setup="mkdir -p deps $ZENMESH_STATE/.local/bin; cat /proc/sys/kernel/random/uuid > deps/id")
 
 
-def sent(desk, tmp_path, **more):
+def sent(driver, tmp_path, **more):
     """The root of the shop. Files are as old as their text is short, so that an edit makes one newer."""
     source = tmp_path / "source"
     files.remove(source)
@@ -26,16 +26,16 @@ def sent(desk, tmp_path, **more):
         (source / name).parent.mkdir(parents=True, exist_ok=True)
         (source / name).write_text(text)
         os.utime(source / name, (1e9 + len(text), 1e9 + len(text)))
-    return files.snapshot(source, desk.chunks, print)
+    return files.snapshot(source, driver.chunks, print)
 
 
-def turn(desk, tmp_path, conversation="one", borrower="bob", more=(), **fields):
-    root = sent(desk, tmp_path, **dict(more))
+def turn(driver, tmp_path, conversation="one", borrower="bob", more=(), **fields):
+    root = sent(driver, tmp_path, **dict(more))
     return dict(files=root, repo=True, want_files=True, borrower=borrower, conversation=conversation, **fields)
 
 
-def changed(desk, ended):
-    return [entry.path.decode() for entry in files.entries_of(ended.files, desk.chunks)]
+def changed(driver, ended):
+    return [entry.path.decode() for entry in files.entries_of(ended.files, driver.chunks)]
 
 
 def kept(tmp_path):
@@ -45,51 +45,53 @@ def kept(tmp_path):
 async def test_the_next_turn_has_ignored_files_and_installs_and_nobody_else_has(tmp_path):
     leave = "mkdir -p deps/x $XDG_CACHE_HOME; touch deps/x/lib src/a.o $XDG_CACHE_HOME/wheel; chmod 500 deps/x */"
     look = "echo $(find deps src $ZENMESH_STATE -type f | sort)"
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        first = await desk.script(leave, **turn(desk, tmp_path))
-        assert (changed(desk, first), first.state) == (["src"], None)
-        assert await desk.printed(look, **turn(desk, tmp_path, borrower="carol")) == "src/a.c"
-        assert await desk.printed(look, **turn(desk, tmp_path, "another")) == "src/a.c"
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        found = await desk.printed(look, **turn(desk, tmp_path))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        first = await driver.script(leave, **turn(driver, tmp_path))
+        assert (changed(driver, first), first.state) == (["src"], None)
+        assert await driver.printed(look, **turn(driver, tmp_path, borrower="carol")) == "src/a.c"
+        assert await driver.printed(look, **turn(driver, tmp_path, "another")) == "src/a.c"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        found = await driver.printed(look, **turn(driver, tmp_path))
         assert found == "/home/agent/.cache/wheel deps/x/lib src/a.c src/a.o"
 
 
 async def test_what_is_sent_replaces_what_was_kept_and_no_link_is_followed(tmp_path):
     (decoy := tmp_path / "decoy").mkdir()
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        await desk.printed(f"ln -s {decoy} b.o; mkdir deps; echo old | tee deps/a deps/b", **turn(desk, tmp_path))
-        second = turn(desk, tmp_path, more={"b.o/file": "sent\n", "deps/a": "sent\n"})
-        assert await desk.printed("echo $(cat b.o/file deps/a deps/b)", **second) == "sent sent old"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.printed(f"ln -s {decoy} b.o; mkdir deps; echo old | tee deps/a deps/b", **turn(driver, tmp_path))
+        second = turn(driver, tmp_path, more={"b.o/file": "sent\n", "deps/a": "sent\n"})
+        assert await driver.printed("echo $(cat b.o/file deps/a deps/b)", **second) == "sent sent old"
     assert not list(decoy.iterdir())
 
 
 async def test_a_file_that_was_edited_during_a_build_is_newer_than_its_output(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        await desk.printed("touch -d '1 minute ago' src/a.o", **turn(desk, tmp_path))
-        second = turn(desk, tmp_path, more={"src/a.c": "an edit by the user, long ago\n"})
-        ended = await desk.script("find . -name .git -prune -o -type f -newer src/a.o -print", **second)
-        assert (ended.value, changed(desk, ended)) == (b'"./src/a.c"', [])
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.printed("touch -d '1 minute ago' src/a.o", **turn(driver, tmp_path))
+        second = turn(driver, tmp_path, more={"src/a.c": "an edit by the user, long ago\n"})
+        ended = await driver.script("find . -name .git -prune -o -type f -newer src/a.o -print", **second)
+        assert (ended.value, changed(driver, ended)) == (b'"./src/a.c"', [])
 
 
 async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
     fill = "mkdir -p deps; ls deps; head -c 1200000 /dev/urandom > deps/big"
-    async with working(tmp_path, replace(POOL, keep_mib=4), sandbox=bubblewrap(tmp_path)) as desk:
+    async with working(tmp_path, replace(POOL, keep_mib=4), sandbox=bubblewrap(tmp_path)) as driver:
         for borrower, conversation in (("carol", "c"), ("bob", "1"), ("bob", "2"), ("bob", "3")):
-            await desk.printed(fill, **turn(desk, tmp_path, conversation, borrower))
+            await driver.printed(fill, **turn(driver, tmp_path, conversation, borrower))
         await eventually(lambda: len(kept(tmp_path)) == 3)
         turns = (("carol", "c"), ("bob", "2"), ("bob", "1"))
-        found = [await desk.printed("ls deps; true", **turn(desk, tmp_path, id_, who)) for who, id_ in turns]
+        found = [await driver.printed("ls deps; true", **turn(driver, tmp_path, id_, who)) for who, id_ in turns]
         assert found == ["big", "big", ""]
-        desk.agents.change([], desk.agents.sandbox)
+        driver.agents.change([], driver.agents.sandbox)
         await eventually(lambda: not kept(tmp_path))
 
 
 async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
 
         async def installed(*who, then="true", **more):
-            return await desk.printed(f"cat deps/id; {then}", **turn(desk, tmp_path, *who, project=INSTALL, **more))
+            return await driver.printed(
+                f"cat deps/id; {then}", **turn(driver, tmp_path, *who, project=INSTALL, **more)
+            )
 
         first = await installed("1", then="echo spoilt > deps/id")
         assert await installed("1") == "spoilt"
@@ -106,9 +108,9 @@ async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
 
 async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
     project = Project(setup=INSTALL.setup, setup_files=("src/*.c",))
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         found = [
-            await desk.printed("cat deps/id", **turn(desk, tmp_path, str(more), project=project, more=more))
+            await driver.printed("cat deps/id", **turn(driver, tmp_path, str(more), project=project, more=more))
             for more in ({}, {"deps.lock": "2"}, {"src/a.c": "b"})
         ]
     assert found[0] == found[1] != found[2]
@@ -117,41 +119,41 @@ async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
 async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(tmp_path):
     project = Project(setup="mkdir 'my env'; touch 'my env/python'")
     script = "test -e 'my env/python' && touch new && git status -s"
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        ends = [await desk.script(script, **turn(desk, tmp_path, id_, project=project)) for id_ in "112"]
-        assert [(one.value, changed(desk, one)) for one in ends] == [(b'"?? new"', ["new"])] * 3
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        ends = [await driver.script(script, **turn(driver, tmp_path, id_, project=project)) for id_ in "112"]
+        assert [(one.value, changed(driver, one)) for one in ends] == [(b'"?? new"', ["new"])] * 3
         assert "the set-up made my env, which git does not ignore" in ends[0].log
         assert not any("that git ignores" in one.log for one in ends)
 
 
 async def test_a_set_up_that_fails_ends_the_task_and_is_not_kept(tmp_path):
     project = Project(setup="mkdir deps; echo no such package >&2; exit 3")
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         for conversation in "12":
-            ended = await desk.script("touch ran", **turn(desk, tmp_path, conversation, project=project))
+            ended = await driver.script("touch ran", **turn(driver, tmp_path, conversation, project=project))
             assert ended.error.endswith("failed with exit status 3: no such package")
-            assert (ended.lost, changed(desk, ended)) == (False, [])
+            assert (ended.lost, changed(driver, ended)) == (False, [])
 
 
 @pytest.mark.parametrize(("script", "status"), [("touch fixed", 0), ("touch other", 1)])
 async def test_the_check_of_a_plain_program_runs_once_and_its_changes_stay(tmp_path, script, status):
     project = Project(check="printf 'looking\\033[2J'; test -e fixed")
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        ended = await desk.script(script, **turn(desk, tmp_path, project=project))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        ended = await driver.script(script, **turn(driver, tmp_path, project=project))
         assert (ended.check.exit_status, ended.check.rounds, bool(ended.error)) == (status, 0, bool(status))
         assert ended.check.output.startswith("looking")
         assert "\033" not in ended.check.output
-        assert changed(desk, ended) == [script.split()[1]]
+        assert changed(driver, ended) == [script.split()[1]]
 
 
 @pytest.mark.parametrize("step", ["setup", "check"])
 async def test_a_stop_ends_a_command_of_the_project(tmp_path, step):
     project = Project(**{step: "touch begun; exec tail -f /dev/null"})
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        run = await desk.start("test-1", input=b"true", raw=True, **turn(desk, tmp_path, project=project))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        run = await driver.start("test-1", input=b"true", raw=True, **turn(driver, tmp_path, project=project))
         await eventually((tmp_path / "agents/test-1/task/begun").exists)
-        desk.stop(run)
-        ended = await desk.ended(run)
+        driver.stop(run)
+        ended = await driver.ended(run)
         assert (ended.error, ended.value, ended.check) == ("it was stopped", None, None)
 
 
@@ -164,9 +166,9 @@ async def test_a_state_from_elsewhere_brings_no_programs_to_a_pool_that_runs_no_
     (state / "saved").write_text("the state")
     if through_a_link:
         (state / ".local").symlink_to("hidden")
-    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as desk:
-        root = files.snapshot(state, desk.chunks, print)
-        assert await desk.printed("cat $STATE/saved", state=root, borrower="bob") == "the state"
+    async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
+        root = files.snapshot(state, driver.chunks, print)
+        assert await driver.printed("cat $STATE/saved", state=root, borrower="bob") == "the state"
 
 
 @pytest.mark.parametrize(
@@ -198,48 +200,48 @@ def test_a_set_up_depends_on_its_patterns_and_on_the_files_that_it_names(project
 async def test_a_result_that_cannot_be_saved_whole_is_not_reused(tmp_path, more, pool, is_reused):
     project = Project(setup=f"{INSTALL.setup}; touch /tmp/left; {more}")
     script = "test ! -e /tmp/left && cat deps/id"
-    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as desk:
-        first, second = [await desk.script(script, **turn(desk, tmp_path, id_, project=project)) for id_ in "12"]
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        first, second = [await driver.script(script, **turn(driver, tmp_path, id_, project=project)) for id_ in "12"]
     assert (first.error, first.value == second.value) == ("", is_reused)
     assert ("will run again for the next task" in first.log) != is_reused
 
 
 async def test_a_line_that_fails_ends_a_command(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        ended = await desk.script("true", **turn(desk, tmp_path, project=Project(check="false\necho tested")))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        ended = await driver.script("true", **turn(driver, tmp_path, project=Project(check="false\necho tested")))
     assert (ended.check.exit_status, ended.check.output) == (1, "")
 
 
 async def test_a_set_up_that_was_stopped_is_not_saved_whatever_its_status(tmp_path):
     project = Project(setup="trap 'exit 0' TERM; touch begun; tail -f /dev/null & wait")
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        run = await desk.start("test-1", input=b"true", raw=True, **turn(desk, tmp_path, "", project=project))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        run = await driver.start("test-1", input=b"true", raw=True, **turn(driver, tmp_path, "", project=project))
         await eventually((tmp_path / "agents/test-1/task/begun").exists)
-        desk.stop(run)
-        assert ((await desk.ended(run)).error, kept(tmp_path)) == ("it was stopped", [])
+        driver.stop(run)
+        assert ((await driver.ended(run)).error, kept(tmp_path)) == ("it was stopped", [])
 
 
 async def test_thousands_of_files_of_a_set_up_are_no_change_whatever_the_rules(tmp_path):
     fields = {"project": Project(setup="cd src; seq -f %g.py 3000 | xargs touch"), "more": {".gitignore": "!*.py\n"}}
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        assert changed(desk, await desk.script("touch new", **turn(desk, tmp_path, **fields))) == ["new"]
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        assert changed(driver, await driver.script("touch new", **turn(driver, tmp_path, **fields))) == ["new"]
 
 
 async def test_output_that_was_built_from_other_sources_is_older_than_these(tmp_path):
     build, look = "touch -d '1 minute ago' src/a.o", "find src -type f -newer src/a.o"
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        await desk.printed(f"echo left out >> src/a.c; {build}", **turn(desk, tmp_path))
-        assert await desk.printed(look, **turn(desk, tmp_path)) == "src/a.c"
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.printed(f"echo left out >> src/a.c; {build}", **turn(driver, tmp_path))
+        assert await driver.printed(look, **turn(driver, tmp_path)) == "src/a.c"
         project = Project(setup=build)
-        assert await desk.printed(look, **turn(desk, tmp_path, "2", project=project)) == ""
-        edited = turn(desk, tmp_path, "3", project=project, more={"src/a.c": "an edit during the set-up\n"})
-        ended = await desk.script(look, **edited)
-        assert (ended.value, changed(desk, ended)) == (b'"src/a.c"', [])
+        assert await driver.printed(look, **turn(driver, tmp_path, "2", project=project)) == ""
+        edited = turn(driver, tmp_path, "3", project=project, more={"src/a.c": "an edit during the set-up\n"})
+        ended = await driver.script(look, **edited)
+        assert (ended.value, changed(driver, ended)) == (b'"src/a.c"', [])
 
 
 async def test_the_lender_may_remove_all_workspaces_by_hand(tmp_path):
-    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as desk:
-        await desk.printed("touch src/a.o", **turn(desk, tmp_path))
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.printed("touch src/a.o", **turn(driver, tmp_path))
         files.remove(tmp_path / "agents/.private/workspaces")
-        desk.agents.change([POOL], desk.agents.sandbox)
-        assert await desk.printed("ls src", **turn(desk, tmp_path)) == "a.c"
+        driver.agents.change([POOL], driver.agents.sandbox)
+        assert await driver.printed("ls src", **turn(driver, tmp_path)) == "a.c"

@@ -20,9 +20,9 @@ from consensus.governance.actions import ACTIONS, encode_details
 from consensus.governance.proposals import Choice, ProposalBody, open_ballot, seal_proposal
 from mesh.protocol.messages import HeldRow, Hello, Ping
 from mesh.protocol.outbox import pack
+from tests.support.byzantine_queens import FaultyGroup, opened, packed
 from tests.support.long_chains import caught_up
 from tests.support.long_chains import told as story_told
-from tests.support.perjury import Council, opened, packed
 from wire import cbor, keys
 from wire.errors import RemoteError
 from wire.frame import code_of, pack_message, unpack_message
@@ -35,24 +35,24 @@ PING = pack_message(MessageType.PING, b"")
 
 
 @pytest.fixture
-def council() -> Council:
-    return Council()
+def group() -> FaultyGroup:
+    return FaultyGroup()
 
 
-def proposal(council: Council, view: int = 0) -> bytes:
-    return packed(council.rules().pre_prepare(council.core(view), council.block))
+def proposal(group: FaultyGroup, view: int = 0) -> bytes:
+    return packed(group.rules().pre_prepare(group.core(view), group.block))
 
 
-def vote(council: Council) -> bytes:
-    return packed(council.rules().commit(council.core(0), council.prepared(0), council.block))
+def vote(group: FaultyGroup) -> bytes:
+    return packed(group.rules().commit(group.core(0), group.prepared(0), group.block))
 
 
-def own_proposal(council: Council) -> bytes:
+def own_proposal(group: FaultyGroup) -> bytes:
     """The liar asks for something."""
     details = encode_details({"kind": "task", "target": "t", "priority": "high"})
     subject = ACTIONS["set_priority"].subject
-    body = ProposalBody(council.fed, bytes(16), council.home.swarm, 1, subject, "set_priority", details, 1, 2)
-    return pack_message(MessageType.TX_SUBMIT, encode_tx(ProposalTx(seal_proposal(body, council.home.queen))))
+    body = ProposalBody(group.fed, bytes(16), group.home.swarm, 1, subject, "set_priority", details, 1, 2)
+    return pack_message(MessageType.TX_SUBMIT, encode_tx(ProposalTx(seal_proposal(body, group.home.queen))))
 
 
 HELLO = Hello(
@@ -71,141 +71,139 @@ HELLO = Hello(
 )
 
 # What each lie twists.
-WORDS: dict[ByzantineFault, Callable[[Council], bytes]] = {
+WORDS: dict[ByzantineFault, Callable[[FaultyGroup], bytes]] = {
     ByzantineFault.TWO_BLOCKS: proposal,
     ByzantineFault.TWO_VOTES: vote,
-    ByzantineFault.TWO_BALLOTS: lambda council: council.ballot(),
-    ByzantineFault.HEAVY_BALLOTS: lambda council: council.ballot(),
+    ByzantineFault.TWO_BALLOTS: lambda group: group.ballot(),
+    ByzantineFault.HEAVY_BALLOTS: lambda group: group.ballot(),
     ByzantineFault.NO_CERTIFICATES: vote,
     ByzantineFault.NO_BODIES: proposal,
-    **dict.fromkeys(VIEW_CHANGES, lambda council: council.change(council.rules(), locked=True)),
-    ByzantineFault.UNBOUND_VIEW: lambda council: council.beginning(),
-    ByzantineFault.ACCUSES: lambda council: PING,
-    ByzantineFault.LONG_CHAIN: lambda council: pack(MessageType.PING, Ping(1, 2, 3, bytes(32))),
-    ByzantineFault.LONG_LOG: lambda council: pack(MessageType.HELLO, HELLO),
-    ByzantineFault.EMPTY_PROMISES: lambda council: pack_message(MessageType.SYNC_TREE, b""),
-    ByzantineFault.TWO_PROPOSALS: lambda council: own_proposal(council),
+    **dict.fromkeys(VIEW_CHANGES, lambda group: group.change(group.rules(), locked=True)),
+    ByzantineFault.UNBOUND_VIEW: lambda group: group.beginning(),
+    ByzantineFault.ACCUSES: lambda group: PING,
+    ByzantineFault.LONG_CHAIN: lambda group: pack(MessageType.PING, Ping(1, 2, 3, bytes(32))),
+    ByzantineFault.LONG_LOG: lambda group: pack(MessageType.HELLO, HELLO),
+    ByzantineFault.EMPTY_PROMISES: lambda group: pack_message(MessageType.SYNC_TREE, b""),
+    ByzantineFault.TWO_PROPOSALS: lambda group: own_proposal(group),
 }
 
 
 @pytest.mark.parametrize("lie", ByzantineFault)
-def test_a_lie_is_told_at_its_rate_and_about_nothing_else(lie: ByzantineFault, council: Council) -> None:
-    message = WORDS.get(lie, proposal)(council)
+def test_a_lie_is_told_at_its_rate_and_about_nothing_else(lie: ByzantineFault, group: FaultyGroup) -> None:
+    message = WORDS.get(lie, proposal)(group)
     if lie is ByzantineFault.OLD_VIEW:
-        council.liar.begun.append(unpack_message(council.beginning())[1])
-    told = [said != (message,) for said in council.says(lie, message, rate=0.5, times=400)]
+        group.liar.begun.append(unpack_message(group.beginning())[1])
+    told = [said != (message,) for said in group.says(lie, message, rate=0.5, times=400)]
     assert 100 < sum(told) < 260
     assert code_of(message) in LIES[lie][0]
     other = pack_message(MessageType.HELD, b"")
-    assert set(council.says(lie, other)) == {(other,)}
+    assert set(group.says(lie, other)) == {(other,)}
 
 
-def test_a_large_block_is_one_that_may_be_next(council: Council) -> None:
-    ((word,),) = set(council.says(ByzantineFault.LARGE_BLOCKS, proposal(council)))
+def test_a_large_block_is_one_that_may_be_next(group: FaultyGroup) -> None:
+    ((word,),) = set(group.says(ByzantineFault.LARGE_BLOCKS, proposal(group)))
     block = opened(word, PrePrepare).block
     assert 250_000 < len(block) <= MAX_BLOCK
-    council.chain.check_block(block)
-    assert council.vote(word)[0].block_hash == block_hash(block)
+    group.chain.check_block(block)
+    assert group.vote(word)[0].block_hash == block_hash(block)
 
 
-def test_what_she_says_late_comes_with_her_next_ping(council: Council) -> None:
-    late = vote(council)
-    council.liar.lies = {ByzantineFault.JUST_IN_TIME: 1.0}
-    assert list(council.liar.told(late, Rng(1).split)) == []
-    assert list(council.liar.told(PING, Rng(2).split)) == [late, PING]
+def test_what_she_says_late_comes_with_her_next_ping(group: FaultyGroup) -> None:
+    late = vote(group)
+    group.liar.lies = {ByzantineFault.JUST_IN_TIME: 1.0}
+    assert list(group.liar.told(late, Rng(1).split)) == []
+    assert list(group.liar.told(PING, Rng(2).split)) == [late, PING]
 
 
-def test_two_blocks_of_one_place_convict_her(council: Council) -> None:
-    said = council.says(ByzantineFault.TWO_BLOCKS, proposal(council))
+def test_two_blocks_of_one_place_convict_her(group: FaultyGroup) -> None:
+    said = group.says(ByzantineFault.TWO_BLOCKS, proposal(group))
     assert {len(words) for words in said} == {1, 2}
     assert len(set(said)) == 4  # each of them, or both in either order
     one, other = next(words for words in said if len(words) == 2)
-    assert block_hash(opened(other, PrePrepare).block) == council.vote(other)[0].block_hash
-    pair = council.vote(one)[1], council.vote(other)[1]
-    assert evidence.convicted(*pair, council.fed, keys.verify) == council.home.queen.public
+    assert block_hash(opened(other, PrePrepare).block) == group.vote(other)[0].block_hash
+    pair = group.vote(one)[1], group.vote(other)[1]
+    assert evidence.convicted(*pair, group.fed, keys.verify) == group.home.queen.public
 
 
-def test_two_votes_of_one_place_convict_her(council: Council) -> None:
-    said = council.says(ByzantineFault.TWO_VOTES, vote(council))
+def test_two_votes_of_one_place_convict_her(group: FaultyGroup) -> None:
+    said = group.says(ByzantineFault.TWO_VOTES, vote(group))
     one, other = next(words for words in said if len(words) == 2)
-    pair = council.vote(one)[1], council.vote(other)[1]
-    assert evidence.convicted(*pair, council.fed, keys.verify) == council.home.queen.public
+    pair = group.vote(one)[1], group.vote(other)[1]
+    assert evidence.convicted(*pair, group.fed, keys.verify) == group.home.queen.public
     assert len(set(said)) == 3
 
 
 @pytest.mark.parametrize("choice", Choice)
-def test_two_ballots_on_one_proposal_convict_her(choice: Choice, council: Council) -> None:
-    said = council.says(ByzantineFault.TWO_BALLOTS, council.ballot(choice))
+def test_two_ballots_on_one_proposal_convict_her(choice: Choice, group: FaultyGroup) -> None:
+    said = group.says(ByzantineFault.TWO_BALLOTS, group.ballot(choice))
     pair = next(words for words in said if len(words) == 2)
     ballots = [tx.ballot for tx in map(decode_tx, (unpack_message(w)[1] for w in pair)) if isinstance(tx, BallotTx)]
-    assert evidence.convicted(*ballots, council.fed, keys.verify) == council.home.queen.public
+    assert evidence.convicted(*ballots, group.fed, keys.verify) == group.home.queen.public
 
 
-def test_a_ballot_boasts(council: Council) -> None:
-    ((word,),) = set(council.says(ByzantineFault.HEAVY_BALLOTS, council.ballot()))
+def test_a_ballot_boasts(group: FaultyGroup) -> None:
+    ((word,),) = set(group.says(ByzantineFault.HEAVY_BALLOTS, group.ballot()))
     tx = decode_tx(unpack_message(word)[1])
     assert isinstance(tx, BallotTx)
-    assert open_ballot(tx.ballot, council.fed, keys.verify)[0].weight == BOAST
+    assert open_ballot(tx.ballot, group.fed, keys.verify)[0].weight == BOAST
 
 
-def test_what_she_keeps_to_herself_is_not_said(council: Council) -> None:
-    assert set(council.says(ByzantineFault.NO_CERTIFICATES, vote(council))) == {()}
-    assert set(council.says(ByzantineFault.NO_BODIES, proposal(council))) == {()}
-    ((change,),) = set(council.says(ByzantineFault.NO_BODIES, council.change(council.rules(), locked=True)))
+def test_what_she_keeps_to_herself_is_not_said(group: FaultyGroup) -> None:
+    assert set(group.says(ByzantineFault.NO_CERTIFICATES, vote(group))) == {()}
+    assert set(group.says(ByzantineFault.NO_BODIES, proposal(group))) == {()}
+    ((change,),) = set(group.says(ByzantineFault.NO_BODIES, group.change(group.rules(), locked=True)))
     assert (opened(change, ViewChange).certificate, opened(change, ViewChange).block) == (None, None)
-    ((begun,),) = set(council.says(ByzantineFault.NO_BODIES, council.beginning()))
+    ((begun,),) = set(group.says(ByzantineFault.NO_BODIES, group.beginning()))
     with pytest.raises(RemoteError, match="does not show the block"):
-        council.elections().open(opened(begun, NewView))
+        group.elections().open(opened(begun, NewView))
 
 
-def headers(council: Council, lie: ByzantineFault) -> list[ViewChangeHeader]:
+def headers(group: FaultyGroup, lie: ByzantineFault) -> list[ViewChangeHeader]:
     """What she says of herself in changes of view; each is under her seal."""
-    said = council.says(lie, council.change(council.rules(), locked=True))
-    pairs = [open_view_change(opened(word, ViewChange).header, council.fed, keys.verify) for (word,) in said]
-    assert {key for _, key in pairs} == {council.home.queen.public}
+    said = group.says(lie, group.change(group.rules(), locked=True))
+    pairs = [open_view_change(opened(word, ViewChange).header, group.fed, keys.verify) for (word,) in said]
+    assert {key for _, key in pairs} == {group.home.queen.public}
     return [header for header, _ in pairs]
 
 
-def test_a_false_lock_is_on_what_nobody_prepared(council: Council) -> None:
-    assert len({(one.prepared_view, one.prepared_hash) for one in headers(council, ByzantineFault.FALSE_LOCK)}) > 5
-    for (word,) in council.says(ByzantineFault.FALSE_LOCK, council.change(council.rules(), locked=True)):
-        elections = council.elections()
+def test_a_false_lock_is_on_what_nobody_prepared(group: FaultyGroup) -> None:
+    assert len({(one.prepared_view, one.prepared_hash) for one in headers(group, ByzantineFault.FALSE_LOCK)}) > 5
+    for (word,) in group.says(ByzantineFault.FALSE_LOCK, group.change(group.rules(), locked=True)):
+        elections = group.elections()
         with pytest.raises(RemoteError):
             elections.check_lock(elections.read(opened(word, ViewChange)))
 
 
-def test_a_false_base_is_ahead_or_behind(council: Council) -> None:
-    heights = {one.committed_height - council.chain.height for one in headers(council, ByzantineFault.FALSE_BASE)}
+def test_a_false_base_is_ahead_or_behind(group: FaultyGroup) -> None:
+    heights = {one.committed_height - group.chain.height for one in headers(group, ByzantineFault.FALSE_BASE)}
     assert min(heights) < 0 < max(heights)
     assert 0 not in heights
 
 
-def test_a_false_base_names_no_block_of_another_height(council: Council) -> None:
+def test_a_false_base_names_no_block_of_another_height(group: FaultyGroup) -> None:
     """Her node leapt over the first blocks: those that it holds stand at higher places."""
     story = story_told()
     leapt = caught_up(story.fresh(), story)
-    assert leapt.first > council.chain.height + 4
-    council.liar.chain = lambda: leapt
+    assert leapt.first > group.chain.height + 4
+    group.liar.chain = lambda: leapt
     held = {block_hash(block) for block, _ in leapt.all_blocks()}
-    assert not held & {one.committed_hash for one in headers(council, ByzantineFault.FALSE_BASE)}
+    assert not held & {one.committed_hash for one in headers(group, ByzantineFault.FALSE_BASE)}
 
 
-def test_a_denied_lock_convicts_her_who_committed(council: Council) -> None:
-    locks = {(one.prepared_view, one.prepared_hash) for one in headers(council, ByzantineFault.DENIED_LOCK)}
+def test_a_denied_lock_convicts_her_who_committed(group: FaultyGroup) -> None:
+    locks = {(one.prepared_view, one.prepared_hash) for one in headers(group, ByzantineFault.DENIED_LOCK)}
     assert locks == {(-1, ZERO_DIGEST)}
-    ((change,),) = set(council.says(ByzantineFault.DENIED_LOCK, council.change(council.rules(), locked=True)))
-    pair = council.vote(vote(council))[1], opened(change, ViewChange).header
-    assert evidence.convicted(*pair, council.fed, keys.verify) == council.home.queen.public
+    ((change,),) = set(group.says(ByzantineFault.DENIED_LOCK, group.change(group.rules(), locked=True)))
+    pair = group.vote(vote(group))[1], opened(change, ViewChange).header
+    assert evidence.convicted(*pair, group.fed, keys.verify) == group.home.queen.public
 
 
-def test_an_old_view_begins_again_as_it_was_or_with_another_number(council: Council) -> None:
-    assert set(council.says(ByzantineFault.OLD_VIEW, proposal(council))) == {
-        (proposal(council),)
-    }  # she knows of none
-    assert next(iter(council.liar.told(council.beginning(), Rng(1).split))) == council.beginning()
-    elections, outcomes = council.elections(), set()
-    for first, old in council.says(ByzantineFault.OLD_VIEW, proposal(council)):
-        assert first == proposal(council)
+def test_an_old_view_begins_again_as_it_was_or_with_another_number(group: FaultyGroup) -> None:
+    assert set(group.says(ByzantineFault.OLD_VIEW, proposal(group))) == {(proposal(group),)}  # she knows of none
+    assert next(iter(group.liar.told(group.beginning(), Rng(1).split))) == group.beginning()
+    elections, outcomes = group.elections(), set()
+    for first, old in group.says(ByzantineFault.OLD_VIEW, proposal(group)):
+        assert first == proposal(group)
         try:
             outcomes.add(elections.open(opened(old, NewView)).view)
         except RemoteError as error:
@@ -213,33 +211,33 @@ def test_an_old_view_begins_again_as_it_was_or_with_another_number(council: Coun
     assert outcomes == {1, "a new view that rests on a change to another view"}
 
 
-def test_an_unbound_view_forgets_her_own_lock_and_is_believed(council: Council) -> None:
+def test_an_unbound_view_forgets_her_own_lock_and_is_believed(group: FaultyGroup) -> None:
     """Only where it was hers alone: what a quorum is locked on she cannot hide."""
-    assert council.elections().open(opened(council.beginning(), NewView)).forced == block_hash(council.block)
-    ((word,),) = set(council.says(ByzantineFault.UNBOUND_VIEW, council.beginning()))
-    assert council.elections().open(opened(word, NewView)).forced is None
-    first, later = (set(council.says(ByzantineFault.UNBOUND_VIEW, proposal(council, view))) for view in (0, 1))
-    assert first == {(proposal(council),)}
-    assert later.isdisjoint({(proposal(council, 1),)})
-    council.liar.key = council.rules(0)._key  # what another one began she hands on
-    assert set(council.says(ByzantineFault.UNBOUND_VIEW, council.beginning())) == {(council.beginning(),)}
+    assert group.elections().open(opened(group.beginning(), NewView)).forced == block_hash(group.block)
+    ((word,),) = set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning()))
+    assert group.elections().open(opened(word, NewView)).forced is None
+    first, later = (set(group.says(ByzantineFault.UNBOUND_VIEW, proposal(group, view))) for view in (0, 1))
+    assert first == {(proposal(group),)}
+    assert later.isdisjoint({(proposal(group, 1),)})
+    group.liar.key = group.rules(0)._key  # what another one began she hands on
+    assert set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning())) == {(group.beginning(),)}
 
 
-def test_accusations_are_authentic_and_of_anybody(council: Council) -> None:
+def test_accusations_are_authentic_and_of_anybody(group: FaultyGroup) -> None:
     accused = set()
-    for first, word in council.says(ByzantineFault.ACCUSES, PING):
+    for first, word in group.says(ByzantineFault.ACCUSES, PING):
         assert first == PING
-        body = open_accusation(unpack_message(word)[1], council.voters, council.fed, keys.verify)
-        assert body.accuser == council.home.swarm
+        body = open_accusation(unpack_message(word)[1], group.voters, group.fed, keys.verify)
+        assert body.accuser == group.home.swarm
         accused.add(body.accused)
-    assert accused == {home for home in council.homes if home != council.home.swarm}
-    council.liar.chain = lambda: None
-    assert set(council.says(ByzantineFault.ACCUSES, PING)) == {(PING,)}
+    assert accused == {home for home in group.homes if home != group.home.swarm}
+    group.liar.chain = lambda: None
+    assert set(group.says(ByzantineFault.ACCUSES, PING)) == {(PING,)}
 
 
-def test_certificates_that_she_shows_are_no_certificates_of_that(council: Council) -> None:
+def test_certificates_that_she_shows_are_no_certificates_of_that(group: FaultyGroup) -> None:
     """Of the proofs of a false lock there are three: what she is locked on, the last decision, and none."""
-    said = council.says(ByzantineFault.FALSE_LOCK, council.change(council.rules(), locked=True))
+    said = group.says(ByzantineFault.FALSE_LOCK, group.change(group.rules(), locked=True))
     shown = [opened(word, ViewChange).certificate for (word,) in said]
     assert None in shown
     assert len({cbor.decode_as(raw, Certificate).core for raw in shown if raw}) == 2

@@ -26,14 +26,14 @@ from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Propose, Suc
 from mesh.protocol.effects import Effect, Reply, Trace
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.trace import TraceKind, TraceRecord
-from tests.support.hand_made import Asks, Ends, Happening, Is, Releases, Rule, Stage, Steps
+from tests.support.hand_made import Asks, CheckerHarness, Ends, Happening, Is, Releases, Rule, Steps
 from tests.support.hand_made_votes import (
     CHAIN,
     FEDERATION,
     HEIGHT,
     HOMES,
     NOW_MS,
-    Chamber,
+    GovernedHarness,
     Holds,
     Keeps,
     ballot,
@@ -250,10 +250,10 @@ class Hears:
     source: str
     at_s: float
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        stage.world.now = int(self.at_s * 1e6)
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        harness.world.now = int(self.at_s * 1e6)
         event = MessageReceived(peer=HOMES[self.source].peer, channel=Channel.PRIORITY, message=b"")
-        return stage.checker.stepped(stage.world, stage.process(self.host), event)
+        return harness.checker.stepped(harness.world, harness.process(self.host), event)
 
 
 def answered(outcome: Success | Failure) -> Happening:
@@ -327,9 +327,9 @@ RULES = {f"{rule.checker.name}: {name}": rule for table in TABLES for name, rule
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_trace_that_keeps_the_rule_is_let_be(rule: str) -> None:
-    assert Chamber(RULES[rule].checker).play(*RULES[rule].good) == []
+    assert GovernedHarness(RULES[rule].checker).play(*RULES[rule].good) == []
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_trace_that_breaks_it_is_found(rule: str) -> None:
-    assert tuple(Chamber(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+    assert tuple(GovernedHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said

@@ -13,6 +13,7 @@ from chaos.checkers.durable_reads import DurableReads
 from mesh.protocol.effects import RecordKind, Subscribe
 from mesh.storage.store import Doubt
 from tests.support.hand_made import (
+    CheckerHarness,
     Happening,
     Holds,
     Is,
@@ -20,7 +21,6 @@ from tests.support.hand_made import (
     Releases,
     Restarts,
     Rule,
-    Stage,
     Steps,
     batch_of,
     served,
@@ -37,8 +37,8 @@ class Writes:
     name: str
     synced: bool
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        disk = stage.world.hosts["s1"].disk
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        disk = harness.world.hosts["s1"].disk
         handle = disk.open_new(Path(self.name))
         disk.write(handle, b"something")
         if self.synced:
@@ -151,9 +151,9 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_trace_that_keeps_the_rule_is_left_alone(rule: str) -> None:
-    assert Stage(RULES[rule].checker).play(*RULES[rule].good) == []
+    assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_trace_that_breaks_the_rule_is_found(rule: str) -> None:
-    assert tuple(Stage(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+    assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said

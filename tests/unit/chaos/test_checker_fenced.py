@@ -9,7 +9,7 @@ from chaos.checkers.fenced import Fenced
 from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.effects import Reply
-from tests.support.hand_made import HOMES, Holds, Is, Releases, Stage, row
+from tests.support.hand_made import HOMES, CheckerHarness, Holds, Is, Releases, row
 
 
 def said(term: int, until: int | None = None, **result: object) -> Reply:
@@ -19,7 +19,7 @@ def said(term: int, until: int | None = None, **result: object) -> Reply:
 
 
 def promises(*replies: Reply) -> list[str]:
-    return Stage(Fenced).play(*(Releases("s1", reply) for reply in replies))
+    return CheckerHarness(Fenced).play(*(Releases("s1", reply) for reply in replies))
 
 
 def test_no_term_promises_after_the_next_one_has() -> None:
@@ -32,10 +32,12 @@ def test_what_promises_nothing_counts_nothing() -> None:
     read = Reply(request_id=1, outcome=Success(result={"term": 1}))
     late = said(1, until=-1)
     assert promises(said(2), no, read, late) == []
-    assert Stage(Fenced).play(Is("s1", byzantine=True), Releases("s1", said(2)), Releases("s1", said(1))) == []
+    assert (
+        CheckerHarness(Fenced).play(Is("s1", byzantine=True), Releases("s1", said(2)), Releases("s1", said(1))) == []
+    )
 
 
-class Closed(Stage):
+class Closed(CheckerHarness):
     """A stage on whose chain s2's term 1 ended with batch 4."""
 
     def __init__(self) -> None:

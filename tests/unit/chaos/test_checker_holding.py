@@ -12,13 +12,13 @@ from mesh.protocol.effects import Effect, RecordKind, SaveFile, Send, Subscribe
 from mesh.protocol.messages import Held, HeldRow, Hello
 from tests.support.hand_made import (
     HOMES,
+    CheckerHarness,
     Happening,
     Holds,
     Persists,
     Releases,
     Restarts,
     Rule,
-    Stage,
     batch_of,
     served,
 )
@@ -135,9 +135,9 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_word_that_holds_is_left_alone(rule: str) -> None:
-    assert Stage(RULES[rule].checker).play(*RULES[rule].good) == []
+    assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_word_that_a_power_cut_would_break_is_found(rule: str) -> None:
-    assert tuple(Stage(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+    assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said

@@ -10,7 +10,7 @@ import pytest
 from chaos.checkers.no_false_blame import NoFalseBlame
 from chaos.links import Conditions, Connection
 from mesh.protocol.effects import Disconnect, Effect, Penalize, Publish
-from tests.support.hand_made import HOMES, Is, Releases, Rule, Stage
+from tests.support.hand_made import HOMES, CheckerHarness, Is, Releases, Rule
 from wire.errors import Offence
 from wire.ids import PeerId
 from wire.time import SECOND
@@ -33,8 +33,8 @@ class Linked:
 
     disturbed: int
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        world, (one, other) = stage.world, (stage.world.hosts["s1"], stage.world.hosts["s2"])
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        world, (one, other) = harness.world, (harness.world.hosts["s1"], harness.world.hosts["s2"])
         world.run(20 * SECOND)
         ways = {one.name: Conditions(), other.name: Conditions()}
         link = Connection({one.name: other, other.name: one}, ways, {one.name, other.name}, disturbed=self.disturbed)
@@ -48,8 +48,8 @@ class Slowed:
 
     times: float
 
-    def shown(self, stage: Stage) -> Iterator[str]:
-        stage.actors["s1"].slowed = self.times
+    def shown(self, harness: CheckerHarness) -> Iterator[str]:
+        harness.actors["s1"].slowed = self.times
         return iter(())
 
 
@@ -122,9 +122,9 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 def test_who_is_honest_is_left_alone(rule: str) -> None:
-    assert Stage(RULES[rule].checker).play(*RULES[rule].good) == []
+    assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_who_convicts_the_honest_is_found(rule: str) -> None:
-    assert tuple(Stage(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+    assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said

@@ -16,7 +16,7 @@ from crdt.replica import Row
 from mesh.protocol.commands import MemoryGet, Operation
 from mesh.protocol.effects import Effect, Halt, Persist, RecordKind
 from mesh.protocol.events import InEvent, WallClock
-from tests.support.hand_made import Stage, row
+from tests.support.hand_made import CheckerHarness, row
 from wire.ids import sha256
 
 EVENT = WallClock(ms=0)
@@ -67,16 +67,16 @@ class Panelled:
     """A stage whose checker sits on a panel behind one that overrides nothing."""
 
     def __init__(self) -> None:
-        self.stage = Stage(Listening)
-        self.world = self.stage.world
+        self.harness = CheckerHarness(Listening)
+        self.world = self.harness.world
         self.listening = Listening()
         self.panel = Panel([Checker(), self.listening])
-        self.process = self.stage.process("s1")
+        self.process = self.harness.process("s1")
         self.world.now = 1_500_000
 
     def holds(self, *rows: Row) -> None:
         """`s1` holds these rows and no others, under a root of its own."""
-        actor = self.stage.actors["s1"]
+        actor = self.harness.actors["s1"]
         actor.rows = {one.author: one for one in rows}
         actor.root = sha256(repr(rows).encode())
         self.panel.stepped(self.world, self.process, EVENT)
@@ -113,7 +113,7 @@ def test_a_checker_is_asked_and_its_first_word_ends_the_run(what: str) -> None:
 def test_nothing_happens_while_nobody_speaks(what: str) -> None:
     panelled = Panelled()
     call, _, about = CALLS[what]
-    panelled.stage.actors["s1"].root = sha256(b"news")
+    panelled.harness.actors["s1"].root = sha256(b"news")
     call(panelled)
     assert (what, *about) in panelled.listening.asked
     assert [record for record in panelled.world.trace.records if record.kind is Kind.VIOLATION] == []
@@ -138,8 +138,8 @@ def test_a_change_is_told_by_the_rows_that_changed() -> None:
 def test_every_process_has_changes_of_its_own() -> None:
     panelled = Panelled()
     panelled.holds(row("s2", 4))
-    panelled.stage.boot(panelled.world.hosts["s1"])
-    panelled.process = panelled.stage.process("s1")
+    panelled.harness.boot(panelled.world.hosts["s1"])
+    panelled.process = panelled.harness.process("s1")
     panelled.holds(row("s2", 4))
     assert panelled.changes() == [[row("s2", 4)]] * 2
 

@@ -23,6 +23,7 @@ from tests.support.hand_made import (
     CAP,
     HOMES,
     Asks,
+    CheckerHarness,
     Ends,
     Falls,
     Happening,
@@ -33,7 +34,6 @@ from tests.support.hand_made import (
     Releases,
     Restarts,
     Rule,
-    Stage,
     Steps,
     batch_of,
     row,
@@ -323,12 +323,12 @@ RULES = {
 
 @pytest.mark.parametrize("name", RULES)
 def test_a_checker_is_silent_while_the_rule_is_kept(name: str) -> None:
-    assert Stage(RULES[name].checker).play(*RULES[name].good) == []
+    assert CheckerHarness(RULES[name].checker).play(*RULES[name].good) == []
 
 
 @pytest.mark.parametrize("name", RULES)
 def test_a_checker_speaks_when_the_rule_is_broken(name: str) -> None:
-    assert tuple(Stage(RULES[name].checker).play(*RULES[name].bad)) == RULES[name].said
+    assert tuple(CheckerHarness(RULES[name].checker).play(*RULES[name].bad)) == RULES[name].said
 
 
 def test_every_book_with_a_cap_is_filled() -> None:
@@ -341,4 +341,4 @@ def test_every_message_that_says_how_far_a_log_goes_is_tried() -> None:
 
 def test_a_checker_that_overrides_nothing_says_nothing() -> None:
     trace = (*DURABLE_FIRST["and before it is published"].bad, Steps("s1"), Holds("s1"), Asks("s1", 1, put(b"1")))
-    assert Stage(Checker).play(*trace, EVERYONE) == []
+    assert CheckerHarness(Checker).play(*trace, EVERYONE) == []

@@ -12,7 +12,7 @@ from chaos.checkers.monotone import Monotone
 from chaos.checkers.once import Once
 from crdt.owner_log import Flag
 from mesh.protocol.effects import RecordKind
-from tests.support.hand_made import Holds, Is, Persists, Restarts, Rule, Stage, Steps, batch_of, row, served
+from tests.support.hand_made import CheckerHarness, Holds, Is, Persists, Restarts, Rule, Steps, batch_of, row, served
 from wire.ids import sha256
 from wire.time import hlc_of
 
@@ -274,9 +274,9 @@ RULES = {
 
 @pytest.mark.parametrize("name", RULES)
 def test_a_checker_is_silent_while_the_rule_is_kept(name: str) -> None:
-    assert Stage(RULES[name].checker).play(*RULES[name].good) == []
+    assert CheckerHarness(RULES[name].checker).play(*RULES[name].good) == []
 
 
 @pytest.mark.parametrize("name", RULES)
 def test_a_checker_speaks_when_the_rule_is_broken(name: str) -> None:
-    assert tuple(Stage(RULES[name].checker).play(*RULES[name].bad)) == RULES[name].said
+    assert tuple(CheckerHarness(RULES[name].checker).play(*RULES[name].bad)) == RULES[name].said

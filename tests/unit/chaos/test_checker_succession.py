@@ -12,7 +12,7 @@ from chaos.scenario import Scenario
 from consensus.membership import MemberState
 from mesh.protocol.config import PROFILES, ProfileName
 from mesh.protocol.lifecycle import Lifecycle
-from tests.support.hand_made import Is, Stage, Steps
+from tests.support.hand_made import CheckerHarness, Is, Steps
 from tests.support.hand_made_votes import Keeps, mind
 from wire.time import SECOND
 
@@ -21,7 +21,7 @@ LAN = WITHIN[ProfileName.LAN]
 NOBODY = "the queen of s2 is gone, and after 13.0 s no backup took over"
 
 
-class Palace(Stage):
+class Palace(CheckerHarness):
     """A core that is connected, without the queen of s2, whose backup is in it."""
 
     def __init__(self, profile: ProfileName = ProfileName.LAN) -> None:

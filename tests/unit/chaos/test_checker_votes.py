@@ -19,7 +19,7 @@ from tests.support.hand_made import Is, Persists, Releases, Rule, Steps
 from tests.support.hand_made_votes import (
     CHAIN,
     HEIGHT,
-    Chamber,
+    GovernedHarness,
     Keeps,
     Says,
     ballot,
@@ -270,9 +270,9 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_trace_that_keeps_the_rule_is_let_be(rule: str) -> None:
-    assert Chamber(RULES[rule].checker).play(*RULES[rule].good) == []
+    assert GovernedHarness(RULES[rule].checker).play(*RULES[rule].good) == []
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_trace_that_breaks_it_is_found(rule: str) -> None:
-    assert tuple(Chamber(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+    assert tuple(GovernedHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said

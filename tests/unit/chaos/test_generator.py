@@ -243,20 +243,25 @@ def test_the_core_holds_a_host_that_all_others_find(govern: bool) -> None:
 
 
 @functools.cache
-def councils() -> list[Scenario]:
+def governed_scenarios() -> list[Scenario]:
     return [scenario for scenario in scenarios() if scenario.govern]
 
 
 def test_in_nine_of_ten_seeds_the_queens_govern_and_agents_work() -> None:
-    assert len(SEEDS) * 0.9 <= sum(bool(one.agents) for one in councils()) < len(councils()) < len(SEEDS)
-    assert {scenario.policy for scenario in councils()} == {Policy.APPROVE, Policy.DRAWN, Policy.OPERATORS}
-    assert {scenario.votes_to_all for scenario in councils()} == {0, 6, 16}
-    assert {(scenario.handover, bool(scenario.late)) for scenario in councils()} == {
+    assert (
+        len(SEEDS) * 0.9
+        <= sum(bool(one.agents) for one in governed_scenarios())
+        < len(governed_scenarios())
+        < len(SEEDS)
+    )
+    assert {scenario.policy for scenario in governed_scenarios()} == {Policy.APPROVE, Policy.DRAWN, Policy.OPERATORS}
+    assert {scenario.votes_to_all for scenario in governed_scenarios()} == {0, 6, 16}
+    assert {(scenario.handover, bool(scenario.late)) for scenario in governed_scenarios()} == {
         (False, False),
         (False, True),
         (True, False),
     }
-    assert all(holds(scenario, Propose) for scenario in councils())
+    assert all(holds(scenario, Propose) for scenario in governed_scenarios())
     assert not any(
         holds(scenario, kind) for scenario in scenarios() if not scenario.govern for kind in (Propose, Vote)
     )
@@ -270,12 +275,14 @@ def test_who_governs_may_be_given() -> None:
 
 
 def test_every_motion_is_drawn_and_fits_its_action() -> None:
-    proposed = {action.action for one in councils() for action in one.actions if isinstance(action, Propose)}
+    proposed = {
+        action.action for one in governed_scenarios() for action in one.actions if isinstance(action, Propose)
+    }
     assert proposed == {*MOTIONS, "admit", "expel", "reinstate"}
 
 
 def test_one_swarm_at_most_goes() -> None:
-    for scenario in councils():
+    for scenario in governed_scenarios():
         gone = {action.host for action in scenario.actions if isinstance(action, Leave)}
         gone |= {str(a.other) for a in scenario.actions if isinstance(a, Propose) and a.action == "expel"}
         assert len(gone) <= 1
@@ -283,25 +290,25 @@ def test_one_swarm_at_most_goes() -> None:
 
 
 def test_every_lie_of_a_queen_is_drawn_and_hostile_ones_alone_tell_them() -> None:
-    told = [(one, action) for one in councils() for action in one.actions if isinstance(action, Deceive)]
+    told = [(one, action) for one in governed_scenarios() for action in one.actions if isinstance(action, Deceive)]
     assert {action.lie for _, action in told} == set(ByzantineFault)
     assert len({action.rate for _, action in told}) > 2
-    honest = [one for one in councils() if not holds(one, Deceive)]
-    assert len(councils()) // 5 < len(honest) < len(councils()) * 4 // 5
+    honest = [one for one in governed_scenarios() if not holds(one, Deceive)]
+    assert len(governed_scenarios()) // 5 < len(honest) < len(governed_scenarios()) * 4 // 5
     assert not any(holds(generate(seed, 3, govern=True), Deceive) for seed in range(40))
     assert not any(holds(one, Deceive) for one in scenarios() if not one.govern)
-    for one in councils():
+    for one in governed_scenarios():
         liars = {action.host for action in one.actions if isinstance(action, Deceive)}
         assert 3 * len(liars) < SWARMS
 
 
 @functools.cache
 def backed() -> list[Scenario]:
-    return [scenario for scenario in councils() if scenario.backups]
+    return [scenario for scenario in governed_scenarios() if scenario.backups]
 
 
 def test_some_queens_have_a_backup_or_two_and_fail() -> None:
-    assert len(councils()) // 4 < len(backed()) < len(councils()) * 3 // 4
+    assert len(governed_scenarios()) // 4 < len(backed()) < len(governed_scenarios()) * 3 // 4
     assert {len(one.backups) for one in backed()} >= {1, 2}
     assert any(len(set(one.backups)) < len(one.backups) for one in backed())
     assert not any(one.handover or set(one.backups) & set(one.late) for one in backed())

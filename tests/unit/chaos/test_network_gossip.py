@@ -10,7 +10,7 @@ from chaos.gossip import DEGREE_HIGH, HEARTBEAT, WINDOW
 from chaos.trace import Kind
 from chaos.world import SECOND, World
 from mesh.protocol.events import GossipReceived, StreamOffence
-from tests.support.quiet_world import TOPIC, ear, gossip_of, meet, quiet
+from tests.support.quiet_world import TOPIC, gossip_of, meet, quiet, recorder
 from wire.errors import Offence
 
 CHAIN = ("s1", "s2", "s3")  # s1 and s3 know each other by s2 alone
@@ -51,7 +51,7 @@ def test_a_message_reaches_who_is_not_linked_by_a_relay() -> None:
     publish(world, "s1", b"news")
     soon(world)
     assert [gossip_of(world, name) for name in CHAIN] == [[], [b"news"], [b"news"]]
-    ((_, event),) = [entry for entry in ear(world, "s3").told if isinstance(entry[1], GossipReceived)]
+    ((_, event),) = [entry for entry in recorder(world, "s3").told if isinstance(entry[1], GossipReceived)]
     assert event.forwarder == world.hosts["s1"].peer
 
 
@@ -64,7 +64,7 @@ def test_everyone_hears_it_once_however_many_pass_it_on() -> None:
 
 def test_a_relay_that_finds_it_not_authentic_stops_it() -> None:
     world = chain()
-    ear(world, "s2").refuses = (b"news",)
+    recorder(world, "s2").refuses = (b"news",)
     publish(world, "s1", b"news")
     world.run(world.now + 10 * SECOND)
     assert [gossip_of(world, name) for name in CHAIN] == [[], [], []]
@@ -72,10 +72,10 @@ def test_a_relay_that_finds_it_not_authentic_stops_it() -> None:
 
 def test_a_relay_blames_who_handed_it_garbage() -> None:
     world = chain()
-    ear(world, "s3").hates = (b"garbage",)
+    recorder(world, "s3").hates = (b"garbage",)
     publish(world, "s1", b"garbage")
     soon(world)
-    (offence,) = [event for _, event in ear(world, "s3").told if isinstance(event, StreamOffence)]
+    (offence,) = [event for _, event in recorder(world, "s3").told if isinstance(event, StreamOffence)]
     assert (offence.peer, offence.offence) == (world.hosts["s2"].peer, Offence.DECODE)
     assert "garbage" in offence.detail
 
@@ -126,7 +126,7 @@ def test_who_takes_no_part_relays_nothing(dead: str) -> None:
         case "down":
             middle.process = None
         case "paused":
-            ear(world, "s2").paused = True
+            recorder(world, "s2").paused = True
         case "not trusted":
             world.links.trust(middle, world.hosts["s1"].peer, False)
         case _:

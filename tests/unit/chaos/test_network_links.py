@@ -11,7 +11,7 @@ from chaos.trace import Kind
 from chaos.world import SECOND, World
 from mesh.protocol.events import AddressesChanged, DialFailed, PeerUp
 from mesh.protocol.peers.relaying import through
-from tests.support.quiet_world import arrivals, awake, ear, heard, losses, meet, quiet, say
+from tests.support.quiet_world import arrivals, awake, heard, losses, meet, quiet, recorder, say
 from wire.types import Channel
 
 MANY = [b"%d" % number for number in range(200)]
@@ -282,14 +282,14 @@ def dialled(world: World, address: str = "") -> list[str]:
     target = world.hosts["s2"]
     world.links.dial(world.hosts["s1"], target.peer, (address or target.address,))
     world.run(world.now + 10 * SECOND)
-    events = [event for _, event in ear(world, "s1").told]
+    events = [event for _, event in recorder(world, "s1").told]
     return [event.cause if isinstance(event, DialFailed) else type(event).__name__ for event in events]
 
 
 def test_both_ends_hear_of_a_link() -> None:
     world = quiet(2)
     assert dialled(world) == ["PeerUp"]
-    ((_, there),) = ear(world, "s2").told
+    ((_, there),) = recorder(world, "s2").told
     assert isinstance(there, PeerUp)
     assert (there.peer, there.inbound) == (world.hosts["s1"].peer, True)
 
@@ -297,9 +297,9 @@ def test_both_ends_hear_of_a_link() -> None:
 def test_nobody_listens_where_nothing_runs_where_nobody_is_or_where_another_is() -> None:
     world = quiet(3)
     assert dialled(world, world.hosts["s3"].address) == ["refused"]
-    ear(world, "s1").told.clear()
+    recorder(world, "s1").told.clear()
     assert dialled(world, "/ip4/10.9.9.9/tcp/1") == ["timed out"]
-    ear(world, "s1").told.clear()
+    recorder(world, "s1").told.clear()
     world.hosts["s2"].process = None
     assert dialled(world) == ["refused"]
 
@@ -350,7 +350,7 @@ def test_what_is_sent_to_an_old_address_is_lost_and_nobody_says_so() -> None:
     assert heard(world, "s2") == []
     assert (losses(world, "s1"), losses(world, "s2")) == ([], ["its address is gone"])
     new = world.hosts["s2"].address
-    assert [event for _, event in ear(world, "s2").told if isinstance(event, AddressesChanged)] == [
+    assert [event for _, event in recorder(world, "s2").told if isinstance(event, AddressesChanged)] == [
         AddressesChanged(addresses=(new,))
     ]
     assert (world.at_address(old), world.at_address(new)) == (None, world.hosts["s2"])
@@ -360,7 +360,7 @@ def test_a_dead_link_gives_way_to_a_new_connection() -> None:
     world = pair()
     perform(world, Roam(at_ms=0, host="s1"))
     world.run(world.now + 2 * SECOND)
-    ear(world, "s1").told.clear()
+    recorder(world, "s1").told.clear()
     assert dialled(world) == ["PeerUp"]
     assert losses(world, "s2") == ["replaced by a new connection"]
     say(world, "s2", "s1", b"again")
@@ -375,7 +375,7 @@ def carried() -> World:
     meet(world, "s2", "s3")
     assert dialled(world, through(world.hosts["s3"].peer)) == ["PeerUp"]
     for name in EVERYONE:
-        ear(world, name).told.clear()
+        recorder(world, name).told.clear()
     return world
 
 

@@ -21,9 +21,9 @@ from bootstrap.home.keyfiles import ROOT, write_key
 from consensus.governance import actions
 from consensus.governance.proposals import Choice
 from mesh.protocol.commands import FailureKind
-from tests.support.commands import Machine, serving_town
-from tests.support.governed import swarm_hex, town_of
-from tests.support.small_swarms import CREATORS_RULE, Town
+from tests.support.commands import Machine, serving_sim
+from tests.support.governed import sim_of, swarm_hex
+from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.errors import NoQuorum, NotRunning
 from zenmesh import Client
 from zenmesh.errors import StorageError
@@ -33,14 +33,14 @@ PRIORITY = ("propose", "PRIORITY_CHANGE", "--action", "set_priority", "--details
 
 
 @pytest.fixture(scope="module")
-def town() -> Town:
+def sim() -> SimFederation:
     """Three queens that approve of whatever is asked for, but leave weights to their operators."""
-    return town_of(3, set_weight=None, set_policy=Choice.REJECT)
+    return sim_of(3, set_weight=None, set_policy=Choice.REJECT)
 
 
 @pytest.fixture(scope="module")
-def members(town: Town, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
-    with serving_town(town, tmp_path_factory.mktemp("homes"), "alpha", "beta", "gamma") as machines:
+def members(sim: SimFederation, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
+    with serving_sim(sim, tmp_path_factory.mktemp("homes"), "alpha", "beta", "gamma") as machines:
         yield machines
 
 
@@ -54,7 +54,7 @@ def beta(members: list[Machine]) -> Machine:
     return members[1]
 
 
-def weigh(town: Town, alpha: Machine) -> str:
+def weigh(sim: SimFederation, alpha: Machine) -> str:
     """An open proposal; its id."""
     details = json.dumps({"swarm": "beta", "weight": 2})
     options = ("--action", "set_weight", "--details", details, "--deadline", "7d")
@@ -88,8 +88,8 @@ def test_what_holds_for_a_swarm_is_asked_for_by_its_name(alpha: Machine, beta: M
     assert (ran.code, "no swarm is called 'betty'" in ran.err) == (FailureKind.USAGE, True)
 
 
-def test_whom_a_certificate_is_for_is_shown_by_name(alpha: Machine, town: Town) -> None:
-    certificate = town.swarms["beta"].certify(town.node("alpha").context.federation).hex()
+def test_whom_a_certificate_is_for_is_shown_by_name(alpha: Machine, sim: SimFederation) -> None:
+    certificate = sim.swarms["beta"].certify(sim.node("alpha").context.federation).hex()
     assert details_text({"certificate": certificate}, {}, short=True) == "certificate=beta (project demo)"
     for garbage in ("ab", "no hex"):
         assert details_text({"certificate": garbage}, {}, short=True) == f"certificate={garbage}"
@@ -121,15 +121,15 @@ def swarm_of(machine: Machine) -> str:
     return str(machine.json("status")["swarm_id"])
 
 
-def test_what_nobody_answers_expires(town: Town, alpha: Machine) -> None:
+def test_what_nobody_answers_expires(sim: SimFederation, alpha: Machine) -> None:
     details = json.dumps({"swarm": "gamma", "weight": 3})
     options = ("--action", "set_weight", "--details", details, "--deadline", "2s", "--wait")
     ran = alpha("propose", "FEDERATION_POLICY", *options)
     assert (ran.code, "status    EXPIRED" in ran.out) == (FailureKind.REJECTED, True)
 
 
-def test_operators_vote_on_what_is_open(town: Town, alpha: Machine, beta: Machine) -> None:
-    proposal = weigh(town, alpha)
+def test_operators_vote_on_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
+    proposal = weigh(sim, alpha)
     row = beta.json("proposals")["proposals"][-1]
     assert (row["proposal"], row["proposer"], row["ballots"]) == (proposal, "alpha", {})
     assert row["details"] == {"swarm": swarm_of(beta), "weight": 2}
@@ -156,10 +156,10 @@ def test_decisions_are_listed_from_a_height_on(alpha: Machine, beta: Machine) ->
 
 
 def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
-    town: Town, alpha: Machine, monkeypatch: pytest.MonkeyPatch
+    sim: SimFederation, alpha: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     long = alpha.json("expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
-    proposal = weigh(town, alpha)
+    proposal = weigh(sim, alpha)
     for module in ("console", "governance.governing"):
         monkeypatch.setattr(f"bootstrap.cli.{module}.on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", "300")
@@ -171,7 +171,7 @@ def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
 
 
 def test_nothing_is_open_where_nothing_was_asked(tmp_path: Path) -> None:
-    with serving_town(town_of(1), tmp_path, "alpha") as (alone,):
+    with serving_sim(sim_of(1), tmp_path, "alpha") as (alone,):
         assert alone("proposals").out == "nothing is open\n"
         assert alone("decisions").out == "nothing was decided\n"
         assert alone.json("decisions") == {"since": 0, "decisions": []}
@@ -229,10 +229,10 @@ def test_what_cannot_be_is_refused_with_a_sentence(alpha: Machine, arguments: tu
 
 
 def test_one_alone_is_refused_with_five_and_told_what_would_mend_it(tmp_path: Path) -> None:
-    town = town_of(3)
-    town.world.partition([town["alpha"], town["beta"]], [town["gamma"]])
-    town.world.run(10_000_000)
-    with serving_town(town, tmp_path, "gamma") as (gamma,):
+    sim = sim_of(3)
+    sim.world.partition([sim["alpha"], sim["beta"]], [sim["gamma"]])
+    sim.world.run(10_000_000)
+    with serving_sim(sim, tmp_path, "gamma") as (gamma,):
         for arguments in (PRIORITY, ("expel", "alpha", "--reason", "gone"), ("leave",), ("vote", "0a", "approve")):
             ran = gamma(*arguments)
             assert (ran.code, ran.out) == (FailureKind.NO_QUORUM, "")
@@ -252,9 +252,9 @@ def test_one_alone_is_refused_with_five_and_told_what_would_mend_it(tmp_path: Pa
 
 
 def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
-    town = Town("alpha", "beta", config=CREATORS_RULE)
-    town.form()
-    with serving_town(town, tmp_path, "beta") as (beta,):
+    sim = SimFederation("alpha", "beta", config=CREATORS_RULE)
+    sim.form()
+    with serving_sim(sim, tmp_path, "beta") as (beta,):
         ran = beta(*PRIORITY)
         assert (ran.code, "the creator still governs; this node holds the handover back" in ran.err) == (6, True)
         assert "governed by its creator" in beta("members").out
@@ -295,8 +295,8 @@ def test_who_waits_in_vain_is_told_where_to_look(
 
 
 def test_members_come_and_go(tmp_path: Path) -> None:
-    town = town_of(4)
-    with serving_town(town, tmp_path, "alpha", "delta") as (alpha, delta):
+    sim = sim_of(4)
+    with serving_sim(sim, tmp_path, "alpha", "delta") as (alpha, delta):
         rows = {row["swarm"]: row for row in alpha.json("members")["members"]}
         assert set(rows) == {"alpha", "beta", "gamma", "delta"}
         assert (rows["delta"]["state"], rows["delta"]["inviter"], rows["delta"]["in_reach"]) == (
@@ -304,7 +304,7 @@ def test_members_come_and_go(tmp_path: Path) -> None:
             "alpha",
             True,
         )
-        swarm = swarm_hex(town, "delta")
+        swarm = swarm_hex(sim, "delta")
         assert alpha.json("expel", "delta", "--reason", "it lies", "--wait")["details"] == {
             "swarm": swarm,
             "reason": "it lies",
@@ -316,8 +316,8 @@ def test_members_come_and_go(tmp_path: Path) -> None:
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED
         assert "the members have expelled this swarm" in delta("status").out
         assert alpha("reinstate", "delta", "--reason", "mended", "--wait").code == 0
-        town.world.run_until(lambda: "ACTIVE" in states(alpha)["delta"])
-        town.world.run_until(lambda: delta.json("status")["quorum"]["state"] == "QUORATE")
+        sim.world.run_until(lambda: "ACTIVE" in states(alpha)["delta"])
+        sim.world.run_until(lambda: delta.json("status")["quorum"]["state"] == "QUORATE")
         left = delta.json("leave")
         assert (left["swarm"], left["state"]) == ("delta", "LEFT")
         assert states(alpha)["delta"] == "LEFT"
@@ -337,8 +337,8 @@ def states(machine: Machine) -> dict[str, str]:
     return {row["swarm"]: row["state"] for row in machine.json("members")["members"]}
 
 
-def test_status_says_who_governs_and_what_is_open(town: Town, alpha: Machine, beta: Machine) -> None:
-    weigh(town, alpha)
+def test_status_says_who_governs_and_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
+    weigh(sim, alpha)
     assert " open: `zenmesh proposals`\n" in beta("status").out
     told = beta("status", "--verbose").out
     assert "governed    by its queens, led by " in told
@@ -358,8 +358,8 @@ def test_a_backup_is_called_no_queen_and_has_no_term(alpha: Machine, capsys: pyt
 # certificates
 
 
-def test_the_root_key_renews_a_certificate(town: Town, alpha: Machine, tmp_path: Path) -> None:
-    write_key(tmp_path, ROOT, town.swarms["alpha"].root)
+def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, tmp_path: Path) -> None:
+    write_key(tmp_path, ROOT, sim.swarms["alpha"].root)
     file = str(tmp_path / ROOT.file)
     ends = alpha.json("members")["members"][0]["expires_ms"]
     renewed = alpha.json("renew", "--root-key", file, "--expires", "1d")
@@ -371,8 +371,8 @@ def test_the_root_key_renews_a_certificate(town: Town, alpha: Machine, tmp_path:
     assert row["expires_ms"] > ends + 1
 
 
-def test_another_swarms_root_key_renews_nothing(town: Town, alpha: Machine, tmp_path: Path) -> None:
-    write_key(tmp_path, ROOT, town.swarms["beta"].root)
+def test_another_swarms_root_key_renews_nothing(sim: SimFederation, alpha: Machine, tmp_path: Path) -> None:
+    write_key(tmp_path, ROOT, sim.swarms["beta"].root)
     ran = alpha("renew", "--root-key", str(tmp_path / ROOT.file))
     assert (ran.code, "not the root key of alpha" in ran.err) == (2, True)
 

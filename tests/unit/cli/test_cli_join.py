@@ -13,9 +13,9 @@ from bootstrap.identity.identity import Outsider, load_intent, load_membership
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Join, Success
-from tests.support.commands import Machine, machine, serving_town
+from tests.support.commands import Machine, machine, serving_sim
 from tests.support.fakecontrol import FakeControl, serving_in_thread
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.support.small_world import WALL_START_MS
 from wire.errors import ConfigError
 from wire.ids import peer_id_of
@@ -34,9 +34,9 @@ def wall(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @pytest.fixture(scope="module")
 def ticket() -> str:
-    town = Town("alpha")
-    town.form()
-    return town.ticket("alpha")
+    sim = SimFederation("alpha")
+    sim.form()
+    return sim.ticket("alpha")
 
 
 @pytest.fixture
@@ -184,25 +184,25 @@ def test_without_root_key_and_certificate_nobody_knows_whose_home_it_is(
 
 
 @pytest.fixture
-def asking(tmp_path: Path) -> Iterator[tuple[Machine, Town]]:
+def asking(tmp_path: Path) -> Iterator[tuple[Machine, SimFederation]]:
     """beta's node runs and belongs to nothing; alpha, the only queen, admits by ticket or by its operator's word."""
-    town = Town("alpha", "beta", params=Params(admission="vote"))
-    town.form(["alpha"])
-    town.world.start(town["beta"])
-    with serving_town(town, tmp_path, "beta") as (beta,):
-        yield beta, town
+    sim = SimFederation("alpha", "beta", params=Params(admission="vote"))
+    sim.form(["alpha"])
+    sim.world.start(sim["beta"])
+    with serving_sim(sim, tmp_path, "beta") as (beta,):
+        yield beta, sim
 
 
-def test_a_running_node_is_admitted_at_once(asking: tuple[Machine, Town]) -> None:
-    beta, town = asking
-    joined = beta.json("join", town.ticket("alpha"))
+def test_a_running_node_is_admitted_at_once(asking: tuple[Machine, SimFederation]) -> None:
+    beta, sim = asking
+    joined = beta.json("join", sim.ticket("alpha"))
     assert (joined["state"], joined["reason"]) == ("admitted", "a member of 'meadow'")
-    assert town.node("alpha").context.chain.member_by_name("beta") is not None
+    assert sim.node("alpha").context.chain.member_by_name("beta") is not None
 
 
-def test_a_join_that_waits_says_for_what(asking: tuple[Machine, Town]) -> None:
-    beta, town = asking
-    address = f"{town['alpha'].address}/p2p/{town['alpha'].peer}"
+def test_a_join_that_waits_says_for_what(asking: tuple[Machine, SimFederation]) -> None:
+    beta, sim = asking
+    address = f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}"
     joined = beta.json("join", "--peer", address)
     assert joined["state"] == "pending"
     assert joined["reason"] == "this federation admits by vote of its members; they vote on it now"

@@ -11,33 +11,33 @@ from bootstrap.home import checksummed_file
 from bootstrap.home.keyfiles import ROOT, write_key
 from bootstrap.identity.takeovers import SIGNED
 from mesh.protocol.commands import FailureKind
-from tests.support.commands import Machine, command, serving_town
+from tests.support.commands import Machine, command, serving_sim
 from tests.support.lost_creator import of_before, start
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.support.takeovers import OTHERS
 
 
 @pytest.fixture
-def town() -> Town:
+def sim() -> SimFederation:
     """A federation of before whose creator is gone."""
-    town = of_before(*OTHERS)
-    start(town, *OTHERS)
-    return town
+    sim = of_before(*OTHERS)
+    start(sim, *OTHERS)
+    return sim
 
 
 @pytest.fixture
-def machines(town: Town, tmp_path: Path) -> Iterator[list[Machine]]:
-    with serving_town(town, tmp_path / "homes", *OTHERS) as machines:
+def machines(sim: SimFederation, tmp_path: Path) -> Iterator[list[Machine]]:
+    with serving_sim(sim, tmp_path / "homes", *OTHERS) as machines:
         yield machines
 
 
 @pytest.fixture
-def roots(town: Town, tmp_path: Path) -> Mapping[str, str]:
+def roots(sim: SimFederation, tmp_path: Path) -> Mapping[str, str]:
     """Files with the root keys, each on a stick of its own."""
     files: dict[str, str] = {}
     for name in ("alpha", *OTHERS):
         (tmp_path / name).mkdir()
-        write_key(tmp_path / name, ROOT, town.swarms[name].root)
+        write_key(tmp_path / name, ROOT, sim.swarms[name].root)
         files[name] = str(tmp_path / name / ROOT.file)
     return files
 
@@ -105,8 +105,8 @@ def test_sign_is_told_as_published(machines: list[Machine], roots: Mapping[str, 
     assert {name: told[name] for name in shared} == {name: beta[name] for name in shared}
 
 
-def test_who_is_out_of_reach_is_asked_first(town: Town, machines: list[Machine], tmp_path: Path) -> None:
-    town.world.stop(town["delta"])
+def test_who_is_out_of_reach_is_asked_first(sim: SimFederation, machines: list[Machine], tmp_path: Path) -> None:
+    sim.world.stop(sim["delta"])
     asked = machines[0]("takeover", "request", "--output", str(tmp_path / "request"))
     assert "delta may hold a later block of alpha: start their nodes first, or ask.\n" in asked.out
 
@@ -119,7 +119,7 @@ def test_the_root_key_of_the_home_will_do(machines: list[Machine], tmp_path: Pat
 
 
 def test_files_that_do_not_fit_are_refused(
-    town: Town, machines: list[Machine], roots: Mapping[str, str], tmp_path: Path
+    sim: SimFederation, machines: list[Machine], roots: Mapping[str, str], tmp_path: Path
 ) -> None:
     request = requested(machines[0], tmp_path)
     again = machines[0]("takeover", "request", "--output", request)
@@ -127,7 +127,7 @@ def test_files_that_do_not_fit_are_refused(
     one = signed(request, roots["beta"], str(tmp_path / "one"))
     unsigned = machines[0]("takeover", "submit", request)
     assert "it is a 'takeover request' file, not a 'signed takeover' file" in unsigned.err
-    town.world.stop(town["delta"])
+    sim.world.stop(sim["delta"])
     (tmp_path / "later").mkdir()
     other = signed(requested(machines[0], tmp_path / "later"), roots["gamma"], str(tmp_path / "two"))
     ran = machines[0]("takeover", "submit", one, other)

@@ -12,9 +12,9 @@ from bootstrap.cli.work import tasks
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import PRIORITIES
-from tests.support.commands import Machine, serving_town
+from tests.support.commands import Machine, serving_sim
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 POOL = Pool(type="indexer", command=("x",), count=2, mode=Mode.LINES, cost_milli=400)
@@ -23,13 +23,13 @@ POOL = Pool(type="indexer", command=("x",), count=2, mode=Mode.LINES, cost_milli
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine, Machine, SimulatedAgents]]:
     """Alpha has work, beta has two agents."""
-    town = Town("alpha", "beta")
-    agents = SimulatedAgents(town, {"beta": (POOL,)})
+    sim = SimFederation("alpha", "beta")
+    agents = SimulatedAgents(sim, {"beta": (POOL,)})
     agents.fails = lambda run: "no such \x1b[2Jbook" if run.order.input == b'"lost"' else ""
-    town.form()
-    town.world.run(30 * SECOND)  # a node that has just started does not know yet what nobody offers
+    sim.form()
+    sim.world.run(30 * SECOND)  # a node that has just started does not know yet what nobody offers
     directory: Path = tmp_path_factory.mktemp("homes")
-    with serving_town(town, directory, "alpha", "beta") as (alpha, beta):
+    with serving_sim(sim, directory, "alpha", "beta") as (alpha, beta):
         yield alpha, beta, agents
 
 
@@ -94,20 +94,18 @@ def test_a_text_that_is_piped_needs_quotes(
 
 def test_agents_show_what_they_do(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, beta, agents = machines
-    agents.town.world.deliver(
-        agents.town["beta"], Notice(body=AgentGone(agent="indexer-2", reason="no such program"))
-    )
+    agents.sim.world.deliver(agents.sim["beta"], Notice(body=AgentGone(agent="indexer-2", reason="no such program")))
     shown = beta("agents").out
     assert "indexer-1  free" in shown
     assert "indexer-2  failed" in shown
     assert "indexer-2: no such program" in shown
-    agents.town.world.deliver(agents.town["beta"], Notice(body=AgentReady(agent="indexer-2", type="indexer")))
+    agents.sim.world.deliver(agents.sim["beta"], Notice(body=AgentReady(agent="indexer-2", type="indexer")))
     beta.json("drain")
     assert "`zenmesh drain --undo`" in beta("agents").out
-    agents.town.world.run(5 * SECOND)
+    agents.sim.world.run(5 * SECOND)
     assert "none: it drains" in alpha("agents").out
     beta.json("drain", "--undo")
-    agents.town.world.run(5 * SECOND)
+    agents.sim.world.run(5 * SECOND)
     assert "2 of 2" in alpha("agents").out
 
 

@@ -15,7 +15,7 @@ from bootstrap.client.verify import NotProven, spelled, verify
 from bootstrap.home.home import Home, read_genesis
 from mesh.protocol.commands import GetDecisions, Leave
 from tests.support.commands import command, conforms, machine
-from tests.support.governed import propose, result, swarm_hex, town_of
+from tests.support.governed import propose, result, sim_of, swarm_hex
 
 FLIPS = 20_000 if os.environ.get("ZENMESH_SOAK") else 250
 
@@ -29,14 +29,14 @@ class Files(NamedTuple):
 
 def handed_over(directory: Path, seed: int = 1) -> Files:
     """The files about an expulsion; its proposer has left since."""
-    town = town_of(4, seed=seed)
-    decided = result(propose(town, "alpha", "expel", swarm=swarm_hex(town, "beta"), reason="bedrückend “falsch”"))
-    result(town.world.ask(town["alpha"], Leave()))
-    town.world.run(2_000_000)
-    document = result(town.world.ask(town["gamma"], GetDecisions(proposal=decided["proposal"])))
-    assert document["height"] < town.node("gamma").context.chain.height
+    sim = sim_of(4, seed=seed)
+    decided = result(propose(sim, "alpha", "expel", swarm=swarm_hex(sim, "beta"), reason="bedrückend “falsch”"))
+    result(sim.world.ask(sim["alpha"], Leave()))
+    sim.world.run(2_000_000)
+    document = result(sim.world.ask(sim["gamma"], GetDecisions(proposal=decided["proposal"])))
+    assert document["height"] < sim.node("gamma").context.chain.height
     home = machine(directory, "somebody").home
-    home.write_genesis(town.node("gamma").context.chain.genesis.raw)
+    home.write_genesis(sim.node("gamma").context.chain.genesis.raw)
     decision = directory / "decision.json"
     decision.write_text(spelled(document), encoding="utf-8")
     return Files(decision, home.genesis_file)

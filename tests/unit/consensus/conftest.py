@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.replica_harness import Chamber
+from tests.support.replica_harness import ReplicaHarness
 
 
 @pytest.fixture
-def chamber() -> Chamber:
-    return Chamber()
+def harness() -> ReplicaHarness:
+    return ReplicaHarness()

@@ -11,27 +11,27 @@ from consensus import succession
 from consensus.accusations import Accusation, open_accusation, open_certificate
 from consensus.blocks import SuspendTx, encode_tx
 from consensus.membership import MemberState
-from tests.support.realm import queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import queen, swarm
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose, keys
 from wire.errors import RemoteError
 from wire.types import ContentType
 
 
-def said(chamber: Chamber, accuser: str, accused: str, signer: str = "", **changed: object) -> bytes:
+def said(harness: ReplicaHarness, accuser: str, accused: str, signer: str = "", **changed: object) -> bytes:
     body = Accusation(
-        federation=chamber.federation,
-        epoch=chamber.chain.epoch,
+        federation=harness.federation,
+        epoch=harness.chain.epoch,
         accuser=swarm(accuser),
         accused=swarm(accused),
         term=1,
         incarnation=0,
         seq=0,
         head=bytes(32),
-        made_ms=chamber.wall_ms,
+        made_ms=harness.wall_ms,
     )
     said_so = cbor.encode_struct(replace(body, **changed))
-    return cose.seal(ContentType.ACCUSE, said_so, queen(signer or accuser), chamber.federation)
+    return cose.seal(ContentType.ACCUSE, said_so, queen(signer or accuser), harness.federation)
 
 
 @pytest.mark.parametrize(
@@ -46,26 +46,26 @@ def said(chamber: Chamber, accuser: str, accused: str, signer: str = "", **chang
         pytest.param(lambda c, a, b: said(c, a, b, term=2), "of this term", id="term"),
     ],
 )
-def test_an_accusation_is_refused(make: Callable[[Chamber, str, str], bytes], why: str) -> None:
-    chamber = Chamber(4)
-    raw = make(chamber, chamber.order[0], chamber.order[1])
+def test_an_accusation_is_refused(make: Callable[[ReplicaHarness, str, str], bytes], why: str) -> None:
+    harness = ReplicaHarness(4)
+    raw = make(harness, harness.order[0], harness.order[1])
     with pytest.raises(RemoteError, match=why):
-        open_accusation(raw, chamber.chain.validators(), chamber.federation, keys.verify)
+        open_accusation(raw, harness.chain.validators(), harness.federation, keys.verify)
 
 
 def test_a_certificate_takes_more_than_half_of_the_others_and_one_charge() -> None:
-    chamber = Chamber(4)
-    one, two, three, gone = chamber.order
-    voters = chamber.chain.validators()
+    harness = ReplicaHarness(4)
+    one, two, three, gone = harness.order
+    voters = harness.chain.validators()
 
     def opened(*raws: bytes) -> int:
-        return len(open_certificate(raws, voters, chamber.federation, keys.verify))
+        return len(open_certificate(raws, voters, harness.federation, keys.verify))
 
-    assert opened(said(chamber, one, gone), said(chamber, two, gone)) == 2
+    assert opened(said(harness, one, gone), said(harness, two, gone)) == 2
     for raws in (
-        [said(chamber, one, gone)],
-        [said(chamber, one, gone), said(chamber, one, gone, seq=1)],
-        [said(chamber, one, gone), said(chamber, two, gone, incarnation=1), said(chamber, three, gone)],
+        [said(harness, one, gone)],
+        [said(harness, one, gone), said(harness, one, gone, seq=1)],
+        [said(harness, one, gone), said(harness, two, gone, incarnation=1), said(harness, three, gone)],
     ):
         with pytest.raises(RemoteError):
             opened(*raws)
@@ -80,26 +80,26 @@ def test_a_certificate_takes_more_than_half_of_the_others_and_one_charge() -> No
     ],
 )
 def test_a_suspension_counts_for_a_while(made: int, why: str) -> None:
-    chamber = Chamber(4)
-    one, two, _, gone = chamber.order
-    raws = tuple(said(chamber, who, gone, made_ms=chamber.wall_ms + made) for who in (one, two))
+    harness = ReplicaHarness(4)
+    one, two, _, gone = harness.order
+    raws = tuple(said(harness, who, gone, made_ms=harness.wall_ms + made) for who in (one, two))
     tx = encode_tx(SuspendTx(raws))
     if why:
         with pytest.raises(RemoteError, match=why):
-            chamber.chain.check_transaction(tx, chamber.wall_ms)
+            harness.chain.check_transaction(tx, harness.wall_ms)
         return
-    chamber.chain.check_transaction(tx, chamber.wall_ms)
-    block = chamber.block(1, tx)
-    chamber.grow(block)
-    member = chamber.chain.member(swarm(gone))
+    harness.chain.check_transaction(tx, harness.wall_ms)
+    block = harness.block(1, tx)
+    harness.grow(block)
+    member = harness.chain.member(swarm(gone))
     assert member is not None
     assert member.state is MemberState.SUSPENDED
 
 
 def test_nobody_is_suspended_twice_in_a_block() -> None:
-    chamber = Chamber(4)
-    one, two, three, gone = chamber.order
+    harness = ReplicaHarness(4)
+    one, two, three, gone = harness.order
     pairs = ((one, two), (two, three))
-    txs = [encode_tx(SuspendTx(tuple(said(chamber, who, gone) for who in pair))) for pair in pairs]
+    txs = [encode_tx(SuspendTx(tuple(said(harness, who, gone) for who in pair))) for pair in pairs]
     with pytest.raises(RemoteError, match="no weight"):
-        chamber.grow(chamber.block(1, *txs))
+        harness.grow(harness.block(1, *txs))

@@ -8,7 +8,7 @@ import pytest
 
 from consensus.governance.actions import ACTIONS, check_details, encode_details, read_directive
 from consensus.governance.state import Directive
-from tests.support.realm import swarm
+from tests.support.chain_builder import swarm
 from wire.errors import UsageError
 
 DAY_MS = 86_400_000

@@ -16,9 +16,9 @@ from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
-from tests.support.council import ballot_tx, proposal_tx
-from tests.support.realm import CREATED_MS, peer, queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import CREATED_MS, peer, queen, swarm
+from tests.support.replica_group import ballot_tx, proposal_tx
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, keys
 from wire.errors import DecodeError, ProtocolViolation, Stale, UsageError
 from wire.ids import sha256
@@ -28,35 +28,35 @@ ALL = ("alpha", "beta", "gamma", "delta")
 LEND = {"agent_type": "coder", "count": 3, "duration_ms": 1000}
 
 
-class Town:
+class Queens:
     """Four queens that all approve, whatever is proposed."""
 
     def __init__(self) -> None:
-        self.chamber = Chamber()
+        self.harness = ReplicaHarness()
         self.number = 0
 
     def decide(self, action: str, voters: tuple[str, ...] = ALL, **details: object) -> Outcome:
         """Propose and vote in one block."""
-        chamber = self.chamber
-        chamber.wall_ms += 1_000
+        harness = self.harness
+        harness.wall_ms += 1_000
         self.number += 1
-        tx, raw = proposal_tx(chamber.federation, voters[0], self.number, chamber.wall_ms, action, **details)
-        ballots = [ballot_tx(chamber.federation, name, self.number, raw) for name in voters]
-        chamber.grow(chamber.block(1, tx, *ballots))
-        outcome = chamber.chain.standing.outcomes[sha256(b"proposal %d" % self.number)[:16]]
+        tx, raw = proposal_tx(harness.federation, voters[0], self.number, harness.wall_ms, action, **details)
+        ballots = [ballot_tx(harness.federation, name, self.number, raw) for name in voters]
+        harness.grow(harness.block(1, tx, *ballots))
+        outcome = harness.chain.standing.outcomes[sha256(b"proposal %d" % self.number)[:16]]
         assert outcome.status is Status.APPROVED
         return outcome
 
     def member(self, name: str) -> Member | None:
-        return self.chamber.chain.member(swarm(name))
+        return self.harness.chain.member(swarm(name))
 
     def voters(self) -> ValidatorSet:
-        return self.chamber.chain.validators()
+        return self.harness.chain.validators()
 
 
 @pytest.fixture
-def town() -> Town:
-    return Town()
+def fed() -> Queens:
+    return Queens()
 
 
 def hexed(name: str) -> str:
@@ -66,91 +66,89 @@ def hexed(name: str) -> str:
 # what each changes
 
 
-def test_an_allocation_is_a_directive_for_those_whom_it_concerns(town: Town) -> None:
-    outcome = town.decide("allocate_agents", lender=hexed("beta"), borrower=hexed("gamma"), **LEND)
-    directive = town.chamber.chain.standing.directives[outcome.proposal.id]
+def test_an_allocation_is_a_directive_for_those_whom_it_concerns(fed: Queens) -> None:
+    outcome = fed.decide("allocate_agents", lender=hexed("beta"), borrower=hexed("gamma"), **LEND)
+    directive = fed.harness.chain.standing.directives[outcome.proposal.id]
     assert (directive.action, directive.time_ms, outcome.void) == ("AllocateAgents", outcome.time_ms, "")
     told = cbor.decode(directive.details)
     assert told == {**LEND, "lender": hexed("beta"), "borrower": hexed("gamma"), "priority": "normal"}
 
 
-def test_a_pre_emption_is_a_directive(town: Town) -> None:
-    outcome = town.decide("preempt_lease", lease="ab" * 16, reason="needed elsewhere")
-    directive = town.chamber.chain.standing.directives[outcome.proposal.id]
+def test_a_pre_emption_is_a_directive(fed: Queens) -> None:
+    outcome = fed.decide("preempt_lease", lease="ab" * 16, reason="needed elsewhere")
+    directive = fed.harness.chain.standing.directives[outcome.proposal.id]
     assert (directive.action, cbor.decode(directive.details)) == (
         "PreemptLease",
         {"lease": "ab" * 16, "reason": "needed elsewhere"},
     )
 
 
-def test_a_priority_stands_until_another_is_decided(town: Town) -> None:
+def test_a_priority_stands_until_another_is_decided(fed: Queens) -> None:
     for priority in ("critical", "low"):
-        town.decide("set_priority", kind="task", target="t1", priority=priority)
-        assert town.chamber.chain.standing.priorities == {("task", "t1"): priority}
+        fed.decide("set_priority", kind="task", target="t1", priority=priority)
+        assert fed.harness.chain.standing.priorities == {("task", "t1"): priority}
 
 
-def test_an_admission_makes_a_learner_whom_somebody_vouches_for(town: Town) -> None:
-    certificate = town.chamber.realm.certificate("eve").hex()
-    assert town.decide("admit", certificate=certificate, inviter=hexed("beta")).void == ""
-    eve = town.member("eve")
+def test_an_admission_makes_a_learner_whom_somebody_vouches_for(fed: Queens) -> None:
+    certificate = fed.harness.builder.certificate("eve").hex()
+    assert fed.decide("admit", certificate=certificate, inviter=hexed("beta")).void == ""
+    eve = fed.member("eve")
     assert eve is not None
     assert (eve.state, eve.inviter) == (MemberState.LEARNER, swarm("beta"))
 
 
-def test_who_is_expelled_belongs_no_more_and_neither_votes_nor_counts(town: Town) -> None:
+def test_who_is_expelled_belongs_no_more_and_neither_votes_nor_counts(fed: Queens) -> None:
     """Three of the four are left to decide, and by themselves they are a whole."""
-    outcome = town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
+    outcome = fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     assert (outcome.tally.approve, outcome.tally.total) == (3, 3)
-    assert town.member("delta") is None
-    assert town.chamber.chain.state.membership.everyone[swarm("delta")].state is MemberState.EXPELLED
+    assert fed.member("delta") is None
+    assert fed.harness.chain.state.membership.everyone[swarm("delta")].state is MemberState.EXPELLED
 
 
-def test_who_was_expelled_is_reinstated_as_a_learner(town: Town) -> None:
-    town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
-    assert town.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="it was mended").void == ""
-    delta = town.member("delta")
+def test_who_was_expelled_is_reinstated_as_a_learner(fed: Queens) -> None:
+    fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
+    assert fed.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="it was mended").void == ""
+    delta = fed.member("delta")
     assert delta is not None
     assert (delta.state, delta.weight) == (MemberState.LEARNER, 0)
-    town.chamber.grow(town.chamber.block(1, promotion(town, "delta")))
-    assert len(town.voters()) == 4
+    fed.harness.grow(fed.harness.block(1, promotion(fed, "delta")))
+    assert len(fed.voters()) == 4
 
 
 COMES = {
-    "a ticket": lambda town: town.chamber.writer().join("delta", "beta", term=2),
-    "the door that is open": lambda town: town.chamber.writer().approve("delta", term=2),
-    "its old term": lambda town: town.chamber.writer().join("delta", "beta"),
+    "a ticket": lambda fed: fed.harness.writer().join("delta", "beta", term=2),
+    "the door that is open": lambda fed: fed.harness.writer().approve("delta", term=2),
+    "its old term": lambda fed: fed.harness.writer().join("delta", "beta"),
 }
 
 
 @pytest.mark.parametrize("way", COMES)
-def test_who_was_expelled_comes_back_by_reinstatement_alone(town: Town, way: str) -> None:
-    town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
+def test_who_was_expelled_comes_back_by_reinstatement_alone(fed: Queens, way: str) -> None:
+    fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     with pytest.raises(Stale, match="was expelled: the members alone bring it back"):
-        town.chamber.chain.check_transaction(COMES[way](town), town.chamber.wall_ms)
+        fed.harness.chain.check_transaction(COMES[way](fed), fed.harness.wall_ms)
 
 
-def test_nor_by_a_vote_on_its_admission_and_with_a_later_term_once_it_is_back(town: Town) -> None:
-    town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
-    certificate = town.chamber.realm.certificate("delta", 2).hex()
-    admitted = town.decide("admit", ALL[:3], certificate=certificate)
+def test_nor_by_a_vote_on_its_admission_and_with_a_later_term_once_it_is_back(fed: Queens) -> None:
+    fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
+    certificate = fed.harness.builder.certificate("delta", 2).hex()
+    admitted = fed.decide("admit", ALL[:3], certificate=certificate)
     assert "was expelled" in admitted.void
-    town.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="it was mended")
-    town.chamber.grow(town.chamber.block(1, town.chamber.realm.bump("delta", 2)))
-    delta = town.member("delta")
+    fed.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="it was mended")
+    fed.harness.grow(fed.harness.block(1, fed.harness.builder.bump("delta", 2)))
+    delta = fed.member("delta")
     assert delta is not None
     assert (delta.state, delta.term) == (MemberState.LEARNER, 2)
 
 
-def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(town: Town) -> None:
-    state = town.chamber.chain.state
+def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(fed: Queens) -> None:
+    state = fed.harness.chain.state
     quarantined = state.membership.put(swarm("delta"), MemberState.QUARANTINED).weighed()
-    town.chamber.chain.state = type(state)(quarantined, state.standing, state.epoch)
+    fed.harness.chain.state = type(state)(quarantined, state.standing, state.epoch)
     with pytest.raises(Stale, match="in quarantine cannot leave: the members reinstate or expel it"):
-        town.chamber.chain.check_transaction(town.chamber.realm.leave("delta"), town.chamber.wall_ms)
+        fed.harness.chain.check_transaction(fed.harness.builder.leave("delta"), fed.harness.wall_ms)
     with pytest.raises(Stale, match="is a member already"):
-        town.chamber.chain.check_transaction(
-            town.chamber.writer().join("delta", "beta", term=2), town.chamber.wall_ms
-        )
+        fed.harness.chain.check_transaction(fed.harness.writer().join("delta", "beta", term=2), fed.harness.wall_ms)
 
 
 @pytest.mark.parametrize(
@@ -160,14 +158,14 @@ def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(town: Town)
         for state in MemberState
     ],
 )
-def test_who_is_reinstated(town: Town, state: MemberState, may: bool) -> None:
-    chamber = town.chamber
+def test_who_is_reinstated(fed: Queens, state: MemberState, may: bool) -> None:
+    harness = fed.harness
     scene = ActionContext(
-        membership=chamber.chain.state.membership.put(swarm("delta"), state),
-        standing=chamber.chain.standing,
+        membership=harness.chain.state.membership.put(swarm("delta"), state),
+        standing=harness.chain.standing,
         proposal=bytes(16),
-        time_ms=chamber.wall_ms,
-        federation=chamber.federation,
+        time_ms=harness.wall_ms,
+        federation=harness.federation,
         creator=swarm("alpha"),
         verify=keys.verify,
     )
@@ -180,58 +178,58 @@ def test_who_is_reinstated(town: Town, state: MemberState, may: bool) -> None:
         row.effect(scene, details)
 
 
-def promotion(town: Town, name: str) -> bytes:
-    chamber = town.chamber
-    return promote_tx(chamber.federation, swarm(name), chamber.chain.height, chamber.chain.head_hash, queen(name))
+def promotion(fed: Queens, name: str) -> bytes:
+    harness = fed.harness
+    return promote_tx(harness.federation, swarm(name), harness.chain.height, harness.chain.head_hash, queen(name))
 
 
-def test_a_weight_counts_within_the_cap(town: Town) -> None:
+def test_a_weight_counts_within_the_cap(fed: Queens) -> None:
     for name in ALL[:3]:
-        town.decide("set_weight", swarm=hexed(name), weight=2)
-    town.decide("set_weight", swarm=hexed("delta"), weight=9)
-    weights = {name: validator.weight for name in ALL if (validator := town.voters().validator(swarm(name)))}
+        fed.decide("set_weight", swarm=hexed(name), weight=2)
+    fed.decide("set_weight", swarm=hexed("delta"), weight=9)
+    weights = {name: validator.weight for name in ALL if (validator := fed.voters().validator(swarm(name)))}
     assert weights == {"alpha": 2, "beta": 2, "gamma": 2, "delta": 2}
 
 
-def test_a_parameter_is_decided(town: Town) -> None:
-    town.decide("set_parameter", name="max_unvouched_per_inviter", value=7)
-    town.decide("set_parameter", name="admission", value="vote")
-    params = town.chamber.chain.params
+def test_a_parameter_is_decided(fed: Queens) -> None:
+    fed.decide("set_parameter", name="max_unvouched_per_inviter", value=7)
+    fed.decide("set_parameter", name="admission", value="vote")
+    params = fed.harness.chain.params
     assert (params.max_unvouched_per_inviter, params.admission, params.quorum) == (7, "vote", "auto")
 
 
-def test_a_decision_about_the_quorum_forgets_how_many_there_were(town: Town) -> None:
-    town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
-    assert town.voters().rule.name is QuorumName.TWO_THIRDS, "members that go never relax the rule"
-    town.decide("set_parameter", ALL[:3], name="quorum", value="auto")
-    assert town.voters().rule.name is QuorumName.MAJORITY
-    town.decide("set_parameter", ALL[:3], name="quorum", value="byzantine")
-    assert town.voters().rule.setting is QuorumSetting.BYZANTINE
-    assert town.voters().rule.name is QuorumName.TWO_THIRDS
+def test_a_decision_about_the_quorum_forgets_how_many_there_were(fed: Queens) -> None:
+    fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
+    assert fed.voters().rule.name is QuorumName.TWO_THIRDS, "members that go never relax the rule"
+    fed.decide("set_parameter", ALL[:3], name="quorum", value="auto")
+    assert fed.voters().rule.name is QuorumName.MAJORITY
+    fed.decide("set_parameter", ALL[:3], name="quorum", value="byzantine")
+    assert fed.voters().rule.setting is QuorumSetting.BYZANTINE
+    assert fed.voters().rule.name is QuorumName.TWO_THIRDS
 
 
-def test_a_policy_holds_for_one_swarm_or_for_all_without_their_own(town: Town) -> None:
-    standing = town.chamber.chain.standing
+def test_a_policy_holds_for_one_swarm_or_for_all_without_their_own(fed: Queens) -> None:
+    standing = fed.harness.chain.standing
     assert standing.policy_of(swarm("beta")) == Policy()
-    town.decide("set_policy", max_agents=5, allowed_types=["coder"])
-    town.decide("set_policy", swarm=hexed("beta"), write=False, max_duration_ms=1000)
-    standing = town.chamber.chain.standing
+    fed.decide("set_policy", max_agents=5, allowed_types=["coder"])
+    fed.decide("set_policy", swarm=hexed("beta"), write=False, max_duration_ms=1000)
+    standing = fed.harness.chain.standing
     assert standing.policy_of(swarm("beta")) == Policy(write=False, max_duration_ms=1000)
     assert standing.policy_of(swarm("gamma")) == Policy(max_agents=5, allowed_types=("coder",))
 
 
-def test_the_version_of_the_rules_only_rises(town: Town) -> None:
-    town.decide("set_protocol_version", version=5)
-    assert town.chamber.chain.standing.protocol_version == 5
-    assert "of version 5 already" in town.decide("set_protocol_version", version=5).void
+def test_the_version_of_the_rules_only_rises(fed: Queens) -> None:
+    fed.decide("set_protocol_version", version=5)
+    assert fed.harness.chain.standing.protocol_version == 5
+    assert "of version 5 already" in fed.decide("set_protocol_version", version=5).void
 
 
-def test_nothing_is_judged_by_rules_that_this_code_does_not_know(town: Town) -> None:
-    town.decide("set_protocol_version", version=6)
+def test_nothing_is_judged_by_rules_that_this_code_does_not_know(fed: Queens) -> None:
+    fed.decide("set_protocol_version", version=6)
     with pytest.raises(
         ProtocolViolation, match="rules are of version 6, and this zenmesh knows versions up to 5: inst"
     ):
-        town.decide("set_priority", kind="task", target="t1", priority="low")
+        fed.decide("set_priority", kind="task", target="t1", priority="low")
 
 
 def test_every_action_has_a_subject_of_its_own_layout() -> None:
@@ -245,8 +243,8 @@ def lend(lender: str, borrower: str) -> dict[str, object]:
     return {"lender": hexed(lender), "borrower": hexed(borrower), **LEND}
 
 
-def expired(town: Town) -> dict[str, object]:
-    certificate = town.chamber.realm.certificate("eve", not_after_ms=CREATED_MS + 1)
+def expired(fed: Queens) -> dict[str, object]:
+    certificate = fed.harness.builder.certificate("eve", not_after_ms=CREATED_MS + 1)
     return {"certificate": certificate.hex()}
 
 
@@ -268,20 +266,20 @@ VOID = [
     ("reinstate", lambda t: {"swarm": hexed("eve"), "reason": ""}, "only a member that was suspended"),
     ("reinstate", lambda t: {"swarm": hexed("beta"), "reason": ""}, "only a member that was suspended"),
     ("admit", expired, "the certificate has expired"),
-    ("admit", lambda t: {"certificate": t.chamber.realm.certificate("beta").hex()}, "beta is a member already"),
+    ("admit", lambda t: {"certificate": t.harness.builder.certificate("beta").hex()}, "beta is a member already"),
     ("admit", lambda t: {"certificate": "ff"}, "COSE"),
 ]
 
 
 @pytest.mark.parametrize(("action", "details", "why"), VOID)
 def test_an_approved_action_that_cannot_be_done_leaves_everything_as_it_is(
-    town: Town, action: str, details: Callable[[Town], dict[str, Any]], why: str
+    fed: Queens, action: str, details: Callable[[Queens], dict[str, Any]], why: str
 ) -> None:
-    before = town.chamber.chain.state.membership
-    outcome = town.decide(action, **details(town))
+    before = fed.harness.chain.state.membership
+    outcome = fed.decide(action, **details(fed))
     assert why in outcome.void
-    assert town.chamber.chain.state.membership is before
-    assert town.chamber.chain.standing.directives == {}
+    assert fed.harness.chain.state.membership is before
+    assert fed.harness.chain.standing.directives == {}
 
 
 @pytest.mark.parametrize(
@@ -292,12 +290,12 @@ def test_an_approved_action_that_cannot_be_done_leaves_everything_as_it_is(
     ],
 )
 def test_who_was_expelled_does_not_return_while_another_has_what_was_its(
-    town: Town, changes: dict[str, Any], why: str
+    fed: Queens, changes: dict[str, Any], why: str
 ) -> None:
-    town.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
-    town.decide("admit", ALL[:3], certificate=town.chamber.realm.certificate("eve", **changes).hex())
-    assert why in town.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="").void
-    assert town.member("delta") is None
+    fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
+    fed.decide("admit", ALL[:3], certificate=fed.harness.builder.certificate("eve", **changes).hex())
+    assert why in fed.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="").void
+    assert fed.member("delta") is None
 
 
 # what is not even proposed
@@ -357,20 +355,20 @@ def test_details_are_read_as_they_were_written() -> None:
     assert read_details(Subject.FEDERATION_POLICY, "set_policy", encode_details(typed)) == typed
 
 
-def test_under_old_rules_write_limits_nobody_and_the_state_keeps_its_bytes(town: Town) -> None:
-    town.decide("set_policy", swarm=hexed("beta"), write=False)
-    chain = town.chamber.chain
+def test_under_old_rules_write_limits_nobody_and_the_state_keeps_its_bytes(fed: Queens) -> None:
+    fed.decide("set_policy", swarm=hexed("beta"), write=False)
+    chain = fed.harness.chain
     assert chain.standing.write_limit(swarm("beta")) is None
     assert cbor.encode([swarm("beta"), None, None, None, True, False]) in snapshot.encode(chain.state, whole=True)
     with pytest.raises(ProtocolViolation, match="positions takes rules of version 5"):
-        town.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
+        fed.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
 
 
-def test_write_limits_are_part_of_the_state(town: Town) -> None:
-    town.decide("set_protocol_version", version=5)
-    town.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
-    town.decide("set_policy", swarm=hexed("alpha"))
-    chain = town.chamber.chain
+def test_write_limits_are_part_of_the_state(fed: Queens) -> None:
+    fed.decide("set_protocol_version", version=5)
+    fed.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
+    fed.decide("set_policy", swarm=hexed("alpha"))
+    chain = fed.harness.chain
     state, _ = snapshot.decode(snapshot.encode(chain.state, whole=True), chain.genesis, chain.epoch)
     assert [state.standing.write_limit(swarm(name)) for name in ALL[:3]] == [None, (1, 7), (0, 0)]
     assert state.hash == chain.state_hash

@@ -6,7 +6,7 @@ import pytest
 
 from consensus.certificates import DAY_MS, YEAR_MS, year_from
 from consensus.clock import WINDOW_MS, ChainClock
-from tests.support.replica_harness import Chamber
+from tests.support.replica_harness import ReplicaHarness
 from wire.ids import sha256
 from wire.time import SECOND
 from wire.types import MessageType
@@ -56,13 +56,13 @@ def test_nobody_hurries_it_on() -> None:
     [(1, True), (WINDOW_MS, True), (WINDOW_MS + 1, False)],
 )
 def test_queens_go_on_from_a_block_of_next_year(skew_ms: int, accepted: bool) -> None:
-    chamber = Chamber()
-    proposal = chamber.proposal_tx(1)
-    chamber.wall_ms -= YEAR_MS
-    block = chamber.block(1, proposal, time_ms=chamber.chain.time_ms + skew_ms)
-    chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.voted(MessageType.PREPARE) == ([sha256(block)] if accepted else [])
-    assert not chamber.blamed
+    harness = ReplicaHarness()
+    proposal = harness.proposal_tx(1)
+    harness.wall_ms -= YEAR_MS
+    block = harness.block(1, proposal, time_ms=harness.chain.time_ms + skew_ms)
+    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.voted(MessageType.PREPARE) == ([sha256(block)] if accepted else [])
+    assert not harness.blamed
 
 
 @pytest.mark.parametrize(

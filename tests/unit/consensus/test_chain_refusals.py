@@ -10,45 +10,47 @@ import pytest
 from consensus.blocks import MAX_BLOCK, Core, block_hash, make_certificate, open_certificate, sign_core
 from consensus.chain import Chain
 from consensus.tickets import Anchor
-from tests.support.realm import CREATED_MS, Realm, queen, swarm
+from tests.support.chain_builder import CREATED_MS, ChainBuilder, queen, swarm
 from wire import cbor, keys
 from wire.errors import BadSignature, DecodeError, Equivocation, ProtocolViolation, RemoteError
 from wire.ids import sha256
 
-Judge = Callable[[Realm], tuple[bytes, bytes]]
+Judge = Callable[[ChainBuilder], tuple[bytes, bytes]]
 
 
 @pytest.fixture
-def realm() -> Realm:
-    realm = Realm()
-    realm.order(realm.join("beta"))
-    realm.order(realm.promote("beta"))
-    return realm
+def builder() -> ChainBuilder:
+    builder = ChainBuilder()
+    builder.order(builder.join("beta"))
+    builder.order(builder.promote("beta"))
+    return builder
 
 
-def proven(realm: Realm, raw: bytes) -> tuple[bytes, bytes]:
-    return raw, realm.proof(raw)
+def proven(builder: ChainBuilder, raw: bytes) -> tuple[bytes, bytes]:
+    return raw, builder.proof(raw)
 
 
-def with_proof(realm: Realm, signer: keys.SigningKey | None = None, **changes: object) -> tuple[bytes, bytes]:
-    raw = realm.block(realm.join("gamma"))
-    return raw, realm.proof(raw, signer, **changes)
+def with_proof(
+    builder: ChainBuilder, signer: keys.SigningKey | None = None, **changes: object
+) -> tuple[bytes, bytes]:
+    raw = builder.block(builder.join("gamma"))
+    return raw, builder.proof(raw, signer, **changes)
 
 
-def with_bitmap(realm: Realm, signers: bytes, signatures: int = 1) -> tuple[bytes, bytes]:
-    raw, proof = with_proof(realm)
+def with_bitmap(builder: ChainBuilder, signers: bytes, signatures: int = 1) -> tuple[bytes, bytes]:
+    raw, proof = with_proof(builder)
     core, _, made = cbor.decode(proof)  # type: ignore[misc]
     return raw, cbor.encode([core, signers, made * signatures])
 
 
-def far(realm: Realm, **changes: object) -> tuple[bytes, bytes]:
-    return proven(realm, realm.block(realm.join("gamma"), **changes))
+def far(builder: ChainBuilder, **changes: object) -> tuple[bytes, bytes]:
+    return proven(builder, builder.block(builder.join("gamma"), **changes))
 
 
-def forged_bump(realm: Realm) -> tuple[bytes, bytes]:
+def forged_bump(builder: ChainBuilder) -> tuple[bytes, bytes]:
     """A block with a term of beta, certified by beta's new queen as if beta governed."""
-    raw = realm.block(realm.bump("beta", 2))
-    return raw, realm.proof(raw, queen("beta", 2))
+    raw = builder.block(builder.bump("beta", 2))
+    return raw, builder.proof(raw, queen("beta", 2))
 
 
 @pytest.mark.parametrize(
@@ -81,25 +83,25 @@ def forged_bump(realm: Realm) -> tuple[bytes, bytes]:
         pytest.param(forged_bump, "bad signature", id="another member's new queen"),
     ],
 )
-def test_a_block_is_refused(realm: Realm, judge: Judge, why: str) -> None:
-    raw, proof = judge(realm)
-    before = (realm.chain.height, realm.chain.head_hash, realm.chain.state_hash)
+def test_a_block_is_refused(builder: ChainBuilder, judge: Judge, why: str) -> None:
+    raw, proof = judge(builder)
+    before = (builder.chain.height, builder.chain.head_hash, builder.chain.state_hash)
     with pytest.raises(RemoteError, match=why):
-        realm.chain.append(raw, proof)
-    assert (realm.chain.height, realm.chain.head_hash, realm.chain.state_hash) == before
+        builder.chain.append(raw, proof)
+    assert (builder.chain.height, builder.chain.head_hash, builder.chain.state_hash) == before
 
 
-def test_a_block_that_is_held_is_no_news(realm: Realm) -> None:
-    for raw, proof in realm.chain.all_blocks():
-        assert not realm.chain.append(raw, proof)
-    assert realm.chain.height == 2
+def test_a_block_that_is_held_is_no_news(builder: ChainBuilder) -> None:
+    for raw, proof in builder.chain.all_blocks():
+        assert not builder.chain.append(raw, proof)
+    assert builder.chain.height == 2
 
 
 def test_two_certified_blocks_of_one_height_are_a_fork_of_the_chain() -> None:
-    ours, theirs = Realm(), Realm()
-    for realm, name in ((ours, "beta"), (theirs, "gamma")):
-        realm.order(realm.join(name))
-        realm.order(realm.join("delta"))
+    ours, theirs = ChainBuilder(), ChainBuilder()
+    for builder, name in ((ours, "beta"), (theirs, "gamma")):
+        builder.order(builder.join(name))
+        builder.order(builder.join("delta"))
     [_, other] = theirs.chain.all_blocks()
     with pytest.raises(RemoteError, match="of another block"):
         ours.chain.append(other[0], ours.chain.all_blocks()[1][1])
@@ -108,7 +110,7 @@ def test_two_certified_blocks_of_one_height_are_a_fork_of_the_chain() -> None:
     assert ours.chain.member_by_name("beta") is not None
 
 
-def counted(realm: Realm) -> tuple[Chain, list[bytes]]:
+def counted(builder: ChainBuilder) -> tuple[Chain, list[bytes]]:
     """The same chain once more, and whatever it has signatures checked for from now on."""
     checked: list[bytes] = []
 
@@ -116,48 +118,48 @@ def counted(realm: Realm) -> tuple[Chain, list[bytes]]:
         checked.append(message)
         return keys.verify(public, message, signature)
 
-    chain = Chain(realm.chain.genesis, verify)
-    for raw, proof in realm.chain.all_blocks():
+    chain = Chain(builder.chain.genesis, verify)
+    for raw, proof in builder.chain.all_blocks():
         chain.append(raw, proof)
     checked.clear()
     return chain, checked
 
 
-def test_a_lie_about_the_past_does_not_make_anyone_live_it_again(realm: Realm) -> None:
+def test_a_lie_about_the_past_does_not_make_anyone_live_it_again(builder: ChainBuilder) -> None:
     """Whoever reaches the port may say it: it must not cost what the whole chain did."""
     for name in ("gamma", "delta", "epsilon"):
-        realm.order(realm.join(name))
-    chain, checked = counted(realm)
-    raw, _ = realm.chain.blocks(chain.height, 0)[0]
-    lie = cbor.encode([chain.height, chain.epoch - 1, bytes(32), CREATED_MS, bytes(32), [realm.join("eve")]])
+        builder.order(builder.join(name))
+    chain, checked = counted(builder)
+    raw, _ = builder.chain.blocks(chain.height, 0)[0]
+    lie = cbor.encode([chain.height, chain.epoch - 1, bytes(32), CREATED_MS, bytes(32), [builder.join("eve")]])
     with pytest.raises(BadSignature):
-        chain.append(lie, realm.proof(lie, queen("eve")))
+        chain.append(lie, builder.proof(lie, queen("eve")))
     assert len(checked) == 1
     assert not chain.append(raw, b"")
 
 
-def test_what_nobody_certified_is_not_looked_into(realm: Realm) -> None:
-    chain, checked = counted(realm)
-    raw = realm.block(*(realm.join(f"m{number}") for number in range(20)))
+def test_what_nobody_certified_is_not_looked_into(builder: ChainBuilder) -> None:
+    chain, checked = counted(builder)
+    raw = builder.block(*(builder.join(f"m{number}") for number in range(20)))
     with pytest.raises(BadSignature):
-        chain.append(raw, realm.proof(raw, queen("eve")))
+        chain.append(raw, builder.proof(raw, queen("eve")))
     assert len(checked) == 1
 
 
-def test_a_creator_without_its_old_key_goes_on_with_a_new_term(realm: Realm) -> None:
-    realm.governor = queen("alpha", 2)
+def test_a_creator_without_its_old_key_goes_on_with_a_new_term(builder: ChainBuilder) -> None:
+    builder.governor = queen("alpha", 2)
     with pytest.raises(BadSignature):
-        realm.order(realm.join("gamma"))
-    realm.order(realm.bump("alpha", 2))
-    realm.order(realm.join("gamma", term=1))
-    assert (realm.chain.creator.term, realm.chain.height) == (2, 4)
-    realm.governor = queen("alpha")
+        builder.order(builder.join("gamma"))
+    builder.order(builder.bump("alpha", 2))
+    builder.order(builder.join("gamma", term=1))
+    assert (builder.chain.creator.term, builder.chain.height) == (2, 4)
+    builder.governor = queen("alpha")
     with pytest.raises(BadSignature):
-        realm.order(realm.join("delta"))
+        builder.order(builder.join("delta"))
 
 
-def test_a_chain_is_read(realm: Realm) -> None:
-    chain = realm.chain
+def test_a_chain_is_read(builder: ChainBuilder) -> None:
+    chain = builder.chain
     assert (chain.height, chain.epoch) == (2, 2)
     assert [m.name for m in chain.members()] == sorted(("alpha", "beta"), key=swarm)
     assert chain.state.membership.rule().members == 2
@@ -177,24 +179,24 @@ def test_a_chain_is_read(realm: Realm) -> None:
         pytest.param(1, 1, [1], id="at least one, however small the limit"),
     ],
 )
-def test_blocks_are_served_in_pieces(realm: Realm, start: int, limit: int, expected: list[int]) -> None:
-    realm.order(realm.join("gamma"))
-    blocks = realm.chain.all_blocks()
-    assert realm.chain.blocks(start, limit) == [blocks[height - 1] for height in expected]
+def test_blocks_are_served_in_pieces(builder: ChainBuilder, start: int, limit: int, expected: list[int]) -> None:
+    builder.order(builder.join("gamma"))
+    blocks = builder.chain.all_blocks()
+    assert builder.chain.blocks(start, limit) == [blocks[height - 1] for height in expected]
 
 
-def test_a_piece_is_as_large_as_may_be(realm: Realm) -> None:
-    realm.order(realm.join("gamma"))
-    blocks = realm.chain.all_blocks()
+def test_a_piece_is_as_large_as_may_be(builder: ChainBuilder) -> None:
+    builder.order(builder.join("gamma"))
+    blocks = builder.chain.all_blocks()
     two = sum(len(block) + len(proof) for block, proof in blocks[:2])
-    assert [len(realm.chain.blocks(1, limit)) for limit in (two - 1, two, two + 1)] == [1, 2, 2]
+    assert [len(builder.chain.blocks(1, limit)) for limit in (two - 1, two, two + 1)] == [1, 2, 2]
 
 
-def test_time_advances_even_when_the_governors_clock_goes_back(realm: Realm) -> None:
-    realm.now_ms = CREATED_MS - 1_000_000
+def test_time_advances_even_when_the_governors_clock_goes_back(builder: ChainBuilder) -> None:
+    builder.now_ms = CREATED_MS - 1_000_000
     for term in (2, 3, 4):
-        realm.order(realm.bump("beta", term))
-    times = [cbor.decode(raw)[3] for raw, _ in realm.chain.all_blocks()]  # type: ignore[index]
+        builder.order(builder.bump("beta", term))
+    times = [cbor.decode(raw)[3] for raw, _ in builder.chain.all_blocks()]  # type: ignore[index]
     assert all(a < b for a, b in pairwise(times))
 
 
@@ -208,10 +210,12 @@ def test_time_advances_even_when_the_governors_clock_goes_back(realm: Realm) -> 
         pytest.param(2, bytes(32), 1, id="another block stands in its place, later"),
     ],
 )
-def test_a_chain_holds_what_the_ticket_names(realm: Realm, height: int, digest: bytes | None, held: int) -> None:
-    blocks = realm.chain.all_blocks()
-    true = block_hash(blocks[height - 1][0]) if height else realm.federation
-    chain = Chain(realm.chain.genesis, anchor=Anchor(height, height, digest or true))
+def test_a_chain_holds_what_the_ticket_names(
+    builder: ChainBuilder, height: int, digest: bytes | None, held: int
+) -> None:
+    blocks = builder.chain.all_blocks()
+    true = block_hash(blocks[height - 1][0]) if height else builder.federation
+    chain = Chain(builder.chain.genesis, anchor=Anchor(height, height, digest or true))
     assert chain.anchored == (height == 0)
     for block in blocks[:held]:
         chain.append(*block)
@@ -222,21 +226,21 @@ def test_a_chain_holds_what_the_ticket_names(realm: Realm, height: int, digest: 
     assert chain.anchored == (held >= height)
 
 
-def test_only_the_governor_proposes(realm: Realm) -> None:
+def test_only_the_governor_proposes(builder: ChainBuilder) -> None:
     with pytest.raises(BadSignature):
-        realm.chain.propose([realm.join("gamma")], realm.now_ms, queen("beta"))
+        builder.chain.propose([builder.join("gamma")], builder.now_ms, queen("beta"))
 
 
 def test_a_promotion_may_name_the_genesis() -> None:
-    realm = Realm()
-    promotion = realm.promote("beta")
-    realm.order(realm.join("beta"))
-    realm.order(promotion)
-    assert realm.chain.member_by_name("beta") is not None
+    builder = ChainBuilder()
+    promotion = builder.promote("beta")
+    builder.order(builder.join("beta"))
+    builder.order(promotion)
+    assert builder.chain.member_by_name("beta") is not None
 
 
 def test_the_genesis_is_height_zero() -> None:
-    chain = Realm().chain
+    chain = ChainBuilder().chain
     assert (chain.height, chain.head_hash) == (0, chain.federation_id)
     assert Chain.from_genesis(chain.genesis.raw).state_hash == chain.state_hash
 
@@ -256,7 +260,7 @@ def test_a_certificate_of_many_validators_names_who_signed(chosen: list[int]) ->
         open_certificate(proof, validators[::-1], CORE.federation, keys.verify)
 
 
-def test_a_violation_blames_the_chain(realm: Realm) -> None:
+def test_a_violation_blames_the_chain(builder: ChainBuilder) -> None:
     with pytest.raises(ProtocolViolation) as caught:
-        realm.chain.append(*far(realm, height=4))
+        builder.chain.append(*far(builder, height=4))
     assert caught.value.offence == "chain"

@@ -9,8 +9,8 @@ import pytest
 
 from consensus import history, snapshot
 from consensus.governance.state import Policy
+from tests.support.chain_builder import swarm
 from tests.support.long_chains import Story, creators, told
-from tests.support.realm import swarm
 from wire import cbor
 from wire.errors import RemoteError
 
@@ -37,10 +37,10 @@ def test_a_snapshot_has_one_spelling(name: str) -> None:
 
 
 def test_a_creators_snapshot_speaks_of_no_decisions() -> None:
-    realm = creators(3)
-    state, genesis = realm.chain.state, realm.chain.genesis
+    builder = creators(3)
+    state, genesis = builder.chain.state, builder.chain.genesis
     for whole in (True, False):
-        assert snapshot.decode(snapshot.encode(state, whole=whole), genesis, realm.chain.epoch) == (state, True)
+        assert snapshot.decode(snapshot.encode(state, whole=whole), genesis, builder.chain.epoch) == (state, True)
     rows = cbor2.loads(snapshot.encode(state, whole=True))
     rows[5] = 1
     with pytest.raises(RemoteError, match="not in canonical form"):
@@ -50,7 +50,7 @@ def test_a_creators_snapshot_speaks_of_no_decisions() -> None:
 def test_policies_of_one_and_of_all_are_in_a_snapshot() -> None:
     story = told()
     state, genesis = story.states[30], story.chain.genesis
-    voter = swarm(story.chamber.order[0])
+    voter = swarm(story.harness.order[0])
     standing = state.standing.ruled(None, Policy(max_agents=3)).ruled(
         voter, Policy(allowed_types=("coder",), read=False)
     )

@@ -15,8 +15,8 @@ from consensus.chain import Chain
 from consensus.history import Record
 from consensus.membership import MemberState
 from consensus.tickets import Anchor
+from tests.support.chain_builder import queen, swarm
 from tests.support.long_chains import SPACING, Story, caught_up, creators, told
-from tests.support.realm import queen, swarm
 from wire import cbor
 from wire.errors import Equivocation, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest
@@ -74,13 +74,13 @@ def test_what_it_has_leads_from_the_genesis_again() -> None:
 
 
 def test_a_chain_of_a_creator_leaps_as_well() -> None:
-    realm = creators(40)
-    newcomer = Chain.from_genesis(realm.chain.genesis.raw)
-    for record in realm.chain.course(0, None, 1 << 30):
+    builder = creators(40)
+    newcomer = Chain.from_genesis(builder.chain.genesis.raw)
+    for record in builder.chain.course(0, None, 1 << 30):
         newcomer.append(*record)
-    for block, certificate in realm.chain.blocks(newcomer.height + 1, 1 << 30):
+    for block, certificate in builder.chain.blocks(newcomer.height + 1, 1 << 30):
         newcomer.append(block, certificate)
-    assert (newcomer.state, newcomer.whole) == (realm.chain.state, True)
+    assert (newcomer.state, newcomer.whole) == (builder.chain.state, True)
 
 
 @pytest.mark.parametrize("leaped", [False, True], ids=["from the genesis", "behind a leap"])
@@ -202,7 +202,7 @@ def test_a_leap_into_a_block_that_may_not_be_lands_nowhere() -> None:
     bad = cbor.encode_struct(
         Block(block.height, block.epoch, block.parent_hash, block.time_ms, block.prev_state_hash, ())
     )
-    core = story.chamber.core(bad, height=16, epoch=block.epoch)
+    core = story.harness.core(bad, height=16, epoch=block.epoch)
     signed = {s.swarm: signature(story, core, s.swarm) for s in chain.validators().validators}
     with pytest.raises(ProtocolViolation, match="empty block"):
         chain.append(bad, chain.validators().certify(core, signed), snapshot.encode(story.states[15], whole=True))
@@ -213,7 +213,7 @@ def signature(story: Story, core: Any, voter: bytes) -> bytes:
     from consensus.bft.messages import CONTENT
     from consensus.blocks import sign_core
 
-    name = next(name for name in story.chamber.order if swarm(name) == voter)
+    name = next(name for name in story.harness.order if swarm(name) == voter)
     return sign_core(core, queen(name), CONTENT[Phase.COMMIT])
 
 
@@ -329,7 +329,7 @@ def test_a_fork_behind_the_leap_is_proven() -> None:
     other = cbor.encode_struct(
         Block(17, block.epoch, block.parent_hash, block.time_ms + 1, block.prev_state_hash, block.txs)
     )
-    core = story.chamber.core(other, height=17, epoch=block.epoch)
+    core = story.harness.core(other, height=17, epoch=block.epoch)
     signed = {s.swarm: signature(story, core, s.swarm) for s in chain.validators().validators}
     with pytest.raises(Equivocation, match="two blocks are certified for height 17"):
         chain.append(other, chain.validators().certify(core, signed))
@@ -338,20 +338,20 @@ def test_a_fork_behind_the_leap_is_proven() -> None:
 def test_a_promotion_by_a_block_before_the_leap_is_taken_from_a_quorum() -> None:
     """Right behind a leap the blocks that it names are not held; a chain that votes has them."""
     story = Story(epochs=0, calm=2)
-    gone, chamber = story.chamber.order[-1], story.chamber
-    realm = chamber.realm
-    state = chamber.chain.state
+    gone, harness = story.harness.order[-1], story.harness
+    builder = harness.builder
+    state = harness.chain.state
     learner = state.membership.put(swarm(gone), MemberState.LEARNER).weighed()
-    chamber.chain.state = type(state)(learner, state.standing, state.epoch)
-    realm_chain, realm.chain = realm.chain, chamber.chain
+    harness.chain.state = type(state)(learner, state.standing, state.epoch)
+    built_chain, builder.chain = builder.chain, harness.chain
     try:
-        promotion = realm.promote(gone)
+        promotion = builder.promote(gone)
     finally:
-        realm.chain = realm_chain
-    chamber.order = [name for name in chamber.order if name != gone]
+        builder.chain = built_chain
+    harness.order = [name for name in harness.order if name != gone]
     with pytest.raises(Stale):
         for _ in range(12):
-            chamber.chain.check_transaction(promotion, chamber.wall_ms)
+            harness.chain.check_transaction(promotion, harness.wall_ms)
             story.decide()
 
 

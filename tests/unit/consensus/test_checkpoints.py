@@ -13,8 +13,8 @@ from consensus.checkpoint import SavedCheckpoint
 from consensus.epoch_ends import EpochEnds
 from consensus.growth import Growth
 from consensus.history import Record
+from tests.support.chain_builder import swarm
 from tests.support.long_chains import Story, caught_up, creators, told
-from tests.support.realm import swarm
 from wire.errors import RemoteError
 
 

@@ -12,7 +12,7 @@ from consensus.certificates import MemberCert
 from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
-from tests.support.realm import Realm, swarm
+from tests.support.chain_builder import ChainBuilder, swarm
 from wire.errors import ProtocolViolation, Stale
 from wire.ids import SwarmId
 
@@ -23,7 +23,7 @@ SILENT = [MemberState.LEARNER, MemberState.QUARANTINED, MemberState.LEFT, Member
 
 @cache
 def certificate(name: str, weight: int) -> MemberCert:
-    return Realm().parsed(name, weight=weight)
+    return ChainBuilder().parsed(name, weight=weight)
 
 
 def federation(*weights: int) -> Membership:
@@ -66,12 +66,12 @@ def test_of_a_small_federation_as_many_decide_as_before_while_one_is_suspended(m
 
 
 def test_validators_stand_in_the_order_of_their_ids_with_their_present_keys() -> None:
-    membership = federation(1, 1, 1, 1).bump(Realm().parsed("b", 2), (0, bytes(32))).weighed()
+    membership = federation(1, 1, 1, 1).bump(ChainBuilder().parsed("b", 2), (0, bytes(32))).weighed()
     voters = membership.validators(1)
     assert [v.swarm for v in voters.validators] == sorted(swarm(name) for name in NAMES[:4])
     changed = voters.validator(swarm("b"))
     assert changed is not None
-    assert (changed.term, changed.key) == (2, Realm().parsed("b", 2).queen_key)
+    assert (changed.term, changed.key) == (2, ChainBuilder().parsed("b", 2).queen_key)
 
 
 # the rule never relaxes
@@ -114,7 +114,7 @@ def test_who_still_belongs_keeps_its_name_and_node_and_may_be_readmitted(state: 
     again = membership.readmit(swarm("b"))
     assert again.by_name("b") == again.member(swarm("b")) is not None
     with pytest.raises(ProtocolViolation, match="'b' is taken"):
-        membership.join(Realm().parsed("e", name="b"), LEARNER, None, None)
+        membership.join(ChainBuilder().parsed("e", name="b"), LEARNER, None, None)
 
 
 # from one epoch to the next

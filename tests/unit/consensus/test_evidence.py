@@ -11,7 +11,7 @@ from consensus.blocks import Core
 from consensus.evidence import MAX_STATEMENT, VOTES, convicted
 from consensus.governance.proposals import BallotBody, Choice
 from crdt.batch import Header
-from tests.support.realm import queen, swarm
+from tests.support.chain_builder import queen, swarm
 from wire import cbor, cose, keys
 from wire.errors import BadSignature, DecodeError, ProtocolViolation, RemoteError
 from wire.ids import sha256

@@ -13,9 +13,9 @@ from consensus.blocks import FailoverStatement, RenewTx, SuspendTx, encode_tx, f
 from consensus.certificates import YEAR_MS, Backup
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumSetting
-from tests.support.council import proposal_tx
-from tests.support.realm import CREATED_MS, Realm, certificate, key, peer, queen, root, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import CREATED_MS, ChainBuilder, certificate, key, peer, queen, root, swarm
+from tests.support.replica_group import proposal_tx
+from tests.support.replica_harness import ReplicaHarness
 from wire.errors import ProtocolViolation, RemoteError, Stale
 from wire.ids import peer_id_of
 
@@ -29,112 +29,112 @@ def spare(name: str, rank: int = 0, **changed: Any) -> Backup:
     return replace(made, **changed)
 
 
-class Town:
+class Queens:
     """Four queens that govern; the last of them has two backups."""
 
     def __init__(self, size: int = 4) -> None:
-        self.chamber = Chamber(size)
-        self.gone = self.chamber.order[-1]
+        self.harness = ReplicaHarness(size)
+        self.gone = self.harness.order[-1]
         self.grow(self.renewal(spare(self.gone), spare(self.gone, 1)))
 
     @property
     def member(self) -> Member:
-        found = self.chamber.chain.member(swarm(self.gone))
+        found = self.harness.chain.member(swarm(self.gone))
         assert found is not None
         return found
 
     def grow(self, *txs: bytes) -> None:
-        self.chamber.grow(self.chamber.block(1, *txs))
+        self.harness.grow(self.harness.block(1, *txs))
 
     def check(self, tx: bytes) -> None:
-        self.chamber.chain.check_transaction(tx, self.chamber.wall_ms)
+        self.harness.chain.check_transaction(tx, self.harness.wall_ms)
 
     def renewal(self, *backups: Backup, later: int = 1, **changed: Any) -> bytes:
         says = {"backups": backups, "not_after_ms": CREATED_MS + YEAR_MS + later, **changed}
-        return encode_tx(RenewTx(certificate(self.chamber.federation, self.gone, **says)))
+        return encode_tx(RenewTx(certificate(self.harness.federation, self.gone, **says)))
 
     def accused(self, *by: str, of: str = "", made: int = 0, term: int = 1) -> tuple[bytes, ...]:
-        chamber = self.chamber
+        harness = self.harness
         return tuple(
             seal_accusation(
                 Accusation(
-                    federation=chamber.federation,
-                    epoch=chamber.chain.epoch,
+                    federation=harness.federation,
+                    epoch=harness.chain.epoch,
                     accuser=swarm(who),
                     accused=swarm(of or self.gone),
                     term=term,
                     incarnation=0,
                     seq=0,
                     head=bytes(32),
-                    made_ms=chamber.wall_ms + made,
+                    made_ms=harness.wall_ms + made,
                 ),
                 queen(who),
             )
-            for who in (by or chamber.order[:2])
+            for who in (by or harness.order[:2])
         )
 
     def failover(self, accusations: tuple[bytes, ...], rank: int = 0, **changed: Any) -> bytes:
         statement = FailoverStatement(
-            self.chamber.federation, swarm(self.gone), self.member.term + 1, *CLOSE, self.chamber.wall_ms
+            self.harness.federation, swarm(self.gone), self.member.term + 1, *CLOSE, self.harness.wall_ms
         )
         return failover_tx(replace(statement, **changed), key(self.gone, "spare", rank), accusations)
 
 
 def test_the_backup_is_the_queen_of_the_next_term() -> None:
-    town = Town()
-    before = town.chamber.chain.epoch
-    town.grow(town.failover(town.accused()))
-    member, chain = town.member, town.chamber.chain
+    fed = Queens()
+    before = fed.harness.chain.epoch
+    fed.grow(fed.failover(fed.accused()))
+    member, chain = fed.member, fed.harness.chain
     assert (member.state, member.term, member.weight) == (MemberState.TAKING_OVER, 2, 1)
-    assert (member.queen_key, member.peer) == (spare(town.gone).key, spare(town.gone).peer)
+    assert (member.queen_key, member.peer) == (spare(fed.gone).key, spare(fed.gone).peer)
     assert chain.close_of(member.swarm, 1) == CLOSE, "the old term's log ends there"
     assert chain.epoch == before + 1
     voter = chain.validators().validator(member.swarm)
     assert voter is not None
     assert (voter.key, voter.term, chain.validators().total) == (member.queen_key, 2, 4)
-    assert [backup.peer for backup in member.backups] == [spare(town.gone, 1).peer, peer(town.gone)]
-    assert member.backups[-1].key == queen(town.gone).public, "whom it replaced may take over another time"
+    assert [backup.peer for backup in member.backups] == [spare(fed.gone, 1).peer, peer(fed.gone)]
+    assert member.backups[-1].key == queen(fed.gone).public, "whom it replaced may take over another time"
     by_backup = chain.state.membership.by_backup
-    assert by_backup(peer(town.gone)) == by_backup(member.backups[0].peer) == member  # type: ignore[arg-type]
+    assert by_backup(peer(fed.gone)) == by_backup(member.backups[0].peer) == member  # type: ignore[arg-type]
     assert by_backup(member.peer) is None
 
 
 def test_what_the_old_queen_says_afterwards_is_no_offence_and_counts_nothing() -> None:
-    town = Town()
-    proposal, _ = proposal_tx(town.chamber.federation, town.gone, 1, town.chamber.wall_ms)
-    town.check(proposal)
-    town.grow(town.failover(town.accused()))
+    fed = Queens()
+    proposal, _ = proposal_tx(fed.harness.federation, fed.gone, 1, fed.harness.wall_ms)
+    fed.check(proposal)
+    fed.grow(fed.failover(fed.accused()))
     with pytest.raises(Stale, match="has no vote in this epoch"):
-        town.check(proposal)
+        fed.check(proposal)
     with pytest.raises(Stale, match="of the term before"):
-        town.check(town.chamber.realm.leave(town.gone))
+        fed.check(fed.harness.builder.leave(fed.gone))
     with pytest.raises(Stale, match="of the term before"):
-        town.check(town.chamber.realm.promote(town.gone))
-    assert town.chamber.chain.queen_key(swarm(town.gone), 1) == queen(town.gone).public, "old batches still verify"
+        fed.check(fed.harness.builder.promote(fed.gone))
+    assert fed.harness.chain.queen_key(swarm(fed.gone), 1) == queen(fed.gone).public, "old batches still verify"
 
 
 def test_it_is_active_once_it_shows_that_it_is_ready() -> None:
-    town = Town()
-    town.grow(town.failover(town.accused()))
-    chain = town.chamber.chain
-    membership = chain.state.membership.promote(swarm(town.gone))
-    assert membership.everyone[swarm(town.gone)].state is MemberState.ACTIVE
+    fed = Queens()
+    fed.grow(fed.failover(fed.accused()))
+    chain = fed.harness.chain
+    membership = chain.state.membership.promote(swarm(fed.gone))
+    assert membership.everyone[swarm(fed.gone)].state is MemberState.ACTIVE
     assert membership.weighed().validators(0).total == chain.validators().total
 
 
 def test_a_backup_takes_over_from_a_suspended_queen_and_learns_first() -> None:
-    town = Town()
-    town.grow(encode_tx(SuspendTx(town.accused())))
-    town.grow(town.failover(()))
-    assert (town.member.state, town.member.term) == (MemberState.SUSPENDED, 2)
+    fed = Queens()
+    fed.grow(encode_tx(SuspendTx(fed.accused())))
+    fed.grow(fed.failover(()))
+    assert (fed.member.state, fed.member.term) == (MemberState.SUSPENDED, 2)
 
 
 def test_one_that_fails_while_it_takes_over_is_replaced_in_turn() -> None:
-    town = Town()
-    town.grow(town.failover(town.accused()))
-    town.grow(town.failover(town.accused(term=2), rank=1))
-    assert (town.member.state, town.member.term) == (MemberState.TAKING_OVER, 3)
-    assert [backup.rank for backup in town.member.backups] == [2, 3]
+    fed = Queens()
+    fed.grow(fed.failover(fed.accused()))
+    fed.grow(fed.failover(fed.accused(term=2), rank=1))
+    assert (fed.member.state, fed.member.term) == (MemberState.TAKING_OVER, 3)
+    assert [backup.rank for backup in fed.member.backups] == [2, 3]
 
 
 AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
@@ -148,38 +148,38 @@ AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
         pytest.param(lambda t: t.failover(t.accused(), swarm=bytes(16)), "does not come next", id="a stranger"),
         pytest.param(lambda t: t.failover(t.accused(), federation=bytes(32)), "signature", id="a federation"),
         pytest.param(lambda t: t.failover(t.accused(), rank=2), "is not a backup of", id="nobody's backup"),
-        pytest.param(lambda t: t.failover(t.accused(t.chamber.order[0])), "too little weight", id="one accuser"),
+        pytest.param(lambda t: t.failover(t.accused(t.harness.order[0])), "too little weight", id="one accuser"),
         pytest.param(lambda t: t.failover(()), "without accusations", id="no accuser"),
-        pytest.param(lambda t: t.failover(t.accused(of=t.chamber.order[2])), "another swarm", id="of another"),
+        pytest.param(lambda t: t.failover(t.accused(of=t.harness.order[2])), "another swarm", id="of another"),
         pytest.param(lambda t: t.failover(t.accused(made=AHEAD)), "accusation from the future", id="ahead"),
         pytest.param(lambda t: t.failover(t.accused(made=OLD)), "accusation that is too old", id="old"),
         pytest.param(
-            lambda t: t.failover(t.accused(), made_ms=t.chamber.wall_ms + AHEAD), "from the fut", id="early"
+            lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + AHEAD), "from the fut", id="early"
         ),
-        pytest.param(lambda t: t.failover(t.accused(), made_ms=t.chamber.wall_ms + OLD), "failover that", id="late"),
+        pytest.param(lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + OLD), "failover that", id="late"),
     ],
 )
 def test_a_failover_is_refused(make: Any, why: str) -> None:
-    town = Town()
+    fed = Queens()
     with pytest.raises(RemoteError, match=why):
-        town.check(make(town))
+        fed.check(make(fed))
 
 
 def test_a_backup_is_one_for_as_long_as_its_certificate_says() -> None:
-    town = Town()
-    town.grow(town.renewal(spare(town.gone, not_after_ms=town.chamber.wall_ms), later=2))
+    fed = Queens()
+    fed.grow(fed.renewal(spare(fed.gone, not_after_ms=fed.harness.wall_ms), later=2))
     with pytest.raises(Stale, match="whose time has passed"):
-        town.check(town.failover(town.accused()))
+        fed.check(fed.failover(fed.accused()))
 
 
 def test_who_was_put_in_quarantine_is_not_replaced() -> None:
-    town = Town()
-    chain = town.chamber.chain
+    fed = Queens()
+    chain = fed.harness.chain
     chain.state = replace_membership(
-        chain.state, chain.state.membership.put(swarm(town.gone), MemberState.QUARANTINED)
+        chain.state, chain.state.membership.put(swarm(fed.gone), MemberState.QUARANTINED)
     )
     with pytest.raises(Stale, match="no vote that somebody could take over"):
-        town.check(town.failover(()))
+        fed.check(fed.failover(()))
 
 
 def replace_membership(state: Any, membership: Any) -> Any:
@@ -187,21 +187,21 @@ def replace_membership(state: Any, membership: Any) -> Any:
 
 
 def test_one_of_two_backups_wins() -> None:
-    town = Town()
-    accused = town.accused()
-    first, second = town.failover(accused), town.failover(accused, rank=1)
+    fed = Queens()
+    accused = fed.accused()
+    first, second = fed.failover(accused), fed.failover(accused, rank=1)
     with pytest.raises(Stale, match="another queen took over"):
-        town.grow(first, second)
-    town.grow(second)
+        fed.grow(first, second)
+    fed.grow(second)
     with pytest.raises(Stale, match="another queen took over"):
-        town.check(first)
+        fed.check(first)
 
 
 def test_there_is_no_failover_while_the_creator_governs() -> None:
-    realm = Realm()
-    statement = FailoverStatement(realm.federation, swarm("alpha"), 2, *CLOSE, realm.now_ms)
+    builder = ChainBuilder()
+    statement = FailoverStatement(builder.federation, swarm("alpha"), 2, *CLOSE, builder.now_ms)
     with pytest.raises(ProtocolViolation, match="governs alone"):
-        realm.check(failover_tx(statement, key("alpha", "spare", 0), ()))
+        builder.check(failover_tx(statement, key("alpha", "spare", 0), ()))
 
 
 # certificates that name backups
@@ -219,21 +219,21 @@ def test_there_is_no_failover_while_the_creator_governs() -> None:
     ],
 )
 def test_a_renewal_is_refused(changes: dict[str, Any], why: str) -> None:
-    town = Town()
+    fed = Queens()
     with pytest.raises(RemoteError, match=why):
-        town.check(town.renewal(**{"later": 2, **changes}))
+        fed.check(fed.renewal(**{"later": 2, **changes}))
 
 
 def test_a_renewal_replaces_the_backups_and_the_hash() -> None:
-    town = Town()
-    hashes = {town.chamber.chain.state.membership.state_hash}
-    town.grow(town.renewal(spare(town.gone, 1), later=2))
-    hashes.add(town.chamber.chain.state.membership.state_hash)
-    assert town.member.backups == (spare(town.gone, 1),)
-    assert town.chamber.chain.state.membership.by_backup(peer_of(spare(town.gone))) is None
-    town.grow(town.renewal(later=3))
-    hashes.add(town.chamber.chain.state.membership.state_hash)
-    assert town.member.backups == ()
+    fed = Queens()
+    hashes = {fed.harness.chain.state.membership.state_hash}
+    fed.grow(fed.renewal(spare(fed.gone, 1), later=2))
+    hashes.add(fed.harness.chain.state.membership.state_hash)
+    assert fed.member.backups == (spare(fed.gone, 1),)
+    assert fed.harness.chain.state.membership.by_backup(peer_of(spare(fed.gone))) is None
+    fed.grow(fed.renewal(later=3))
+    hashes.add(fed.harness.chain.state.membership.state_hash)
+    assert fed.member.backups == ()
     assert len(hashes) == 3
 
 
@@ -242,33 +242,33 @@ def peer_of(backup: Backup) -> Any:
 
 
 def test_a_node_has_one_part_in_one_swarm() -> None:
-    town = Town()
-    mine, other = spare(town.gone), town.chamber.order[0]
+    fed = Queens()
+    mine, other = spare(fed.gone), fed.harness.order[0]
     with pytest.raises(ProtocolViolation, match="names a node twice"):
-        town.check(town.renewal(mine, mine, later=2))
+        fed.check(fed.renewal(mine, mine, later=2))
     with pytest.raises(ProtocolViolation, match="names a node twice"):
-        town.check(town.renewal(replace(mine, peer=peer(town.gone)), later=2))
+        fed.check(fed.renewal(replace(mine, peer=peer(fed.gone)), later=2))
     with pytest.raises(ProtocolViolation, match="for another member already"):
-        town.check(town.renewal(replace(mine, peer=peer(other)), later=2))
-    membership = town.chamber.chain.state.membership
-    realm = town.chamber.realm
+        fed.check(fed.renewal(replace(mine, peer=peer(other)), later=2))
+    membership = fed.harness.chain.state.membership
+    builder = fed.harness.builder
     for changed in ({"peer": mine.peer}, {"backups": (mine,)}):
         with pytest.raises(ProtocolViolation, match="for another member already"):
-            membership.join(realm.parsed("omega", **changed), MemberState.LEARNER, None, None)
+            membership.join(builder.parsed("omega", **changed), MemberState.LEARNER, None, None)
         with pytest.raises(ProtocolViolation, match="for another member already"):
-            membership.bump(realm.parsed(other, 2, **changed), CLOSE)
-    gone = membership.put(swarm(town.gone), MemberState.EXPELLED)
+            membership.bump(builder.parsed(other, 2, **changed), CLOSE)
+    gone = membership.put(swarm(fed.gone), MemberState.EXPELLED)
     assert gone.by_backup(peer_of(mine)) is None
-    taken = gone.join(realm.parsed("omega", peer=mine.peer), MemberState.LEARNER, None, None)
+    taken = gone.join(builder.parsed("omega", peer=mine.peer), MemberState.LEARNER, None, None)
     with pytest.raises(ProtocolViolation, match="its node speaks for another member meanwhile"):
-        taken.readmit(swarm(town.gone))
+        taken.readmit(swarm(fed.gone))
 
 
 def test_a_new_term_by_the_root_key_names_its_own_backups() -> None:
-    realm = Realm()
-    realm.order(realm.approve("beta", backups=(spare("beta"),)))
-    assert realm.chain.member(swarm("beta")).backups == (spare("beta"),)  # type: ignore[union-attr]
-    realm.order(realm.bump("beta", term=2))
-    assert realm.chain.member(swarm("beta")).backups == ()  # type: ignore[union-attr]
-    assert realm.chain.state.membership.setting is QuorumSetting.AUTO
-    assert root("beta").public == realm.chain.member(swarm("beta")).root_key  # type: ignore[union-attr]
+    builder = ChainBuilder()
+    builder.order(builder.approve("beta", backups=(spare("beta"),)))
+    assert builder.chain.member(swarm("beta")).backups == (spare("beta"),)  # type: ignore[union-attr]
+    builder.order(builder.bump("beta", term=2))
+    assert builder.chain.member(swarm("beta")).backups == ()  # type: ignore[union-attr]
+    assert builder.chain.state.membership.setting is QuorumSetting.AUTO
+    assert root("beta").public == builder.chain.member(swarm("beta")).root_key  # type: ignore[union-attr]

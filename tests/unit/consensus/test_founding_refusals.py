@@ -7,7 +7,7 @@ import pytest
 from consensus.certificates import NO_FEDERATION, parse_member_cert, peek_federation
 from consensus.genesis import Params, make_genesis, parse_genesis
 from consensus.quorum import QuorumSetting
-from tests.support.realm import CREATED_MS, certificate, founding, peer, queen, root, swarm
+from tests.support.chain_builder import CREATED_MS, certificate, founding, peer, queen, root, swarm
 from wire import cbor, cose
 from wire.errors import RemoteError
 from wire.ids import sha256

@@ -23,20 +23,20 @@ from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Sub
 from consensus.governance.state import MAX_OPEN_OF_ONE
 from consensus.membership import MemberState
 from consensus.transactions import MAX_DEADLINE_MS
-from tests.support.council import ballot_tx, governed_realm, proposal_tx
-from tests.support.realm import Realm, queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import ChainBuilder, queen, swarm
+from tests.support.replica_group import ballot_tx, governed_builder, proposal_tx
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose
 from wire.errors import RemoteError, Stale
 from wire.ids import sha256
 from wire.types import ContentType
 
-Make = Callable[[Chamber], bytes]
+Make = Callable[[ReplicaHarness], bytes]
 DETAILS = cbor.encode({"kind": "task", "target": "t1", "priority": "high"})
 
 
-def check(chamber: Chamber, tx: bytes) -> None:
-    chamber.chain.check_transaction(tx, chamber.wall_ms)
+def check(harness: ReplicaHarness, tx: bytes) -> None:
+    harness.chain.check_transaction(tx, harness.wall_ms)
 
 
 # proposals
@@ -45,20 +45,20 @@ def check(chamber: Chamber, tx: bytes) -> None:
 def propose(signer: str = "alpha", **changes: Any) -> Make:
     """A proposal of alpha; `changes` replace what it says."""
 
-    def make(chamber: Chamber) -> bytes:
+    def make(harness: ReplicaHarness) -> bytes:
         says: dict[str, Any] = {
-            "federation": chamber.federation,
+            "federation": harness.federation,
             "proposal": sha256(b"proposal")[:16],
             "proposer": swarm("alpha"),
             "term": 1,
             "subject": Subject.PRIORITY_CHANGE,
             "action": "set_priority",
             "details": DETAILS,
-            "created_ms": chamber.wall_ms,
-            "deadline_ms": chamber.wall_ms + 1,
+            "created_ms": harness.wall_ms,
+            "deadline_ms": harness.wall_ms + 1,
         }
-        body = ProposalBody(**{**says, **{k: v(chamber) if callable(v) else v for k, v in changes.items()}})
-        sealed = cose.seal(ContentType.PROPOSAL, cbor.encode_struct(body), queen(signer), chamber.federation)
+        body = ProposalBody(**{**says, **{k: v(harness) if callable(v) else v for k, v in changes.items()}})
+        sealed = cose.seal(ContentType.PROPOSAL, cbor.encode_struct(body), queen(signer), harness.federation)
         return encode_tx(ProposalTx(sealed))
 
     return make
@@ -72,10 +72,10 @@ def lasting(**changes: Any) -> Make:
 def ordered(tx: Make, *txs: Make) -> Make:
     """`tx`, after a block with the others."""
 
-    def make(chamber: Chamber) -> bytes:
-        chamber.grow(chamber.block(1, *(other(chamber) for other in txs)))
-        chamber.wall_ms = max(chamber.wall_ms, chamber.chain.time_ms)
-        return tx(chamber)
+    def make(harness: ReplicaHarness) -> bytes:
+        harness.grow(harness.block(1, *(other(harness) for other in txs)))
+        harness.wall_ms = max(harness.wall_ms, harness.chain.time_ms)
+        return tx(harness)
 
     return make
 
@@ -102,25 +102,25 @@ PROPOSALS = [
 
 
 @pytest.mark.parametrize(("make", "why"), PROPOSALS)
-def test_a_proposal_is_refused(chamber: Chamber, make: Make, why: str) -> None:
-    tx = make(chamber)
+def test_a_proposal_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
+    tx = make(harness)
     with pytest.raises(RemoteError, match=why):
-        check(chamber, tx)
+        check(harness, tx)
 
 
 @pytest.mark.parametrize("ahead", [1, MAX_DEADLINE_MS])
-def test_a_proposal_is_open_from_its_block_on(chamber: Chamber, ahead: int) -> None:
-    tx = propose(deadline_ms=lambda c: c.wall_ms + ahead)(chamber)
-    chamber.grow(chamber.block(1, tx))
-    [entry] = chamber.chain.standing.open.values()
-    assert (entry.height, entry.proposal.proposer) == (chamber.chain.height, swarm("alpha"))
+def test_a_proposal_is_open_from_its_block_on(harness: ReplicaHarness, ahead: int) -> None:
+    tx = propose(deadline_ms=lambda c: c.wall_ms + ahead)(harness)
+    harness.grow(harness.block(1, tx))
+    [entry] = harness.chain.standing.open.values()
+    assert (entry.height, entry.proposal.proposer) == (harness.chain.height, swarm("alpha"))
 
 
-def test_a_proposal_that_was_decided_does_not_return(chamber: Chamber) -> None:
-    tx, *ballots = chamber.ballots()
-    chamber.grow(chamber.block(1, tx, *ballots[:3]))
+def test_a_proposal_that_was_decided_does_not_return(harness: ReplicaHarness) -> None:
+    tx, *ballots = harness.ballots()
+    harness.grow(harness.block(1, tx, *ballots[:3]))
     with pytest.raises(Stale, match="on the chain already"):
-        check(chamber, tx)
+        check(harness, tx)
 
 
 @pytest.mark.parametrize(
@@ -131,26 +131,26 @@ def test_a_proposal_that_was_decided_does_not_return(chamber: Chamber) -> None:
         pytest.param(MAX_OPEN_OF_ONE, False, False, id="sixteen of several"),
     ],
 )
-def test_one_swarm_has_at_most_sixteen_open(chamber: Chamber, open_: int, of_one: bool, refused: bool) -> None:
-    names = ["alpha"] if of_one else chamber.order
+def test_one_swarm_has_at_most_sixteen_open(harness: ReplicaHarness, open_: int, of_one: bool, refused: bool) -> None:
+    names = ["alpha"] if of_one else harness.order
     proposers = [names[number % len(names)] for number in range(open_)]
-    txs = [proposal_tx(chamber.federation, name, at, chamber.wall_ms)[0] for at, name in enumerate(proposers)]
-    chamber.grow(chamber.block(1, *txs))
-    tx = lasting()(chamber)
+    txs = [proposal_tx(harness.federation, name, at, harness.wall_ms)[0] for at, name in enumerate(proposers)]
+    harness.grow(harness.block(1, *txs))
+    tx = lasting()(harness)
     if not refused:
-        check(chamber, tx)
+        check(harness, tx)
         return
     with pytest.raises(Stale, match="too many proposals are open"):
-        check(chamber, tx)
+        check(harness, tx)
 
 
-def test_there_is_a_most_that_are_open_in_all(chamber: Chamber, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_there_is_a_most_that_are_open_in_all(harness: ReplicaHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "MAX_OPEN", 3)
-    for number, name in enumerate(chamber.order[:3]):
-        check(chamber, lasting()(chamber))
-        chamber.grow(chamber.block(1, proposal_tx(chamber.federation, name, number, chamber.wall_ms)[0]))
+    for number, name in enumerate(harness.order[:3]):
+        check(harness, lasting()(harness))
+        harness.grow(harness.block(1, proposal_tx(harness.federation, name, number, harness.wall_ms)[0]))
     with pytest.raises(Stale, match="too many proposals are open"):
-        check(chamber, lasting()(chamber))
+        check(harness, lasting()(harness))
 
 
 # ballots
@@ -159,10 +159,10 @@ def test_there_is_a_most_that_are_open_in_all(chamber: Chamber, monkeypatch: pyt
 def vote(signer: str = "beta", **changes: Any) -> Make:
     """A ballot of beta on alpha's proposal; `changes` replace what it says."""
 
-    def make(chamber: Chamber) -> bytes:
-        [entry] = chamber.chain.standing.open.values()
+    def make(harness: ReplicaHarness) -> bytes:
+        [entry] = harness.chain.standing.open.values()
         says: dict[str, Any] = {
-            "federation": chamber.federation,
+            "federation": harness.federation,
             "proposal": entry.proposal.id,
             "proposal_hash": entry.proposal.hash,
             "voter": swarm("beta"),
@@ -172,7 +172,7 @@ def vote(signer: str = "beta", **changes: Any) -> Make:
             "reasoning": "",
         }
         body = cbor.encode_struct(BallotBody(**{**says, **changes}))
-        return encode_tx(BallotTx(cose.seal(ContentType.BALLOT, body, queen(signer), chamber.federation)))
+        return encode_tx(BallotTx(cose.seal(ContentType.BALLOT, body, queen(signer), harness.federation)))
 
     return make
 
@@ -190,17 +190,17 @@ BALLOTS = [
 
 
 @pytest.mark.parametrize(("make", "why"), BALLOTS)
-def test_a_ballot_is_refused(chamber: Chamber, make: Make, why: str) -> None:
-    chamber.grow(chamber.block(1, lasting()(chamber)))
-    tx = make(chamber)
+def test_a_ballot_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
+    harness.grow(harness.block(1, lasting()(harness)))
+    tx = make(harness)
     with pytest.raises(RemoteError, match=why):
-        check(chamber, tx)
+        check(harness, tx)
 
 
-def test_a_ballot_counts_for_its_voter(chamber: Chamber) -> None:
-    chamber.grow(chamber.block(1, lasting()(chamber)))
-    chamber.grow(chamber.block(1, vote(choice=Choice.ABSTAIN)(chamber)))
-    [entry] = chamber.chain.standing.open.values()
+def test_a_ballot_counts_for_its_voter(harness: ReplicaHarness) -> None:
+    harness.grow(harness.block(1, lasting()(harness)))
+    harness.grow(harness.block(1, vote(choice=Choice.ABSTAIN)(harness)))
+    [entry] = harness.chain.standing.open.values()
     assert entry.ballots == {swarm("beta"): Choice.ABSTAIN}
 
 
@@ -210,12 +210,12 @@ def test_a_ballot_counts_for_its_voter(chamber: Chamber) -> None:
 def contradiction(name: str, term: int = 1) -> Make:
     """Two PREPAREs of one queen for one slot."""
 
-    def make(chamber: Chamber) -> bytes:
-        cores = [Core(chamber.federation, 3, 0, 99, sha256(block)) for block in (b"one", b"other")]
+    def make(harness: ReplicaHarness) -> bytes:
+        cores = [Core(harness.federation, 3, 0, 99, sha256(block)) for block in (b"one", b"other")]
         return encode_tx(
             QuarantineTx(
                 *(
-                    cose.seal(ContentType.PREPARE, cbor.encode_struct(core), queen(name, term), chamber.federation)
+                    cose.seal(ContentType.PREPARE, cbor.encode_struct(core), queen(name, term), harness.federation)
                     for core in cores
                 )
             )
@@ -224,23 +224,23 @@ def contradiction(name: str, term: int = 1) -> Make:
     return make
 
 
-def test_a_convicted_member_loses_its_weight_and_still_belongs(chamber: Chamber) -> None:
-    chamber.grow(chamber.block(1, contradiction("beta")(chamber)))
-    member = chamber.chain.member(swarm("beta"))
+def test_a_convicted_member_loses_its_weight_and_still_belongs(harness: ReplicaHarness) -> None:
+    harness.grow(harness.block(1, contradiction("beta")(harness)))
+    member = harness.chain.member(swarm("beta"))
     assert member is not None
     assert (member.state, member.weight) == (MemberState.QUARANTINED, 0)
-    assert chamber.chain.validators().position(swarm("beta")) is None
+    assert harness.chain.validators().position(swarm("beta")) is None
 
 
 @pytest.mark.parametrize("guest", ["x1", "x2", "x3", "x4"])
 def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None:
     """A root key alone says who its queen is: an accomplice may name a voter's, whichever comes first by its id."""
-    realm = governed_realm(["alpha", "beta", "gamma", "delta"], Params(admission="open"))
-    chamber = Chamber(realm=realm)
-    accomplice = join_tx(None, realm.certificate(guest, queen_key=queen("beta").public), None)
-    chamber.grow(chamber.block(1, accomplice))
-    chamber.grow(chamber.block(1, contradiction("beta")(chamber)))
-    states = {member.name: member.state for member in chamber.chain.members()}
+    builder = governed_builder(["alpha", "beta", "gamma", "delta"], Params(admission="open"))
+    harness = ReplicaHarness(builder=builder)
+    accomplice = join_tx(None, builder.certificate(guest, queen_key=queen("beta").public), None)
+    harness.grow(harness.block(1, accomplice))
+    harness.grow(harness.block(1, contradiction("beta")(harness)))
+    states = {member.name: member.state for member in harness.chain.members()}
     assert states["beta"] is states[guest] is MemberState.QUARANTINED
     assert states["alpha"] is states["gamma"] is MemberState.ACTIVE
 
@@ -251,57 +251,57 @@ def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None
         pytest.param(contradiction("eve"), "not a current queen's", id="a stranger's key"),
         pytest.param(contradiction("beta", 2), "not a current queen's", id="a key that never was"),
         pytest.param(
-            ordered(contradiction("beta"), lambda c: c.realm.leave("beta")),
+            ordered(contradiction("beta"), lambda c: c.builder.leave("beta")),
             "not a current queen's",
             id="one who left",
         ),
         pytest.param(
-            ordered(contradiction("beta"), lambda c: c.realm.bump("beta", 2)),
+            ordered(contradiction("beta"), lambda c: c.builder.bump("beta", 2)),
             "not a current queen's",
             id="a key of before",
         ),
         pytest.param(ordered(contradiction("beta"), contradiction("beta")), "in quarantine already", id="once more"),
     ],
 )
-def test_evidence_that_comes_too_late_is_refused(chamber: Chamber, make: Make, why: str) -> None:
-    tx = make(chamber)
+def test_evidence_that_comes_too_late_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
+    tx = make(harness)
     with pytest.raises(Stale, match=why):
-        check(chamber, tx)
+        check(harness, tx)
 
 
 # handing over
 
 
-def govern(*names: str, **changes: Any) -> Callable[[Realm], bytes]:
-    def make(realm: Realm) -> bytes:
-        return encode_tx(GovernTx(tuple(statement(realm, name, **changes) for name in names)))
+def govern(*names: str, **changes: Any) -> Callable[[ChainBuilder], bytes]:
+    def make(builder: ChainBuilder) -> bytes:
+        return encode_tx(GovernTx(tuple(statement(builder, name, **changes) for name in names)))
 
     return make
 
 
-def statement(realm: Realm, name: str, signer: str | None = None, **changes: Any) -> bytes:
-    says = {"federation": realm.federation, "swarm": swarm(name), "term": 1}
+def statement(builder: ChainBuilder, name: str, signer: str | None = None, **changes: Any) -> bytes:
+    says = {"federation": builder.federation, "swarm": swarm(name), "term": 1}
     body = cbor.encode_struct(SupportStatement(**{**says, **changes}))
-    return cose.seal(ContentType.SUPPORT, body, queen(signer or name), realm.federation)
+    return cose.seal(ContentType.SUPPORT, body, queen(signer or name), builder.federation)
 
 
 @pytest.fixture
-def realm() -> Realm:
+def builder() -> ChainBuilder:
     """alpha governs; beta and gamma are active, delta learns."""
-    realm = Realm()
-    realm.order(*(realm.join(name) for name in ("beta", "gamma", "delta")))
-    realm.order(realm.promote("beta"), realm.promote("gamma"))
-    return realm
+    builder = ChainBuilder()
+    builder.order(*(builder.join(name) for name in ("beta", "gamma", "delta")))
+    builder.order(builder.promote("beta"), builder.promote("gamma"))
+    return builder
 
 
-def test_who_is_ready_governs_and_who_is_not_learns_again(realm: Realm) -> None:
-    epoch = realm.chain.epoch
-    realm.order(govern("beta")(realm))
-    assert realm.chain.governed
-    assert realm.chain.epoch == epoch + 1
-    voters = {validator.swarm for validator in realm.chain.validators().validators}
+def test_who_is_ready_governs_and_who_is_not_learns_again(builder: ChainBuilder) -> None:
+    epoch = builder.chain.epoch
+    builder.order(govern("beta")(builder))
+    assert builder.chain.governed
+    assert builder.chain.epoch == epoch + 1
+    voters = {validator.swarm for validator in builder.chain.validators().validators}
     assert voters == {swarm("alpha"), swarm("beta")}
-    states = {member.name: member.state for member in realm.chain.members()}
+    states = {member.name: member.state for member in builder.chain.members()}
     assert states["gamma"] is states["delta"] is MemberState.LEARNER
 
 
@@ -315,14 +315,14 @@ def test_who_is_ready_governs_and_who_is_not_learns_again(realm: Realm) -> None:
         pytest.param(govern("beta", federation=bytes(32)), "another federation", id="another federation"),
     ],
 )
-def test_a_support_is_refused(realm: Realm, make: Callable[[Realm], bytes], why: str) -> None:
+def test_a_support_is_refused(builder: ChainBuilder, make: Callable[[ChainBuilder], bytes], why: str) -> None:
     with pytest.raises(RemoteError, match=why):
-        realm.check(make(realm))
+        builder.check(make(builder))
 
 
-def test_the_queens_take_over_once(chamber: Chamber) -> None:
+def test_the_queens_take_over_once(harness: ReplicaHarness) -> None:
     with pytest.raises(Stale, match="govern already"):
-        check(chamber, encode_tx(GovernTx(())))
+        check(harness, encode_tx(GovernTx(())))
 
 
 @pytest.mark.parametrize(
@@ -333,13 +333,15 @@ def test_the_queens_take_over_once(chamber: Chamber) -> None:
         pytest.param(lambda r: encode_tx(QuarantineTx(b"x", b"y")), id="evidence"),
     ],
 )
-def test_while_the_creator_governs_there_is_nothing_to_vote_on(realm: Realm, make: Callable[[Realm], bytes]) -> None:
+def test_while_the_creator_governs_there_is_nothing_to_vote_on(
+    builder: ChainBuilder, make: Callable[[ChainBuilder], bytes]
+) -> None:
     with pytest.raises(RemoteError, match="the creator of this federation governs alone"):
-        realm.check(make(realm))
+        builder.check(make(builder))
 
 
-def test_once_the_queens_govern_the_creator_may_leave_and_approves_nobody(chamber: Chamber) -> None:
-    check(chamber, chamber.realm.leave("alpha"))
-    vote_only = governed_realm(["alpha", "beta"], Params(admission="vote"))
+def test_once_the_queens_govern_the_creator_may_leave_and_approves_nobody(harness: ReplicaHarness) -> None:
+    check(harness, harness.builder.leave("alpha"))
+    vote_only = governed_builder(["alpha", "beta"], Params(admission="vote"))
     with pytest.raises(RemoteError, match="admits by vote"):
         vote_only.check(vote_only.approve("eve"))

@@ -11,7 +11,7 @@ from consensus.governance import standing as bounds
 from consensus.governance.proposals import Choice, Proposal, ProposalBody, Subject
 from consensus.governance.state import Directive, GovernanceState, OpenProposal, Outcome, Policy
 from consensus.governance.tally import Status, Tally
-from tests.support.realm import swarm
+from tests.support.chain_builder import swarm
 from wire.ids import sha256
 
 EMPTY = GovernanceState(params=Params())

@@ -9,8 +9,8 @@ from consensus.certificates import YEAR_MS
 from consensus.handover import GRACE_MS
 from consensus.membership import MemberState
 from consensus.snapshot import decode, encode
-from tests.support.realm import CREATED_MS, CREATOR, DAY_MS, Realm, queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import CREATED_MS, CREATOR, DAY_MS, ChainBuilder, queen, swarm
+from tests.support.replica_harness import ReplicaHarness
 from tests.support.takeovers import certificate, of_before, supported
 from wire.errors import Stale
 
@@ -19,20 +19,20 @@ GRACE_ENDS_MS = HANDOVER_MS + GRACE_MS
 READY = ("beta", "gamma", "delta")
 
 
-def handed_over(**ends_ms: int) -> Realm:
+def handed_over(**ends_ms: int) -> ChainBuilder:
     """The creator governed for over a year; then all but eve are ready. Certificates end as named, or by then."""
-    realm = Realm()
+    builder = ChainBuilder()
     for name in (*READY, "eve"):
-        realm.order(realm.approve(name, not_after_ms=ends_ms.get(name, CREATED_MS + YEAR_MS)))
-        realm.order(realm.promote(name))
-    realm.now_ms = HANDOVER_MS - 1_000
-    realm.order(encode_tx(GovernTx(tuple(support(realm.federation, swarm(one), 1, queen(one)) for one in READY))))
-    assert realm.chain.time_ms == HANDOVER_MS
-    return realm
+        builder.order(builder.approve(name, not_after_ms=ends_ms.get(name, CREATED_MS + YEAR_MS)))
+        builder.order(builder.promote(name))
+    builder.now_ms = HANDOVER_MS - 1_000
+    builder.order(encode_tx(GovernTx(tuple(support(builder.federation, swarm(one), 1, queen(one)) for one in READY))))
+    assert builder.chain.time_ms == HANDOVER_MS
+    return builder
 
 
-def end_of(realm: Realm, name: str) -> int:
-    return realm.chain.state.membership.everyone[swarm(name)].not_after_ms
+def end_of(builder: ChainBuilder, name: str) -> int:
+    return builder.chain.state.membership.everyone[swarm(name)].not_after_ms
 
 
 def expire(name: str, end_ms: int) -> bytes:
@@ -54,33 +54,33 @@ def test_no_certificate_ends_within_a_month_of_the_handover(ended_ms: int, ends_
 
 
 def test_who_was_past_its_end_keeps_its_vote_for_the_whole_month_and_no_longer() -> None:
-    realm = handed_over()
-    chamber = Chamber(realm=realm)
+    builder = handed_over()
+    harness = ReplicaHarness(builder=builder)
     for name in ("alpha", *READY):
         with pytest.raises(Stale, match="not in force"):
-            chamber.chain.check_transaction(expire(name, CREATED_MS + YEAR_MS), HANDOVER_MS + 1)
+            harness.chain.check_transaction(expire(name, CREATED_MS + YEAR_MS), HANDOVER_MS + 1)
         with pytest.raises(Stale, match="has not ended yet"):
-            chamber.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS - 1)
-        chamber.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS)
+            harness.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS - 1)
+        harness.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS)
 
 
 def test_who_was_not_ready_and_past_its_end_still_gets_its_vote() -> None:
-    realm = handed_over()
-    eve = realm.chain.state.membership.everyone[swarm("eve")]
+    builder = handed_over()
+    eve = builder.chain.state.membership.everyone[swarm("eve")]
     assert (eve.state, eve.not_after_ms) == (MemberState.LEARNER, GRACE_ENDS_MS)
-    realm.chain.check_transaction(realm.promote("eve"), GRACE_ENDS_MS - 1)
+    builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS - 1)
     with pytest.raises(Stale, match="has expired: a vote takes another one"):
-        realm.chain.check_transaction(realm.promote("eve"), GRACE_ENDS_MS)
+        builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS)
 
 
 def test_a_renewal_takes_the_place_of_the_grace() -> None:
-    chamber = Chamber(realm=handed_over())
-    renewed = chamber.realm.certificate("beta", not_after_ms=HANDOVER_MS + YEAR_MS)
-    chamber.grow(chamber.block(1, encode_tx(RenewTx(renewed))))
+    harness = ReplicaHarness(builder=handed_over())
+    renewed = harness.builder.certificate("beta", not_after_ms=HANDOVER_MS + YEAR_MS)
+    harness.grow(harness.block(1, encode_tx(RenewTx(renewed))))
     with pytest.raises(Stale, match="not in force"):
-        chamber.chain.check_transaction(expire("beta", GRACE_ENDS_MS), GRACE_ENDS_MS)
+        harness.chain.check_transaction(expire("beta", GRACE_ENDS_MS), GRACE_ENDS_MS)
     with pytest.raises(Stale, match="has not ended yet"):
-        chamber.chain.check_transaction(expire("beta", HANDOVER_MS + YEAR_MS), GRACE_ENDS_MS)
+        harness.chain.check_transaction(expire("beta", HANDOVER_MS + YEAR_MS), GRACE_ENDS_MS)
 
 
 def test_whoever_reads_a_later_state_instead_of_the_blocks_knows_the_same_ends() -> None:
@@ -92,34 +92,34 @@ def test_whoever_reads_a_later_state_instead_of_the_blocks_knows_the_same_ends()
 
 
 def test_who_left_before_stays_as_it_was() -> None:
-    realm = Realm()
-    realm.order(realm.approve("beta"))
-    realm.order(realm.leave("beta"))
-    realm.now_ms = HANDOVER_MS
-    realm.order(encode_tx(GovernTx(())))
-    assert (end_of(realm, "beta"), end_of(realm, "alpha")) == (CREATED_MS + YEAR_MS, realm.now_ms + GRACE_MS)
+    builder = ChainBuilder()
+    builder.order(builder.approve("beta"))
+    builder.order(builder.leave("beta"))
+    builder.now_ms = HANDOVER_MS
+    builder.order(encode_tx(GovernTx(())))
+    assert (end_of(builder, "beta"), end_of(builder, "alpha")) == (CREATED_MS + YEAR_MS, builder.now_ms + GRACE_MS)
 
 
 def test_a_federation_that_is_born_governed_has_the_ends_that_its_certificates_say() -> None:
     """Its creator's is a year from now; whoever comes in later shows one that holds, and that is what counts."""
-    realm = Realm()
-    before = realm.chain.state.membership
-    realm.order(encode_tx(GovernTx(())))
-    assert realm.chain.state.membership.state_hash == before.state_hash
-    soon = realm.now_ms + 5_000
+    builder = ChainBuilder()
+    before = builder.chain.state.membership
+    builder.order(encode_tx(GovernTx(())))
+    assert builder.chain.state.membership.state_hash == before.state_hash
+    soon = builder.now_ms + 5_000
     with pytest.raises(Stale, match="has expired"):
-        realm.check(realm.join("beta", not_after_ms=realm.now_ms))
-    realm.chain.check_transaction(realm.join("beta", not_after_ms=soon), realm.now_ms)
-    chamber = Chamber(1, at=0, realm=realm)
-    chamber.grow(chamber.block(1, realm.join("beta", not_after_ms=soon + DAY_MS)))
-    assert chamber.chain.member(swarm("beta")).not_after_ms == soon + DAY_MS  # type: ignore[union-attr]
+        builder.check(builder.join("beta", not_after_ms=builder.now_ms))
+    builder.chain.check_transaction(builder.join("beta", not_after_ms=soon), builder.now_ms)
+    harness = ReplicaHarness(1, at=0, builder=builder)
+    harness.grow(harness.block(1, builder.join("beta", not_after_ms=soon + DAY_MS)))
+    assert harness.chain.member(swarm("beta")).not_after_ms == soon + DAY_MS  # type: ignore[union-attr]
 
 
 def test_root_keys_that_take_over_give_a_month_from_the_creators_last_block() -> None:
-    realm = of_before(*READY)
-    realm.now_ms = HANDOVER_MS - 1_000
-    realm.order(realm.approve("eve", not_after_ms=HANDOVER_MS + YEAR_MS))
-    block = supported(realm, *READY)
-    realm.chain.append(block, certificate(realm, block, *READY, CREATOR))
-    ends = {member.name: member.not_after_ms for member in realm.chain.members()}
+    builder = of_before(*READY)
+    builder.now_ms = HANDOVER_MS - 1_000
+    builder.order(builder.approve("eve", not_after_ms=HANDOVER_MS + YEAR_MS))
+    block = supported(builder, *READY)
+    builder.chain.append(block, certificate(builder, block, *READY, CREATOR))
+    ends = {member.name: member.not_after_ms for member in builder.chain.members()}
     assert ends == {**dict.fromkeys((CREATOR, *READY), GRACE_ENDS_MS + 1), "eve": HANDOVER_MS + YEAR_MS}

@@ -9,80 +9,80 @@ import pytest
 from consensus.bft.messages import Phase
 from consensus.blocks import GovernTx, block_hash, encode_tx, make_certificate, sign_core, support
 from consensus.governance.proposals import Choice
-from tests.support.council import ballot_tx, proposal_tx
-from tests.support.realm import CREATOR, Realm, queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import CREATOR, ChainBuilder, queen, swarm
+from tests.support.replica_group import ballot_tx, proposal_tx
+from tests.support.replica_harness import ReplicaHarness
 from wire.errors import RemoteError
 from wire.ids import sha256, tagged_hash
 
 
 @pytest.fixture
-def realm() -> Realm:
+def builder() -> ChainBuilder:
     """alpha governs; beta and gamma are active."""
-    realm = Realm()
+    builder = ChainBuilder()
     for name in ("beta", "gamma"):
-        realm.order(realm.join(name))
-        realm.order(realm.promote(name))
-    return realm
+        builder.order(builder.join(name))
+        builder.order(builder.promote(name))
+    return builder
 
 
-def govern(realm: Realm, *names: str) -> bytes:
-    return encode_tx(GovernTx(tuple(support(realm.federation, swarm(name), 1, queen(name)) for name in names)))
+def govern(builder: ChainBuilder, *names: str) -> bytes:
+    return encode_tx(GovernTx(tuple(support(builder.federation, swarm(name), 1, queen(name)) for name in names)))
 
 
-def test_the_creator_certifies_the_handing_over_and_nothing_after_it(realm: Realm) -> None:
-    raw = realm.block(govern(realm, "beta", "gamma"))
-    assert realm.chain.append(raw, realm.proof(raw))
-    after = realm.block(realm.leave("gamma"), time_ms=realm.now_ms + 5000)
-    place = realm.chain.validators().position(swarm(CREATOR))
+def test_the_creator_certifies_the_handing_over_and_nothing_after_it(builder: ChainBuilder) -> None:
+    raw = builder.block(govern(builder, "beta", "gamma"))
+    assert builder.chain.append(raw, builder.proof(raw))
+    after = builder.block(builder.leave("gamma"), time_ms=builder.now_ms + 5000)
+    place = builder.chain.validators().position(swarm(CREATOR))
     assert place is not None
-    core = realm.chain.core(block_hash(after), view=0)
+    core = builder.chain.core(block_hash(after), view=0)
     with pytest.raises(RemoteError, match="too little weight"):
-        realm.chain.append(after, make_certificate(core, [place], [sign_core(core, queen(CREATOR))], 3))
+        builder.chain.append(after, make_certificate(core, [place], [sign_core(core, queen(CREATOR))], 3))
     with pytest.raises(RemoteError, match="needs consensus"):
-        realm.chain.propose([realm.leave("gamma")], realm.now_ms, queen(CREATOR))
+        builder.chain.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))
 
 
-def test_the_queens_certify_nothing_before_it(realm: Realm) -> None:
-    raw = realm.block(realm.leave("gamma"))
+def test_the_queens_certify_nothing_before_it(builder: ChainBuilder) -> None:
+    raw = builder.block(builder.leave("gamma"))
     with pytest.raises(RemoteError, match="bad signature"):
-        realm.chain.append(raw, realm.proof(raw, queen("beta")))
+        builder.chain.append(raw, builder.proof(raw, queen("beta")))
 
 
 def test_any_two_of_three_queens_certify_after_it() -> None:
-    chamber = Chamber(3)
-    block = chamber.block()
-    for alone in chamber.order:
+    harness = ReplicaHarness(3)
+    block = harness.block()
+    for alone in harness.order:
         with pytest.raises(AssertionError, match="made of a quorum"):
-            chamber.certificate(Phase.COMMIT, chamber.core(block), [alone])
-        two = [name for name in chamber.order if name != alone]
-        chamber.chain.copy(lambda *_: True).append(block, chamber.certificate(Phase.COMMIT, chamber.core(block), two))
+            harness.certificate(Phase.COMMIT, harness.core(block), [alone])
+        two = [name for name in harness.order if name != alone]
+        harness.chain.copy(lambda *_: True).append(block, harness.certificate(Phase.COMMIT, harness.core(block), two))
 
 
 def test_a_new_term_of_the_creator_is_certified_by_the_queens_once_they_govern() -> None:
     """Its new queen alone certifies it only while it governs."""
-    chamber = Chamber(3)
-    block = chamber.block(1, chamber.realm.bump(CREATOR, 2))
+    harness = ReplicaHarness(3)
+    block = harness.block(1, harness.builder.bump(CREATOR, 2))
     with pytest.raises(RemoteError):
-        chamber.chain.append(block, chamber.realm.proof(block, queen(CREATOR, 2), block_hash=block_hash(block)))
-    chamber.grow(block)
-    assert chamber.chain.creator.term == 2
+        harness.chain.append(block, harness.builder.proof(block, queen(CREATOR, 2), block_hash=block_hash(block)))
+    harness.grow(block)
+    assert harness.chain.creator.term == 2
 
 
 # epochs and the state's hash
 
 
-def vote_on(chamber: Chamber, action: str, **details: object) -> list[bytes]:
-    tx, raw = proposal_tx(chamber.federation, "alpha", 7, chamber.wall_ms, action, **details)
-    return [tx, *(ballot_tx(chamber.federation, name, 7, raw) for name in chamber.order)]
+def vote_on(harness: ReplicaHarness, action: str, **details: object) -> list[bytes]:
+    tx, raw = proposal_tx(harness.federation, "alpha", 7, harness.wall_ms, action, **details)
+    return [tx, *(ballot_tx(harness.federation, name, 7, raw) for name in harness.order)]
 
 
 @pytest.mark.parametrize(
     ("txs", "begins"),
     [
-        pytest.param(lambda c: [c.realm.join("guest")], True, id="a learner comes"),
-        pytest.param(lambda c: [c.realm.leave("beta")], True, id="a member goes"),
-        pytest.param(lambda c: [c.realm.bump("beta", 2)], True, id="a new term"),
+        pytest.param(lambda c: [c.builder.join("guest")], True, id="a learner comes"),
+        pytest.param(lambda c: [c.builder.leave("beta")], True, id="a member goes"),
+        pytest.param(lambda c: [c.builder.bump("beta", 2)], True, id="a new term"),
         pytest.param(lambda c: vote_on(c, "expel", swarm=swarm("delta").hex(), reason=""), True, id="an expulsion"),
         pytest.param(
             lambda c: vote_on(c, "set_weight", swarm=swarm("delta").hex(), weight=2), True, id="a decided weight"
@@ -95,19 +95,23 @@ def vote_on(chamber: Chamber, action: str, **details: object) -> list[bytes]:
         ),
     ],
 )
-def test_what_changes_the_membership_begins_an_epoch(txs: Callable[[Chamber], list[bytes]], begins: bool) -> None:
-    chamber = Chamber()
-    before = chamber.chain.epoch
-    block = chamber.block(1, *txs(chamber))
-    chamber.grow(block)
-    assert chamber.chain.epoch == chamber.chain.validators().epoch == before + begins
+def test_what_changes_the_membership_begins_an_epoch(
+    txs: Callable[[ReplicaHarness], list[bytes]], begins: bool
+) -> None:
+    harness = ReplicaHarness()
+    before = harness.chain.epoch
+    block = harness.block(1, *txs(harness))
+    harness.grow(block)
+    assert harness.chain.epoch == harness.chain.validators().epoch == before + begins
 
 
-def test_the_states_hash_is_of_the_members_and_once_the_queens_govern_of_their_decisions(realm: Realm) -> None:
-    state = realm.chain.state
+def test_the_states_hash_is_of_the_members_and_once_the_queens_govern_of_their_decisions(
+    builder: ChainBuilder,
+) -> None:
+    state = builder.chain.state
     assert state.hash == state.membership.state_hash
-    realm.order(govern(realm, "beta", "gamma"))
-    state = realm.chain.state
+    builder.order(govern(builder, "beta", "gamma"))
+    state = builder.chain.state
     assert state.hash == tagged_hash("zenmesh/state", state.membership.state_hash, state.standing.hash)
 
 
@@ -115,10 +119,10 @@ def test_the_states_hash_is_of_the_members_and_once_the_queens_govern_of_their_d
 @pytest.mark.parametrize("turned", [False, True], ids=["by id", "against it"])
 def test_proposals_are_tallied_by_height_and_within_a_block_by_id(apart: bool, turned: bool) -> None:
     """Two on one thing, decided by one block: the later one stands. The order follows from what is hashed."""
-    chamber = Chamber()
+    harness = ReplicaHarness()
     words = ("low", "high")
     opened = [
-        proposal_tx(chamber.federation, "alpha", number, chamber.wall_ms, kind="task", target="t", priority=priority)
+        proposal_tx(harness.federation, "alpha", number, harness.wall_ms, kind="task", target="t", priority=priority)
         for number, priority in enumerate(words)
     ]
     ids = [sha256(b"proposal %d" % number)[:16] for number in (0, 1)]
@@ -126,25 +130,25 @@ def test_proposals_are_tallied_by_height_and_within_a_block_by_id(apart: bool, t
     order = order[::-1] if turned else order
     txs = [opened[number][0] for number in order]
     for block in [[tx] for tx in txs] if apart else [txs]:
-        chamber.grow(chamber.block(1, *block))
+        harness.grow(harness.block(1, *block))
     ballots = [
-        ballot_tx(chamber.federation, name, number, opened[number][1], Choice.APPROVE)
+        ballot_tx(harness.federation, name, number, opened[number][1], Choice.APPROVE)
         for number in (1, 0)
-        for name in chamber.order
+        for name in harness.order
     ]
-    chamber.grow(chamber.block(1, *ballots))
+    harness.grow(harness.block(1, *ballots))
     last = order[-1] if apart or not turned else order[0]
-    assert chamber.chain.standing.priorities == {("task", "t"): words[last]}
+    assert harness.chain.standing.priorities == {("task", "t"): words[last]}
 
 
 def test_who_leaves_in_the_block_that_tallies_still_counts() -> None:
     """Voters and weights are those of the epoch that the block belongs to."""
-    chamber = Chamber()
+    harness = ReplicaHarness()
     tx, raw = proposal_tx(
-        chamber.federation, "alpha", 7, chamber.wall_ms, "set_parameter", name="admission", value="vote"
+        harness.federation, "alpha", 7, harness.wall_ms, "set_parameter", name="admission", value="vote"
     )
-    ballots = [ballot_tx(chamber.federation, name, 7, raw) for name in ("beta", "gamma", "delta")]
-    chamber.grow(chamber.block(1, tx, *ballots, chamber.realm.leave("beta")))
-    [outcome] = chamber.chain.standing.outcomes.values()
+    ballots = [ballot_tx(harness.federation, name, 7, raw) for name in ("beta", "gamma", "delta")]
+    harness.grow(harness.block(1, tx, *ballots, harness.builder.leave("beta")))
+    [outcome] = harness.chain.standing.outcomes.values()
     assert (outcome.tally.approve, outcome.tally.total) == (3, 4)
-    assert chamber.chain.params.admission == "vote"
+    assert harness.chain.params.admission == "vote"

@@ -8,36 +8,36 @@ import pytest
 
 from consensus.bft.messages import CONTENT, MAX_HEARD, Phase, ViewChangeHeader
 from consensus.blocks import Core, sign_core
-from tests.support.realm import queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import queen, swarm
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose
 from wire.errors import BadSignature, ProtocolViolation
 from wire.ids import sha256
 from wire.types import ContentType, MessageType
 
 OTHER = sha256(b"another block")
-Says = Callable[[Chamber, bytes], bytes]
+Says = Callable[[ReplicaHarness, bytes], bytes]
 
 
 def voted(phase: Phase, **changes: object) -> Says:
-    """A vote of the chamber's own queen on the block that is proposed, or on another one."""
+    """A vote of the harness's own queen on the block that is proposed, or on another one."""
 
-    def says(chamber: Chamber, block: bytes) -> bytes:
-        return envelope(chamber, phase, chamber.core(block, **changes), chamber.me)  # type: ignore[arg-type]
+    def says(harness: ReplicaHarness, block: bytes) -> bytes:
+        return envelope(harness, phase, harness.core(block, **changes), harness.me)  # type: ignore[arg-type]
 
     return says
 
 
-def envelope(chamber: Chamber, phase: Phase, core: Core, name: str, signer: str | None = None) -> bytes:
+def envelope(harness: ReplicaHarness, phase: Phase, core: Core, name: str, signer: str | None = None) -> bytes:
     signature = sign_core(core, queen(signer or name), CONTENT[phase])
     return cose.reassemble(CONTENT[phase], cbor.encode_struct(core), queen(name).public, signature).raw
 
 
 def called(view: int, **changes: object) -> Says:
-    """A call of the chamber's own queen for a view."""
+    """A call of the harness's own queen for a view."""
 
-    def says(chamber: Chamber, block: bytes) -> bytes:
-        return chamber.change(view, chamber.me, **changes).header  # type: ignore[arg-type]
+    def says(harness: ReplicaHarness, block: bytes) -> bytes:
+        return harness.change(view, harness.me, **changes).header  # type: ignore[arg-type]
 
     return says
 
@@ -61,77 +61,77 @@ def called(view: int, **changes: object) -> Says:
     ],
 )
 def test_what_a_queen_said_is_known_binds_nobody_or_is_forgotten(says: Says, known: bool) -> None:
-    chamber = Chamber(at=1)
-    block = chamber.block()
-    chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.voted(MessageType.PREPARE) == [chamber.core(block).block_hash]
-    assert chamber.replica.remembers(says(chamber, block)) is known
+    harness = ReplicaHarness(at=1)
+    block = harness.block()
+    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.voted(MessageType.PREPARE) == [harness.core(block).block_hash]
+    assert harness.replica.remembers(says(harness, block)) is known
 
 
 def test_what_the_journal_holds_is_known_after_a_restart_and_forgotten_without_it() -> None:
-    chamber = Chamber(at=1)
-    block = chamber.block()
-    chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(block))
-    said = voted(Phase.PREPARE)(chamber, block)
-    chamber.restart()
-    assert chamber.replica.remembers(said)
-    chamber.journal.clear()
-    chamber.restart()
-    assert not chamber.replica.remembers(said)
+    harness = ReplicaHarness(at=1)
+    block = harness.block()
+    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    said = voted(Phase.PREPARE)(harness, block)
+    harness.restart()
+    assert harness.replica.remembers(said)
+    harness.journal.clear()
+    harness.restart()
+    assert not harness.replica.remembers(said)
 
 
 def test_what_another_key_said_is_not_hers_to_remember() -> None:
-    chamber = Chamber()
-    core = chamber.core(chamber.block())
-    assert chamber.replica.remembers(envelope(chamber, Phase.COMMIT, core, chamber.others[0]))
+    harness = ReplicaHarness()
+    core = harness.core(harness.block())
+    assert harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.others[0]))
 
 
 def test_what_is_forged_or_no_vote_is_refused() -> None:
-    chamber = Chamber()
-    core = chamber.core(chamber.block())
+    harness = ReplicaHarness()
+    core = harness.core(harness.block())
     with pytest.raises(BadSignature):
-        chamber.replica.remembers(envelope(chamber, Phase.COMMIT, core, chamber.me, signer=chamber.others[0]))
-    beat = cose.seal(ContentType.HEARTBEAT, b"", queen(chamber.me), chamber.federation)
+        harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.me, signer=harness.others[0]))
+    beat = cose.seal(ContentType.HEARTBEAT, b"", queen(harness.me), harness.federation)
     with pytest.raises(ProtocolViolation, match="neither a vote nor a VIEW_CHANGE"):
-        chamber.replica.remembers(beat)
+        harness.replica.remembers(beat)
 
 
 def test_a_validator_is_shown_its_votes_and_its_call_for_a_view_the_latest_first() -> None:
-    chamber = Chamber(at=1)
-    voter = chamber.others[1]
-    block = chamber.block()
-    core = chamber.core(block)
+    harness = ReplicaHarness(at=1)
+    voter = harness.others[1]
+    block = harness.block()
+    core = harness.core(block)
     for phase in (Phase.PREPARE, Phase.COMMIT):
-        chamber.hear(MessageType[phase.name], chamber.vote(phase, core, voter), voter)
-    assert chamber.replica.heard_of(swarm(voter)) == [
-        envelope(chamber, Phase.COMMIT, core, voter),
-        envelope(chamber, Phase.PREPARE, core, voter),
+        harness.hear(MessageType[phase.name], harness.vote(phase, core, voter), voter)
+    assert harness.replica.heard_of(swarm(voter)) == [
+        envelope(harness, Phase.COMMIT, core, voter),
+        envelope(harness, Phase.PREPARE, core, voter),
     ]
-    change = chamber.change(1, voter)
-    chamber.hear(MessageType.VIEW_CHANGE, cbor.encode_struct(change), voter)
-    (first, *_) = chamber.replica.heard_of(swarm(voter))
+    change = harness.change(1, voter)
+    harness.hear(MessageType.VIEW_CHANGE, cbor.encode_struct(change), voter)
+    (first, *_) = harness.replica.heard_of(swarm(voter))
     assert cbor.decode_as(cose.parse(first).payload, ViewChangeHeader).new_view == 1
-    assert chamber.replica.heard_of(swarm(chamber.others[2])) == []
-    assert chamber.replica.heard_of(swarm("nobody")) == []
+    assert harness.replica.heard_of(swarm(harness.others[2])) == []
+    assert harness.replica.heard_of(swarm("nobody")) == []
 
 
 def test_of_many_votes_the_last_are_shown() -> None:
-    chamber = Chamber(at=1)
-    voter = chamber.others[0]
-    heights = range(chamber.height, chamber.height + 8)
+    harness = ReplicaHarness(at=1)
+    voter = harness.others[0]
+    heights = range(harness.height, harness.height + 8)
     for height in heights:
         for view in range(3):
-            core = chamber.core(chamber.block(), view, height=height)
-            chamber.hear(MessageType.PREPARE, chamber.vote(Phase.PREPARE, core, voter), voter)
-    shown = chamber.replica.heard_of(swarm(voter))
+            core = harness.core(harness.block(), view, height=height)
+            harness.hear(MessageType.PREPARE, harness.vote(Phase.PREPARE, core, voter), voter)
+    shown = harness.replica.heard_of(swarm(voter))
     places = [(core.height, core.view) for core in (cbor.decode_as(cose.parse(one).payload, Core) for one in shown)]
     assert places == [(height, view) for height in reversed(heights) for view in (2, 1, 0)][:MAX_HEARD]
 
 
 def test_what_is_decided_is_not_shown() -> None:
-    chamber = Chamber(at=1)
-    voter = chamber.others[0]
-    block = chamber.block()
-    chamber.hear(MessageType.PREPARE, chamber.vote(Phase.PREPARE, chamber.core(block), voter), voter)
-    chamber.grow(block)
-    assert chamber.replica.heard_of(swarm(voter)) == []
+    harness = ReplicaHarness(at=1)
+    voter = harness.others[0]
+    block = harness.block()
+    harness.hear(MessageType.PREPARE, harness.vote(Phase.PREPARE, harness.core(block), voter), voter)
+    harness.grow(block)
+    assert harness.replica.heard_of(swarm(voter)) == []

@@ -8,7 +8,7 @@ import pytest
 
 from consensus import evidence
 from consensus.bft.messages import CONTENT, Phase, PrePrepare, ViewChange, Vote
-from tests.support.council import Council, Member, ballot_tx, proposal_tx
+from tests.support.replica_group import Member, ReplicaGroup, ballot_tx, proposal_tx
 from wire import cbor, cose
 from wire.errors import ProtocolViolation
 from wire.ids import sha256
@@ -21,10 +21,10 @@ VOTES = {MessageType[phase.name]: phase for phase in Phase}
 class Witness:
     """Hears all that leaves a replica, and keeps the envelopes."""
 
-    def __init__(self, council: Council) -> None:
-        self.council = council
+    def __init__(self, group: ReplicaGroup) -> None:
+        self.group = group
         self.said: dict[str, dict[bytes, None]] = {}
-        council.filter = self.hear
+        group.filter = self.hear
 
     def hear(self, source: Member, target: Member, kind: MessageType, body: bytes) -> bytes:
         if kind in VOTES:
@@ -41,7 +41,7 @@ class Witness:
         return [
             name
             for name, said in self.said.items()
-            if any(guilty(*pair, self.council.federation) for pair in permutations(said, 2))
+            if any(guilty(*pair, self.group.federation) for pair in permutations(said, 2))
         ]
 
 
@@ -53,30 +53,30 @@ def guilty(one: bytes, two: bytes, federation: bytes) -> bool:
     return True
 
 
-def put(council: Council, number: int) -> None:
+def put(group: ReplicaGroup, number: int) -> None:
     """A proposal with everybody's yes, at all who run."""
-    tx, raw = proposal_tx(council.federation, council.names[number], number, council.wall_ms)
-    for name in council.names:
-        for each in (tx, *(ballot_tx(council.federation, voter, number, raw) for voter in council.names)):
-            council.submit(name, each)
+    tx, raw = proposal_tx(group.federation, group.names[number], number, group.wall_ms)
+    for name in group.names:
+        for each in (tx, *(ballot_tx(group.federation, voter, number, raw) for voter in group.names)):
+            group.submit(name, each)
 
 
-def decided(council: Council, number: int) -> bool:
+def decided(group: ReplicaGroup, number: int) -> bool:
     id_ = sha256(b"proposal %d" % number)[:16]
-    return all(id_ in member.chain.standing.outcomes for member in council.members.values())
+    return all(id_ in member.chain.standing.outcomes for member in group.members.values())
 
 
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.parametrize("effects", range(EFFECTS))
 def test_killed_after_any_effect_it_goes_on_where_it_was(effects: int, leads: bool) -> None:
-    council = Council(4)
-    witness = Witness(council)
-    leader = council.members[council.names[0]].replica.leader().swarm
-    victim = next(name for name, member in council.members.items() if (member.swarm == leader) is leads)
-    council.fuses[victim] = effects
-    put(council, 1)
-    council.run(0.3)
-    council.restart(victim)
-    put(council, 2)
-    assert council.run_until(lambda: decided(council, 2), limit_s=60)
+    group = ReplicaGroup(4)
+    witness = Witness(group)
+    leader = group.members[group.names[0]].replica.leader().swarm
+    victim = next(name for name, member in group.members.items() if (member.swarm == leader) is leads)
+    group.fuses[victim] = effects
+    put(group, 1)
+    group.run(0.3)
+    group.restart(victim)
+    put(group, 2)
+    assert group.run_until(lambda: decided(group, 2), limit_s=60)
     assert witness.convicts() == []

@@ -8,16 +8,16 @@ import pytest
 
 from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
-from tests.support.realm import CREATOR, Realm, peer, swarm
+from tests.support.chain_builder import CREATOR, ChainBuilder, peer, swarm
 from wire.errors import ProtocolViolation, Stale
 
-REALM = Realm()
+BUILDER = ChainBuilder()
 Change = Callable[[Membership], Membership]
 
 
 def admit(membership: Membership, *names: str, weight: int = 1) -> Membership:
     for name in names:
-        membership = membership.join(REALM.parsed(name, weight=weight), MemberState.ACTIVE, None, None)
+        membership = membership.join(BUILDER.parsed(name, weight=weight), MemberState.ACTIVE, None, None)
     return membership
 
 
@@ -40,7 +40,7 @@ def test_from_four_members_on_certified_weights_count_within_the_cap() -> None:
 
 
 def test_a_learner_weighs_nothing_but_is_counted() -> None:
-    membership = THREE.join(REALM.parsed("d"), MemberState.LEARNER, None, None)
+    membership = THREE.join(BUILDER.parsed("d"), MemberState.LEARNER, None, None)
     assert weights(membership)["d"] == 0
     assert membership.rule().members == 4
     assert membership.rule().name is QuorumName.TWO_THIRDS
@@ -59,16 +59,16 @@ def test_who_left_is_remembered_and_not_counted() -> None:
 
 def test_a_new_term_on_another_node_leaves_the_old_one_without_a_swarm() -> None:
     """So a node key that was stolen is worth nothing any more."""
-    membership = THREE.bump(REALM.parsed("b", 2, peer=peer("spare")), (0, b""))
+    membership = THREE.bump(BUILDER.parsed("b", 2, peer=peer("spare")), (0, b""))
     assert membership.by_peer(peer("b")) is None
     assert membership.by_peer(peer("spare")) == membership.member(swarm("b"))
 
 
 def test_a_chain_knows_whose_peer_belonged() -> None:
-    realm = Realm()
-    realm.order(realm.approve("beta"))
-    realm.order(realm.leave("beta"))
-    chain = realm.chain
+    builder = ChainBuilder()
+    builder.order(builder.approve("beta"))
+    builder.order(builder.leave("beta"))
+    chain = builder.chain
     assert chain.member_by_peer(peer("beta")) is None
     assert [chain.belonged(peer(name)) for name in (CREATOR, "beta", "eve")] == [True, True, False]
 
@@ -77,7 +77,7 @@ def test_guests_are_counted_while_they_belong() -> None:
     host = swarm("a")
     membership = THREE
     for name in ("d", "e"):
-        membership = membership.join(REALM.parsed(name), MemberState.LEARNER, host, name.encode() * 16)
+        membership = membership.join(BUILDER.parsed(name), MemberState.LEARNER, host, name.encode() * 16)
     assert membership.unvouched_of(host) == 2
     assert membership.leave(swarm("d")).unvouched_of(host) == 1
     assert set(membership.leave(swarm("d")).consumed) == {b"d" * 16, b"e" * 16}
@@ -91,7 +91,7 @@ def test_guests_are_counted_while_they_belong() -> None:
         pytest.param(lambda m: m.promote(swarm("x")), f"no member has the id {swarm('x').hex()}", id="a stranger"),
         pytest.param(lambda m: m.leave(swarm("x")), "no member has the id", id="a stranger leaves"),
         pytest.param(lambda m: m.leave(swarm("a")).leave(swarm("a")), "no member has the id", id="leaves twice"),
-        pytest.param(lambda m: m.bump(REALM.parsed("a", 1), (0, b"")), "a is in term 1 already", id="no new term"),
+        pytest.param(lambda m: m.bump(BUILDER.parsed("a", 1), (0, b"")), "a is in term 1 already", id="no new term"),
     ],
 )
 def test_a_change_is_refused(change: Change, why: str) -> None:
@@ -104,12 +104,12 @@ def test_a_change_is_refused(change: Change, why: str) -> None:
     [
         pytest.param(lambda m: admit(m, "d"), id="a member more"),
         pytest.param(lambda m: m.leave(swarm("a")), id="a member less"),
-        pytest.param(lambda m: m.bump(REALM.parsed("a", 2), (0, b"")), id="a new term"),
-        pytest.param(lambda m: m.bump(REALM.parsed("a", 3), (0, b"")), id="a skipped term"),
-        pytest.param(lambda m: m.bump(REALM.parsed("a", 2), (1, b"")), id="another close"),
-        pytest.param(lambda m: m.join(REALM.parsed("d"), MemberState.LEARNER, None, None), id="a learner"),
-        pytest.param(lambda m: m.join(REALM.parsed("d"), MemberState.LEARNER, swarm("a"), None), id="an inviter"),
-        pytest.param(lambda m: m.join(REALM.parsed("d"), MemberState.LEARNER, None, b"t" * 16), id="a used ticket"),
+        pytest.param(lambda m: m.bump(BUILDER.parsed("a", 2), (0, b"")), id="a new term"),
+        pytest.param(lambda m: m.bump(BUILDER.parsed("a", 3), (0, b"")), id="a skipped term"),
+        pytest.param(lambda m: m.bump(BUILDER.parsed("a", 2), (1, b"")), id="another close"),
+        pytest.param(lambda m: m.join(BUILDER.parsed("d"), MemberState.LEARNER, None, None), id="a learner"),
+        pytest.param(lambda m: m.join(BUILDER.parsed("d"), MemberState.LEARNER, swarm("a"), None), id="an inviter"),
+        pytest.param(lambda m: m.join(BUILDER.parsed("d"), MemberState.LEARNER, None, b"t" * 16), id="a used ticket"),
         pytest.param(lambda m: admit(Membership(setting=QuorumSetting.BYZANTINE), "a", "b", "c"), id="the rule"),
         pytest.param(lambda m: admit(EMPTY, "a", "b", "c", weight=2), id="certified weights"),
     ],

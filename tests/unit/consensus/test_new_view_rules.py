@@ -9,8 +9,8 @@ import pytest
 
 from consensus.bft.effects import Blame, Effect, Fetch, Note, NoteKind, Serve
 from consensus.bft.messages import NewView, NewViewHeader, ViewChange
-from tests.support.realm import swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import swarm
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose
 from wire.ids import sha256
 from wire.types import MessageType
@@ -18,64 +18,64 @@ from wire.types import MessageType
 PRE_PREPARE, PREPARE = MessageType.PRE_PREPARE, MessageType.PREPARE
 VIEW_CHANGE, NEW_VIEW = MessageType.VIEW_CHANGE, MessageType.NEW_VIEW
 
-Begin = Callable[[Chamber], NewView]
+Begin = Callable[[ReplicaHarness], NewView]
 
 
-def begun(chamber: Chamber) -> NewView:
+def begun(harness: ReplicaHarness) -> NewView:
     """What it just said as the leader of a view."""
-    [body] = chamber.says(NEW_VIEW)
+    [body] = harness.says(NEW_VIEW)
     return cbor.decode_as(body, NewView)
 
 
 # as the leader
 
 
-def test_the_next_leader_begins_its_view_once_a_quorum_calls_for_it(chamber: Chamber) -> None:
-    chamber.time_out()
-    chamber.call(1, chamber.others[0])
-    assert not chamber.says(NEW_VIEW), "with its own call that is no quorum of four"
-    chamber.call(1, chamber.others[1])
-    message = begun(chamber)
+def test_the_next_leader_begins_its_view_once_a_quorum_calls_for_it(harness: ReplicaHarness) -> None:
+    harness.time_out()
+    harness.call(1, harness.others[0])
+    assert not harness.says(NEW_VIEW), "with its own call that is no quorum of four"
+    harness.call(1, harness.others[1])
+    message = begun(harness)
     header = cbor.decode_as(cose.parse(message.header).payload, NewViewHeader)
-    assert (header.epoch, header.view, len(message.changes)) == (chamber.chain.epoch, 1, 3)
+    assert (header.epoch, header.view, len(message.changes)) == (harness.chain.epoch, 1, 3)
     assert (message.certificate, message.block) == (None, None)
-    assert chamber.replica.entered
-    assert [note.kind for note in chamber.of(Note)][:1] == [NoteKind.VIEW_ENTERED]
+    assert harness.replica.entered
+    assert [note.kind for note in harness.of(Note)][:1] == [NoteKind.VIEW_ENTERED]
 
 
 def test_a_majority_of_seven_begins_no_view() -> None:
-    chamber = Chamber(7)
-    for name in chamber.others[:3]:
-        chamber.call(1, name)
-        assert not chamber.says(NEW_VIEW)
-    chamber.call(1, chamber.others[3])
-    assert len(begun(chamber).changes) == 5
-    other = Chamber(7, at=0)
+    harness = ReplicaHarness(7)
+    for name in harness.others[:3]:
+        harness.call(1, name)
+        assert not harness.says(NEW_VIEW)
+    harness.call(1, harness.others[3])
+    assert len(begun(harness).changes) == 5
+    other = ReplicaHarness(7, at=0)
     other.begin(2, [other.change(2, name) for name in other.order[:4]])
     assert "without a quorum" in other.blamed
 
 
-def test_who_leads_another_view_does_not_begin_it(chamber: Chamber) -> None:
-    for name in chamber.others:
-        chamber.call(2, name)
-        assert not chamber.says(NEW_VIEW)
-    assert (chamber.replica.view, chamber.replica.entered) == (2, False)
+def test_who_leads_another_view_does_not_begin_it(harness: ReplicaHarness) -> None:
+    for name in harness.others:
+        harness.call(2, name)
+        assert not harness.says(NEW_VIEW)
+    assert (harness.replica.view, harness.replica.entered) == (2, False)
 
 
-def test_calls_for_another_view_begin_nothing(chamber: Chamber) -> None:
-    chamber.time_out()
-    for name in chamber.others:
-        chamber.call(6, name)
-        assert not chamber.says(NEW_VIEW)
+def test_calls_for_another_view_begin_nothing(harness: ReplicaHarness) -> None:
+    harness.time_out()
+    for name in harness.others:
+        harness.call(6, name)
+        assert not harness.says(NEW_VIEW)
 
 
-def test_a_call_for_a_later_view_does_not_begin_an_earlier_one(chamber: Chamber) -> None:
-    chamber.time_out()
-    for view, name in zip((1, 9), chamber.others, strict=False):
-        chamber.call(view, name)
-        assert not chamber.says(NEW_VIEW)
-    chamber.call(1, chamber.others[2])
-    assert len(begun(chamber).changes) == 3
+def test_a_call_for_a_later_view_does_not_begin_an_earlier_one(harness: ReplicaHarness) -> None:
+    harness.time_out()
+    for view, name in zip((1, 9), harness.others, strict=False):
+        harness.call(view, name)
+        assert not harness.says(NEW_VIEW)
+    harness.call(1, harness.others[2])
+    assert len(begun(harness).changes) == 3
 
 
 @pytest.mark.parametrize(
@@ -90,86 +90,86 @@ def test_a_call_for_a_later_view_does_not_begin_an_earlier_one(chamber: Chamber)
 def test_a_leader_proposes_what_the_latest_lock_binds_it_to(
     locks: list[tuple[int, int] | None], forced: int | None
 ) -> None:
-    chamber = Chamber(at=1)
+    harness = ReplicaHarness(at=1)
     for view in (1, 2, 3, 4):
-        chamber.time_out()
-        assert chamber.replica.view == view
-        for name in chamber.others[:2]:
-            chamber.call(view, name)
-    chamber.time_out()
-    for lock, name in zip(locks, chamber.others, strict=False):
-        chamber.call(5, name, None if lock is None else chamber.locked(chamber.block(lock[0]), lock[1]))
-    message = begun(chamber)
-    block = None if forced is None else chamber.block(forced)
+        harness.time_out()
+        assert harness.replica.view == view
+        for name in harness.others[:2]:
+            harness.call(view, name)
+    harness.time_out()
+    for lock, name in zip(locks, harness.others, strict=False):
+        harness.call(5, name, None if lock is None else harness.locked(harness.block(lock[0]), lock[1]))
+    message = begun(harness)
+    block = None if forced is None else harness.block(forced)
     assert message.block == block
-    assert block is None or chamber.proposed() == [block]
+    assert block is None or harness.proposed() == [block]
 
 
-def test_a_lock_below_the_base_binds_nobody(chamber: Chamber) -> None:
+def test_a_lock_below_the_base_binds_nobody(harness: ReplicaHarness) -> None:
     """Who is behind is locked on what is decided meanwhile: that is no reason to propose it again."""
-    behind = Chamber(at=0)
+    behind = ReplicaHarness(at=0)
     lock = behind.locked(behind.block(1))
-    chamber.grow(chamber.block(1))
-    chamber.time_out()
-    body = cbor.encode_struct(behind.change(1, chamber.others[0], lock))
-    chamber.hear(VIEW_CHANGE, body, chamber.others[0])
-    assert chamber.of(Serve)
-    chamber.call(1, chamber.others[1])
-    assert begun(chamber).block is None
+    harness.grow(harness.block(1))
+    harness.time_out()
+    body = cbor.encode_struct(behind.change(1, harness.others[0], lock))
+    harness.hear(VIEW_CHANGE, body, harness.others[0])
+    assert harness.of(Serve)
+    harness.call(1, harness.others[1])
+    assert begun(harness).block is None
 
 
-def test_calls_over_blocks_that_are_not_here_count_once_they_are(chamber: Chamber) -> None:
-    ahead = Chamber(at=0)
+def test_calls_over_blocks_that_are_not_here_count_once_they_are(harness: ReplicaHarness) -> None:
+    ahead = ReplicaHarness(at=0)
     block = ahead.block(1)
     ahead.grow(block)
-    chamber.time_out()
-    for name in chamber.others[:2]:
-        chamber.hear(VIEW_CHANGE, cbor.encode_struct(ahead.change(1, name)), name)
-        assert chamber.of(Fetch) == [Fetch(swarm(name))]
-        assert not chamber.says(NEW_VIEW)
-    chamber.grow(block)
-    assert len(begun(chamber).changes) == 3
+    harness.time_out()
+    for name in harness.others[:2]:
+        harness.hear(VIEW_CHANGE, cbor.encode_struct(ahead.change(1, name)), name)
+        assert harness.of(Fetch) == [Fetch(swarm(name))]
+        assert not harness.says(NEW_VIEW)
+    harness.grow(block)
+    assert len(begun(harness).changes) == 3
 
 
 # as another
 
 
-def test_a_view_begins_and_its_leaders_block_is_prepared(chamber: Chamber) -> None:
-    assert [type(effect) for effect in chamber.begin(2)] == [Note]
-    assert (chamber.replica.view, chamber.replica.entered) == (2, True)
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block, view=2))
-    assert chamber.voted(PREPARE) == [sha256(block)]
+def test_a_view_begins_and_its_leaders_block_is_prepared(harness: ReplicaHarness) -> None:
+    assert [type(effect) for effect in harness.begin(2)] == [Note]
+    assert (harness.replica.view, harness.replica.entered) == (2, True)
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block, view=2))
+    assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_another_block_may_be_prepared_in_a_later_view(chamber: Chamber) -> None:
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(chamber.block(1)))
-    chamber.begin(2)
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(chamber.block(2), view=2))
-    assert chamber.voted(PREPARE) == [sha256(chamber.block(2))]
+def test_another_block_may_be_prepared_in_a_later_view(harness: ReplicaHarness) -> None:
+    harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(1)))
+    harness.begin(2)
+    harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(2), view=2))
+    assert harness.voted(PREPARE) == [sha256(harness.block(2))]
 
 
 def test_the_view_that_was_called_for_gets_its_whole_time_from_its_beginning_on() -> None:
-    chamber = Chamber(at=2)
-    chamber.submit(chamber.proposal_tx())
-    chamber.tick(1)
-    chamber.tick(1.5)
-    chamber.begin(1)
-    assert (chamber.replica.view, chamber.replica.entered) == (1, True)
-    chamber.tick(1.9)
-    assert chamber.replica.view == 1
-    chamber.tick(0.1)
-    assert chamber.replica.view == 2
+    harness = ReplicaHarness(at=2)
+    harness.submit(harness.proposal_tx())
+    harness.tick(1)
+    harness.tick(1.5)
+    harness.begin(1)
+    assert (harness.replica.view, harness.replica.entered) == (1, True)
+    harness.tick(1.9)
+    assert harness.replica.view == 1
+    harness.tick(0.1)
+    assert harness.replica.view == 2
 
 
-def changes(chamber: Chamber, count: int = 3, **says: object) -> list[ViewChange]:
-    return [chamber.change(2, name, **says) for name in chamber.order[:count]]  # type: ignore[arg-type]
+def changes(harness: ReplicaHarness, count: int = 3, **says: object) -> list[ViewChange]:
+    return [harness.change(2, name, **says) for name in harness.order[:count]]  # type: ignore[arg-type]
 
 
-def bound(chamber: Chamber, **parts: bytes | None) -> NewView:
+def bound(harness: ReplicaHarness, **parts: bytes | None) -> NewView:
     """The beginning of a view that a lock binds, with other parts."""
-    lock = chamber.locked(chamber.block(1))
-    message = chamber.new_view(2, [chamber.change(2, name, lock) for name in chamber.quorum()], lock)
+    lock = harness.locked(harness.block(1))
+    message = harness.new_view(2, [harness.change(2, name, lock) for name in harness.quorum()], lock)
     return msgspec.structs.replace(message, **parts)
 
 
@@ -211,11 +211,11 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("make", "why"), REFUSED)
-def test_a_beginning_that_no_honest_leader_makes_is_refused(chamber: Chamber, make: Begin, why: str) -> None:
-    chamber.hear(NEW_VIEW, cbor.encode_struct(make(chamber)), chamber.others[0])
-    [blame] = chamber.of(Blame)
+def test_a_beginning_that_no_honest_leader_makes_is_refused(harness: ReplicaHarness, make: Begin, why: str) -> None:
+    harness.hear(NEW_VIEW, cbor.encode_struct(make(harness)), harness.others[0])
+    [blame] = harness.of(Blame)
     assert why in blame.error.detail
-    assert (chamber.replica.view, chamber.replica.entered) == (0, True)
+    assert (harness.replica.view, harness.replica.entered) == (0, True)
 
 
 @pytest.mark.parametrize(
@@ -226,11 +226,11 @@ def test_a_beginning_that_no_honest_leader_makes_is_refused(chamber: Chamber, ma
     ],
 )
 def test_a_beginning_in_another_epoch(
-    chamber: Chamber, later: int, answer: Callable[[Chamber, bytes], Effect]
+    harness: ReplicaHarness, later: int, answer: Callable[[ReplicaHarness, bytes], Effect]
 ) -> None:
-    message = chamber.new_view(2, changes(chamber), name="eve", epoch=chamber.chain.epoch + later)
-    effects = chamber.hear(NEW_VIEW, cbor.encode_struct(message), chamber.others[0])
-    assert effects == [answer(chamber, swarm(chamber.others[0]))]
+    message = harness.new_view(2, changes(harness), name="eve", epoch=harness.chain.epoch + later)
+    effects = harness.hear(NEW_VIEW, cbor.encode_struct(message), harness.others[0])
+    assert effects == [answer(harness, swarm(harness.others[0]))]
 
 
 @pytest.mark.parametrize(
@@ -241,19 +241,21 @@ def test_a_beginning_in_another_epoch(
         pytest.param(lambda c: [c.call(3, name) for name in c.others[:2]], id="it was left"),
     ],
 )
-def test_a_beginning_that_is_over_changes_nothing(chamber: Chamber, story: Callable[[Chamber], object]) -> None:
-    story(chamber)
-    before = (chamber.replica.view, chamber.replica.entered)
-    assert chamber.begin(2) == []
-    assert (chamber.replica.view, chamber.replica.entered) == before
+def test_a_beginning_that_is_over_changes_nothing(
+    harness: ReplicaHarness, story: Callable[[ReplicaHarness], object]
+) -> None:
+    story(harness)
+    before = (harness.replica.view, harness.replica.entered)
+    assert harness.begin(2) == []
+    assert (harness.replica.view, harness.replica.entered) == before
 
 
-def test_a_beginning_over_blocks_that_are_not_here_waits_for_them(chamber: Chamber) -> None:
-    ahead = Chamber(at=0)
+def test_a_beginning_over_blocks_that_are_not_here_waits_for_them(harness: ReplicaHarness) -> None:
+    ahead = ReplicaHarness(at=0)
     block = ahead.block(1)
     ahead.grow(block)
-    chamber.hear(NEW_VIEW, cbor.encode_struct(ahead.new_view(2)), chamber.leader(2))
-    assert chamber.of(Fetch) == [Fetch(swarm(chamber.leader(2)))]
-    assert chamber.replica.view == 0
-    chamber.grow(block)
-    assert (chamber.replica.view, chamber.replica.entered) == (2, True)
+    harness.hear(NEW_VIEW, cbor.encode_struct(ahead.new_view(2)), harness.leader(2))
+    assert harness.of(Fetch) == [Fetch(swarm(harness.leader(2)))]
+    assert harness.replica.view == 0
+    harness.grow(block)
+    assert (harness.replica.view, harness.replica.entered) == (2, True)

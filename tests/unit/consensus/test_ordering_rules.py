@@ -9,27 +9,27 @@ import pytest
 from consensus.bft.effects import Blame, Convict, Decided, Fetch, Note, NoteKind, Say, Serve, Store
 from consensus.bft.messages import Phase
 from consensus.bft.votes import AHEAD_HEIGHTS, AHEAD_VIEWS
-from tests.support.realm import swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import swarm
+from tests.support.replica_harness import ReplicaHarness
 from wire.ids import sha256
 from wire.types import MessageType
 
 PRE_PREPARE, PREPARE, COMMIT = MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT
 CERTIFICATE = MessageType.CERTIFICATE
 
-Body = Callable[[Chamber], bytes]
+Body = Callable[[ReplicaHarness], bytes]
 
 
 # PRE_PREPARE
 
 
-def test_a_leaders_block_is_prepared_once_it_is_durable(chamber: Chamber) -> None:
-    block = chamber.block()
-    effects = chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.voted(PREPARE) == [sha256(block)]
+def test_a_leaders_block_is_prepared_once_it_is_durable(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    effects = harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.voted(PREPARE) == [sha256(block)]
     kinds = [type(effect) for effect in effects]
     assert kinds == [Store, Say]
-    assert effects[0].record in chamber.replica.records()  # type: ignore[union-attr]
+    assert effects[0].record in harness.replica.records()  # type: ignore[union-attr]
 
 
 REFUSED: list[object] = [
@@ -56,7 +56,7 @@ REFUSED: list[object] = [
         lambda c: c.pre_prepare(c.block(prev_state_hash=bytes(32))), "state differs from ours", id="another state"
     ),
     pytest.param(
-        lambda c: c.pre_prepare(c.block(1, c.realm.leave("eve"))),
+        lambda c: c.pre_prepare(c.block(1, c.builder.leave("eve"))),
         "did not sign",
         id="a transaction that may not be",
     ),
@@ -66,88 +66,88 @@ REFUSED: list[object] = [
 
 @pytest.mark.parametrize(("body", "why"), REFUSED)
 def test_a_proposal_that_no_honest_leader_makes_is_blamed_on_its_sender(
-    chamber: Chamber, body: Body, why: str
+    harness: ReplicaHarness, body: Body, why: str
 ) -> None:
-    effects = chamber.hear(PRE_PREPARE, body(chamber), chamber.others[2])
-    [blame] = chamber.of(Blame)
-    assert blame.swarm == swarm(chamber.others[2])
+    effects = harness.hear(PRE_PREPARE, body(harness), harness.others[2])
+    [blame] = harness.of(Blame)
+    assert blame.swarm == swarm(harness.others[2])
     assert why in blame.error.detail
     assert not [effect for effect in effects if isinstance(effect, Say | Store)]
 
 
 @pytest.mark.parametrize(("skew", "accepted"), [(-10_001, False), (-10_000, True), (10_000, True), (10_001, False)])
-def test_a_new_blocks_time_is_near_ours(chamber: Chamber, skew: int, accepted: bool) -> None:
+def test_a_new_blocks_time_is_near_ours(harness: ReplicaHarness, skew: int, accepted: bool) -> None:
     """Whose clock is wrong nobody knows: nobody is blamed, and it is told."""
-    chamber.wall_ms += 60_000
-    block = chamber.block(time_ms=chamber.wall_ms + skew)
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.voted(PREPARE) == ([sha256(block)] if accepted else [])
-    assert [note.detail for note in chamber.of(Note)] == ([] if accepted else [f"{skew} ms"])
-    assert not chamber.blamed
+    harness.wall_ms += 60_000
+    block = harness.block(time_ms=harness.wall_ms + skew)
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.voted(PREPARE) == ([sha256(block)] if accepted else [])
+    assert [note.detail for note in harness.of(Note)] == ([] if accepted else [f"{skew} ms"])
+    assert not harness.blamed
 
 
-def test_a_second_block_in_a_view_is_not_prepared_and_convicts_the_leader(chamber: Chamber) -> None:
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(chamber.block(1)))
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(chamber.block(2)), chamber.others[2])
-    assert not chamber.voted(PREPARE)
-    assert [proof.swarm for proof in chamber.of(Convict)] == [swarm(chamber.leader())]
+def test_a_second_block_in_a_view_is_not_prepared_and_convicts_the_leader(harness: ReplicaHarness) -> None:
+    harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(1)))
+    harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(2)), harness.others[2])
+    assert not harness.voted(PREPARE)
+    assert [proof.swarm for proof in harness.of(Convict)] == [swarm(harness.leader())]
 
 
-def test_the_same_block_again_changes_nothing(chamber: Chamber) -> None:
-    body = chamber.pre_prepare(chamber.block())
-    chamber.hear(PRE_PREPARE, body)
-    assert chamber.hear(PRE_PREPARE, body) == []
+def test_the_same_block_again_changes_nothing(harness: ReplicaHarness) -> None:
+    body = harness.pre_prepare(harness.block())
+    harness.hear(PRE_PREPARE, body)
+    assert harness.hear(PRE_PREPARE, body) == []
 
 
-def test_a_proposal_of_a_view_that_was_left_is_ignored(chamber: Chamber) -> None:
-    chamber.begin(2)
-    assert chamber.hear(PRE_PREPARE, chamber.pre_prepare(chamber.block(), view=0)) == []
+def test_a_proposal_of_a_view_that_was_left_is_ignored(harness: ReplicaHarness) -> None:
+    harness.begin(2)
+    assert harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(), view=0)) == []
 
 
-def test_a_late_proposal_is_nobodys_fault_in_a_view_that_is_bound_to_another_block(chamber: Chamber) -> None:
-    lock = chamber.locked(chamber.block(1))
-    changes = [chamber.change(2, name, lock) for name in chamber.quorum()]
-    chamber.begin(2, changes, lock)
-    assert chamber.hear(PRE_PREPARE, chamber.pre_prepare(chamber.block(2), view=0)) == []
+def test_a_late_proposal_is_nobodys_fault_in_a_view_that_is_bound_to_another_block(harness: ReplicaHarness) -> None:
+    lock = harness.locked(harness.block(1))
+    changes = [harness.change(2, name, lock) for name in harness.quorum()]
+    harness.begin(2, changes, lock)
+    assert harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(2), view=0)) == []
 
 
-def test_a_proposal_of_a_view_to_come_waits_until_it_begins(chamber: Chamber) -> None:
-    block = chamber.block()
-    assert chamber.hear(PRE_PREPARE, chamber.pre_prepare(block, view=2)) == []
-    chamber.begin(2)
-    assert chamber.voted(PREPARE) == [sha256(block)]
+def test_a_proposal_of_a_view_to_come_waits_until_it_begins(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    assert harness.hear(PRE_PREPARE, harness.pre_prepare(block, view=2)) == []
+    harness.begin(2)
+    assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_a_proposal_waits_while_the_view_has_no_beginning(chamber: Chamber) -> None:
-    block = chamber.block()
-    chamber.time_out()
-    chamber.call(2, chamber.others[0])
-    chamber.call(2, chamber.others[1])
-    assert (chamber.replica.view, chamber.replica.entered) == (2, False)
-    assert not chamber.voted(PREPARE)
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block, view=2))
-    assert not chamber.voted(PREPARE)
-    chamber.begin(2)
-    assert chamber.voted(PREPARE) == [sha256(block)]
+def test_a_proposal_waits_while_the_view_has_no_beginning(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    harness.time_out()
+    harness.call(2, harness.others[0])
+    harness.call(2, harness.others[1])
+    assert (harness.replica.view, harness.replica.entered) == (2, False)
+    assert not harness.voted(PREPARE)
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block, view=2))
+    assert not harness.voted(PREPARE)
+    harness.begin(2)
+    assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_a_proposal_of_a_later_height_waits_for_the_block_before(chamber: Chamber) -> None:
-    first = chamber.block(1)
-    ahead = Chamber()
+def test_a_proposal_of_a_later_height_waits_for_the_block_before(harness: ReplicaHarness) -> None:
+    first = harness.block(1)
+    ahead = ReplicaHarness()
     ahead.grow(first)
     second = ahead.block(2)
-    chamber.hear(PRE_PREPARE, ahead.pre_prepare(second))
-    assert not chamber.of(Fetch), "what decides the block before is on its way"
-    chamber.grow(first)
-    assert chamber.voted(PREPARE) == [sha256(second)]
+    harness.hear(PRE_PREPARE, ahead.pre_prepare(second))
+    assert not harness.of(Fetch), "what decides the block before is on its way"
+    harness.grow(first)
+    assert harness.voted(PREPARE) == [sha256(second)]
 
 
-def test_what_waited_and_turns_out_wrong_is_dropped_and_nobody_is_blamed(chamber: Chamber) -> None:
-    forged = chamber.pre_prepare(chamber.block(), view=2, name=chamber.others[0])
-    chamber.hear(PRE_PREPARE, forged, chamber.others[0])
-    chamber.begin(2)
-    assert not chamber.voted(PREPARE)
-    assert not chamber.blamed
+def test_what_waited_and_turns_out_wrong_is_dropped_and_nobody_is_blamed(harness: ReplicaHarness) -> None:
+    forged = harness.pre_prepare(harness.block(), view=2, name=harness.others[0])
+    harness.hear(PRE_PREPARE, forged, harness.others[0])
+    harness.begin(2)
+    assert not harness.voted(PREPARE)
+    assert not harness.blamed
 
 
 # heights and epochs
@@ -167,15 +167,18 @@ def test_what_waited_and_turns_out_wrong_is_dropped_and_nobody_is_blamed(chamber
     ],
 )
 def test_who_is_behind_gets_blocks_and_who_is_ahead_is_asked(
-    chamber: Chamber, kind: MessageType, where: Callable[[Chamber], dict[str, int]], answer: Callable[..., object]
+    harness: ReplicaHarness,
+    kind: MessageType,
+    where: Callable[[ReplicaHarness], dict[str, int]],
+    answer: Callable[..., object],
 ) -> None:
-    name, block = chamber.others[2], chamber.block()
-    core = chamber.core(block, **where(chamber))
+    name, block = harness.others[2], harness.block()
+    core = harness.core(block, **where(harness))
     phase = Phase.PREPARE if kind is CERTIFICATE else Phase[kind.name]
-    body = chamber.pre_prepare(block, core=core) if kind is PRE_PREPARE else chamber.vote(phase, core, name)
+    body = harness.pre_prepare(block, core=core) if kind is PRE_PREPARE else harness.vote(phase, core, name)
     if kind is CERTIFICATE:
-        body = chamber.news(phase, chamber.certificate(phase, core))
-    assert chamber.hear(kind, body, name) == [answer(chamber, swarm(name))]
+        body = harness.news(phase, harness.certificate(phase, core))
+    assert harness.hear(kind, body, name) == [answer(harness, swarm(name))]
 
 
 @pytest.mark.parametrize("phase", [Phase.PREPARE, Phase.COMMIT])
@@ -187,44 +190,44 @@ def test_who_is_behind_gets_blocks_and_who_is_ahead_is_asked(
     ],
 )
 def test_votes_of_rounds_overlap_so_only_who_repeats_one_is_behind(
-    chamber: Chamber, phase: Phase, off: int, answer: Callable[..., object]
+    harness: ReplicaHarness, phase: Phase, off: int, answer: Callable[..., object]
 ) -> None:
-    core = chamber.core(chamber.block(), height=chamber.height + off)
-    for name in chamber.others[1:]:
-        vote = chamber.vote(phase, core, name)
-        assert chamber.hear(MessageType[phase.name], vote, name) == []
-        assert chamber.hear(MessageType[phase.name], vote, name) == [answer(chamber, swarm(name))]
+    core = harness.core(harness.block(), height=harness.height + off)
+    for name in harness.others[1:]:
+        vote = harness.vote(phase, core, name)
+        assert harness.hear(MessageType[phase.name], vote, name) == []
+        assert harness.hear(MessageType[phase.name], vote, name) == [answer(harness, swarm(name))]
 
 
 # PREPARE and COMMIT
 
 
-def test_a_quorum_of_prepares_locks_and_is_answered_with_commit(chamber: Chamber) -> None:
-    block = chamber.block()
-    core = chamber.core(block)
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    chamber.votes(Phase.PREPARE, core, chamber.others[:1])
-    assert not chamber.voted(COMMIT), "with its own that is no quorum of four"
-    chamber.votes(Phase.PREPARE, core, chamber.others[1:2])
-    assert chamber.voted(COMMIT) == [sha256(block)]
-    assert [note.kind for note in chamber.of(Note)] == [NoteKind.PREPARED]
-    chamber.votes(Phase.PREPARE, core, chamber.others[2:])
-    assert not chamber.voted(COMMIT), "it says so once"
+def test_a_quorum_of_prepares_locks_and_is_answered_with_commit(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    core = harness.core(block)
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    harness.votes(Phase.PREPARE, core, harness.others[:1])
+    assert not harness.voted(COMMIT), "with its own that is no quorum of four"
+    harness.votes(Phase.PREPARE, core, harness.others[1:2])
+    assert harness.voted(COMMIT) == [sha256(block)]
+    assert [note.kind for note in harness.of(Note)] == [NoteKind.PREPARED]
+    harness.votes(Phase.PREPARE, core, harness.others[2:])
+    assert not harness.voted(COMMIT), "it says so once"
 
 
-def test_prepares_without_their_block_wait_for_it(chamber: Chamber) -> None:
-    block = chamber.block()
-    chamber.votes(Phase.PREPARE, chamber.core(block))
-    assert not chamber.voted(COMMIT)
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.voted(PREPARE) == chamber.voted(COMMIT) == [sha256(block)]
+def test_prepares_without_their_block_wait_for_it(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    harness.votes(Phase.PREPARE, harness.core(block))
+    assert not harness.voted(COMMIT)
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.voted(PREPARE) == harness.voted(COMMIT) == [sha256(block)]
 
 
-def test_prepares_of_another_view_lock_nothing(chamber: Chamber) -> None:
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    chamber.votes(Phase.PREPARE, chamber.core(block, view=1))
-    assert not chamber.voted(COMMIT)
+def test_prepares_of_another_view_lock_nothing(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    harness.votes(Phase.PREPARE, harness.core(block, view=1))
+    assert not harness.voted(COMMIT)
 
 
 @pytest.mark.parametrize(
@@ -237,52 +240,52 @@ def test_prepares_of_another_view_lock_nothing(chamber: Chamber) -> None:
     ],
 )
 def test_a_certificate_of_another_view_than_the_present_one_locks_nothing(
-    chamber: Chamber, story: Callable[[Chamber], object], view: int
+    harness: ReplicaHarness, story: Callable[[ReplicaHarness], object], view: int
 ) -> None:
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    story(chamber)
-    core = chamber.core(block, view)
-    chamber.hear(CERTIFICATE, chamber.news(Phase.PREPARE, chamber.certificate(Phase.PREPARE, core)))
-    assert not chamber.voted(COMMIT)
-    chamber.votes(Phase.PREPARE, core)
-    assert not chamber.voted(COMMIT)
-    assert not chamber.blamed
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    story(harness)
+    core = harness.core(block, view)
+    harness.hear(CERTIFICATE, harness.news(Phase.PREPARE, harness.certificate(Phase.PREPARE, core)))
+    assert not harness.voted(COMMIT)
+    harness.votes(Phase.PREPARE, core)
+    assert not harness.voted(COMMIT)
+    assert not harness.blamed
 
 
 @pytest.mark.parametrize("view", [0, 1, 5])
-def test_a_quorum_of_commits_decides_whatever_the_view(chamber: Chamber, view: int) -> None:
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    chamber.votes(Phase.COMMIT, chamber.core(block, view), chamber.others[:2])
-    assert not chamber.of(Decided)
-    chamber.votes(Phase.COMMIT, chamber.core(block, view), chamber.others[2:])
-    assert [decided.block for decided in chamber.of(Decided)] == [block]
-    assert chamber.chain.all_blocks()[-1][0] == block
+def test_a_quorum_of_commits_decides_whatever_the_view(harness: ReplicaHarness, view: int) -> None:
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    harness.votes(Phase.COMMIT, harness.core(block, view), harness.others[:2])
+    assert not harness.of(Decided)
+    harness.votes(Phase.COMMIT, harness.core(block, view), harness.others[2:])
+    assert [decided.block for decided in harness.of(Decided)] == [block]
+    assert harness.chain.all_blocks()[-1][0] == block
 
 
 @pytest.mark.parametrize("later", [-1, 1])
-def test_commits_of_another_epoch_decide_nothing(chamber: Chamber, later: int) -> None:
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    chamber.votes(Phase.COMMIT, chamber.core(block, epoch=chamber.chain.epoch + later))
-    assert not chamber.of(Decided)
+def test_commits_of_another_epoch_decide_nothing(harness: ReplicaHarness, later: int) -> None:
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    harness.votes(Phase.COMMIT, harness.core(block, epoch=harness.chain.epoch + later))
+    assert not harness.of(Decided)
 
 
-def test_commits_of_two_views_do_not_add_up(chamber: Chamber) -> None:
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    for view, name in enumerate(chamber.others):
-        chamber.votes(Phase.COMMIT, chamber.core(block, view), [name])
-    assert not chamber.of(Decided)
+def test_commits_of_two_views_do_not_add_up(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    for view, name in enumerate(harness.others):
+        harness.votes(Phase.COMMIT, harness.core(block, view), [name])
+    assert not harness.of(Decided)
 
 
-def test_who_hears_of_a_decision_without_its_block_fetches_it(chamber: Chamber) -> None:
-    block = chamber.block()
-    chamber.votes(Phase.COMMIT, chamber.core(block))
-    [fetch] = chamber.of(Fetch)
-    assert fetch.swarm in map(swarm, chamber.others)
-    assert not chamber.of(Decided)
+def test_who_hears_of_a_decision_without_its_block_fetches_it(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    harness.votes(Phase.COMMIT, harness.core(block))
+    [fetch] = harness.of(Fetch)
+    assert fetch.swarm in map(swarm, harness.others)
+    assert not harness.of(Decided)
 
 
 @pytest.mark.parametrize("phase", [Phase.PREPARE, Phase.COMMIT])
@@ -302,11 +305,11 @@ def test_who_hears_of_a_decision_without_its_block_fetches_it(chamber: Chamber) 
     ],
 )
 def test_a_forged_vote_is_blamed_on_its_sender(
-    phase: Phase, body: Callable[[Chamber, Phase, object], bytes], why: str
+    phase: Phase, body: Callable[[ReplicaHarness, Phase, object], bytes], why: str
 ) -> None:
-    chamber = Chamber(at=sorted(["alpha", "beta", "gamma", "delta"], key=swarm).index("alpha"))
-    chamber.hear(MessageType[phase.name], body(chamber, phase, chamber.core(chamber.block())), "gamma")
-    assert why in chamber.blamed
+    harness = ReplicaHarness(at=sorted(["alpha", "beta", "gamma", "delta"], key=swarm).index("alpha"))
+    harness.hear(MessageType[phase.name], body(harness, phase, harness.core(harness.block())), "gamma")
+    assert why in harness.blamed
 
 
 @pytest.mark.parametrize(
@@ -318,26 +321,26 @@ def test_a_forged_vote_is_blamed_on_its_sender(
         pytest.param(0, AHEAD_HEIGHTS, False, id="a height too far"),
     ],
 )
-def test_votes_far_ahead_are_left_out(chamber: Chamber, view: int, heights: int, counts: bool) -> None:
+def test_votes_far_ahead_are_left_out(harness: ReplicaHarness, view: int, heights: int, counts: bool) -> None:
     """A contradiction can only be noticed where the first vote was kept."""
-    name = chamber.others[0]
+    name = harness.others[0]
     for number in (1, 2):
-        core = chamber.core(chamber.block(number), view, height=chamber.height + heights)
-        chamber.hear(PREPARE, chamber.vote(Phase.PREPARE, core, name), name)
-    assert bool(chamber.of(Convict)) is counts
+        core = harness.core(harness.block(number), view, height=harness.height + heights)
+        harness.hear(PREPARE, harness.vote(Phase.PREPARE, core, name), name)
+    assert bool(harness.of(Convict)) is counts
 
 
-def test_ones_own_vote_from_elsewhere_counts_for_nothing(chamber: Chamber) -> None:
-    block = chamber.block()
-    core = chamber.core(block)
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    chamber.votes(Phase.COMMIT, core, chamber.others[:2])
-    chamber.hear(COMMIT, chamber.vote(Phase.COMMIT, core, chamber.me), chamber.others[0])
-    assert not chamber.of(Decided)
+def test_ones_own_vote_from_elsewhere_counts_for_nothing(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    core = harness.core(block)
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    harness.votes(Phase.COMMIT, core, harness.others[:2])
+    harness.hear(COMMIT, harness.vote(Phase.COMMIT, core, harness.me), harness.others[0])
+    assert not harness.of(Decided)
 
 
-def test_a_vote_that_is_known_is_not_verified_again(chamber: Chamber) -> None:
-    core = chamber.core(chamber.block())
-    chamber.hear(PREPARE, chamber.vote(Phase.PREPARE, core, chamber.others[0]))
-    chamber.hear(PREPARE, chamber.vote(Phase.PREPARE, core, chamber.others[0], "eve"))
-    assert not chamber.blamed
+def test_a_vote_that_is_known_is_not_verified_again(harness: ReplicaHarness) -> None:
+    core = harness.core(harness.block())
+    harness.hear(PREPARE, harness.vote(Phase.PREPARE, core, harness.others[0]))
+    harness.hear(PREPARE, harness.vote(Phase.PREPARE, core, harness.others[0], "eve"))
+    assert not harness.blamed

@@ -10,7 +10,7 @@ from consensus import replays
 from consensus.bft.messages import Phase
 from consensus.governance import state
 from consensus.replays import Replays
-from tests.support.replica_harness import Chamber
+from tests.support.replica_harness import ReplicaHarness
 from wire.errors import Stale
 from wire.types import MessageType
 
@@ -18,56 +18,56 @@ PRE_PREPARE, PREPARE = MessageType.PRE_PREPARE, MessageType.PREPARE
 
 
 @pytest.fixture
-def chamber(monkeypatch: pytest.MonkeyPatch) -> Chamber:
+def harness(monkeypatch: pytest.MonkeyPatch) -> ReplicaHarness:
     """Three proposals are decided, of which the state has forgotten the first."""
     monkeypatch.setattr(state, "MAX_OUTCOMES", 2)
-    chamber = Chamber(at=1)
+    harness = ReplicaHarness(at=1)
     for number in (1, 2, 3):
-        chamber.grow(chamber.block(1, *chamber.ballots(number)))
-    return chamber
+        harness.grow(harness.block(1, *harness.ballots(number)))
+    return harness
 
 
-def proposed(chamber: Chamber, number: int) -> bytes:
-    block = chamber.block(1, *chamber.ballots(number))
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
+def proposed(harness: ReplicaHarness, number: int) -> bytes:
+    block = harness.block(1, *harness.ballots(number))
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
     return block
 
 
-def test_no_queen_votes_on_a_block_that_has_it_decided_again(chamber: Chamber) -> None:
-    block = proposed(chamber, 1)
-    assert chamber.chain.check_block(block), "what is decided by blocks alone would be, with the very same ballots"
-    assert (chamber.voted(PREPARE), chamber.blamed) == ([], "")
-    chamber.votes(Phase.PREPARE, chamber.core(block))
-    assert chamber.replica.records() == []
+def test_no_queen_votes_on_a_block_that_has_it_decided_again(harness: ReplicaHarness) -> None:
+    block = proposed(harness, 1)
+    assert harness.chain.check_block(block), "what is decided by blocks alone would be, with the very same ballots"
+    assert (harness.voted(PREPARE), harness.blamed) == ([], "")
+    harness.votes(Phase.PREPARE, harness.core(block))
+    assert harness.replica.records() == []
 
 
-def test_what_is_new_is_voted_on(chamber: Chamber) -> None:
-    proposed(chamber, 4)
-    assert len(chamber.voted(PREPARE)) == 1
+def test_what_is_new_is_voted_on(harness: ReplicaHarness) -> None:
+    proposed(harness, 4)
+    assert len(harness.voted(PREPARE)) == 1
 
 
-def test_nobody_waits_for_it(chamber: Chamber) -> None:
+def test_nobody_waits_for_it(harness: ReplicaHarness) -> None:
     with pytest.raises(Stale, match="long ago"):
-        chamber.submit(chamber.proposal_tx(1))
+        harness.submit(harness.proposal_tx(1))
     with pytest.raises(Stale, match="on the chain already"):
-        chamber.submit(chamber.proposal_tx(2))
-    chamber.submit(chamber.proposal_tx(4))
-    assert chamber.replica.pending == 1
+        harness.submit(harness.proposal_tx(2))
+    harness.submit(harness.proposal_tx(4))
+    assert harness.replica.pending == 1
 
 
-def test_a_copy_knows_what_was_forgotten_and_forgets_no_more_for_the_first(chamber: Chamber) -> None:
-    twin = chamber.chain.copy()
-    chamber.grow(chamber.block(1, *chamber.ballots(4)))
-    assert (len(twin.replays), len(chamber.chain.replays)) == (1, 2)
-    twin.adopt(chamber.chain)
+def test_a_copy_knows_what_was_forgotten_and_forgets_no_more_for_the_first(harness: ReplicaHarness) -> None:
+    twin = harness.chain.copy()
+    harness.grow(harness.block(1, *harness.ballots(4)))
+    assert (len(twin.replays), len(harness.chain.replays)) == (1, 2)
+    twin.adopt(harness.chain)
     assert len(twin.replays) == 2
 
 
 def test_what_is_kept_is_bounded_by_deadlines_and_by_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replays, "MOST", 2000)
-    chamber = Chamber()
-    chamber.grow(chamber.block(1, *chamber.ballots(1)))
-    before = chamber.chain.standing
+    harness = ReplicaHarness()
+    harness.grow(harness.block(1, *harness.ballots(1)))
+    before = harness.chain.standing
     [outcome] = before.outcomes.values()
     after = replace(before, outcomes={}, forgotten=before.history)
     known = Replays()

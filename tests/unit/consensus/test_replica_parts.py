@@ -15,8 +15,8 @@ from consensus.evidence import convicted
 from consensus.governance.state import MAX_OPEN, MAX_OPEN_OF_ONE
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
-from tests.support.realm import queen, swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import queen, swarm
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, keys
 from wire.errors import BadSignature
 from wire.ids import sha256
@@ -50,13 +50,13 @@ def test_the_numbers_of_the_protocol(number: int, stated: int) -> None:
 
 
 def test_a_replica_tells_how_long_a_view_gets_and_how_the_present_one_began() -> None:
-    chamber = Chamber(at=2)
-    assert chamber.replica.patience == seconds(1)
-    assert chamber.replica.opening is None
-    chamber.time_out()
-    assert chamber.replica.opening is None, "views change"
-    chamber.begin(1)
-    assert chamber.replica.opening == cbor.encode_struct(chamber.new_view(1))
+    harness = ReplicaHarness(at=2)
+    assert harness.replica.patience == seconds(1)
+    assert harness.replica.opening is None
+    harness.time_out()
+    assert harness.replica.opening is None, "views change"
+    harness.begin(1)
+    assert harness.replica.opening == cbor.encode_struct(harness.new_view(1))
 
 
 # held

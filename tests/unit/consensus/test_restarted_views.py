@@ -4,36 +4,36 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.council import Council, Member, ballot_tx, proposal_tx
+from tests.support.replica_group import Member, ReplicaGroup, ballot_tx, proposal_tx
 from wire.types import MessageType
 
 VOTES = (MessageType.PREPARE, MessageType.COMMIT)
 
 
-class Stage:
+class SecondView:
     """Four queens in view 1, of which one is silent from now on: she began it. `late` was shown its NEW_VIEW and
     voted there, and never called for it herself."""
 
     def __init__(self) -> None:
-        self.council = council = Council(4)
-        by_swarm = {member.swarm: name for name, member in council.members.items()}
-        replica = council.members[council.names[0]].replica
+        self.group = group = ReplicaGroup(4)
+        by_swarm = {member.swarm: name for name, member in group.members.items()}
+        replica = group.members[group.names[0]].replica
         self.first, self.silent = by_swarm[replica.leader().swarm], by_swarm[replica.leader(1).swarm]
-        self.honest = [name for name in council.names if name != self.silent]
+        self.honest = [name for name in group.names if name != self.silent]
         self.late = next(name for name in self.honest if name != self.first)
-        council.filter = self._lost
+        group.filter = self._lost
         self.put(1, [name for name in self.honest if name != self.late])
-        assert council.run_until(self._voted, limit_s=30)
-        council.filter = lambda source, target, kind, body: None if source.name == self.silent else body
-        council.crash(self.silent)
+        assert group.run_until(self._voted, limit_s=30)
+        group.filter = lambda source, target, kind, body: None if source.name == self.silent else body
+        group.crash(self.silent)
 
     def put(self, number: int, at: list[str]) -> None:
         """A proposal with the yes of all who run, at some of them."""
-        tx, raw = proposal_tx(self.council.federation, self.honest[0], number, self.council.wall_ms)
-        ballots = [ballot_tx(self.council.federation, voter, number, raw) for voter in self.honest]
+        tx, raw = proposal_tx(self.group.federation, self.honest[0], number, self.group.wall_ms)
+        ballots = [ballot_tx(self.group.federation, voter, number, raw) for voter in self.honest]
         for name in at:
             for each in (tx, *ballots):
-                self.council.submit(name, each)
+                self.group.submit(name, each)
 
     def _lost(self, source: Member, target: Member, kind: MessageType, body: bytes) -> bytes | None:
         """The first leader proposes in vain, `late` hears of no change of view, and view 1 comes to no decision."""
@@ -42,21 +42,21 @@ class Stage:
         return None if proposes or changes or (kind in VOTES and source.name == self.silent) else body
 
     def _voted(self) -> bool:
-        member = self.council.members[self.late]
+        member = self.group.members[self.late]
         return member.replica.view == 1 and bool(member.replica.records())
 
 
 @pytest.mark.parametrize("restarted", [(0, 1, 2), (0, 1), (0, 2), (1, 2), (0,), (1,), (2,)])
 def test_they_decide_again_whoever_of_them_restarts(restarted: tuple[int, ...]) -> None:
-    stage = Stage()
-    council, names = stage.council, [stage.honest[number] for number in restarted]
+    scene = SecondView()
+    group, names = scene.group, [scene.honest[number] for number in restarted]
     for name in names:
-        council.crash(name)
-    council.run(1)  # what was on its way is lost
+        group.crash(name)
+    group.run(1)  # what was on its way is lost
     for name in names:
-        council.restart(name)
-    height = max(council.members[name].chain.height for name in stage.honest)
-    stage.put(2, stage.honest)
-    assert council.run_until(
-        lambda: min(council.members[name].chain.height for name in stage.honest) > height, limit_s=15
+        group.restart(name)
+    height = max(group.members[name].chain.height for name in scene.honest)
+    scene.put(2, scene.honest)
+    assert group.run_until(
+        lambda: min(group.members[name].chain.height for name in scene.honest) > height, limit_s=15
     )

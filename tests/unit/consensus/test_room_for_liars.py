@@ -8,36 +8,36 @@ import pytest
 
 from consensus.blocks import RenewTx, encode_tx
 from consensus.growth import ACCEPTED, EPOCH, PROPOSED, Growth
-from tests.support.council import Council, proposal_tx
-from tests.support.realm import swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import swarm
+from tests.support.replica_group import ReplicaGroup, proposal_tx
+from tests.support.replica_harness import ReplicaHarness
 from wire.errors import Overloaded
 from wire.time import SECOND
 from wire.types import MessageType
 
 
-def renewal(council: Council, number: int) -> bytes:
+def renewal(group: ReplicaGroup, number: int) -> bytes:
     """A certificate of delta that ends a millisecond later than the one before."""
-    ends = council.realm.chain.member(swarm("delta"))
+    ends = group.builder.chain.member(swarm("delta"))
     assert ends is not None
-    return encode_tx(RenewTx(council.realm.certificate("delta", not_after_ms=ends.not_after_ms + number)))
+    return encode_tx(RenewTx(group.builder.certificate("delta", not_after_ms=ends.not_after_ms + number)))
 
 
 def test_a_member_begins_a_few_epochs_an_hour_with_new_certificates() -> None:
-    council = Council(4)
-    chain = council.members["beta"].chain
+    group = ReplicaGroup(4)
+    chain = group.members["beta"].chain
     before = chain.epoch
     for number in range(1, 40):
-        for name in council.names:
+        for name in group.names:
             with suppress(Overloaded):
-                council.submit(name, renewal(council, number))
-        council.run(0.5)
+                group.submit(name, renewal(group, number))
+        group.run(0.5)
     assert chain.epoch - before == PROPOSED // EPOCH
 
 
 def test_what_a_member_added_counts_for_an_hour() -> None:
-    council, growth = Council(4), Growth()
-    txs = [renewal(council, number) for number in range(ACCEPTED // EPOCH + 1)]
+    group, growth = ReplicaGroup(4), Growth()
+    txs = [renewal(group, number) for number in range(ACCEPTED // EPOCH + 1)]
     assert growth.exceeds(txs, 0, ACCEPTED)
     growth.note(txs[:-1], 0)
     assert growth.copy().exceeds(txs[-1:], 59 * 60_000, ACCEPTED)
@@ -47,50 +47,50 @@ def test_what_a_member_added_counts_for_an_hour() -> None:
 def test_large_proposals_of_one_queen_do_not_fill_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each is over after a minute, and makes room for the next."""
     monkeypatch.setattr("consensus.bft.pool.PROPOSED", 20 * 16_000)
-    council = Council(4)
-    standing, refused = council.members["beta"].chain, 0
+    group = ReplicaGroup(4)
+    standing, refused = group.members["beta"].chain, 0
     before = len(standing.all_blocks())
     many = [f"{number:02}" + "\U0001f41d" * 60 for number in range(64)]
     for number in range(48):
-        tx, _ = proposal_tx(council.federation, "delta", number, council.wall_ms, "set_policy", allowed_types=many)
+        tx, _ = proposal_tx(group.federation, "delta", number, group.wall_ms, "set_policy", allowed_types=many)
         for name in ("beta", "gamma"):
             try:
-                council.submit(name, tx)
+                group.submit(name, tx)
             except Overloaded:
                 refused += 1
         if number % 16 == 15:
-            council.run(61)
+            group.run(61)
     added = sum(len(block) for block, _ in standing.all_blocks()[before:])
     assert 16 * 15_000 < added < 20 * 17_000
     assert refused == 2 * 28
 
 
 def test_a_beginning_with_more_changes_than_voters_is_refused_unread() -> None:
-    chamber = Chamber(at=0)
-    chamber.begin(2, [chamber.change(2, name) for name in chamber.order[:1] * 5])
-    assert "more changes than there are voters" in chamber.blamed
+    harness = ReplicaHarness(at=0)
+    harness.begin(2, [harness.change(2, name) for name in harness.order[:1] * 5])
+    assert "more changes than there are voters" in harness.blamed
 
 
 def test_a_change_of_view_said_again_is_not_answered_again() -> None:
     """The answer may hold a block of a MiB."""
-    chamber = Chamber()
-    for name in chamber.others:
-        chamber.call(1, name)
-    assert chamber.replica.entered
-    chamber.says(MessageType.NEW_VIEW)
-    chamber.call(1, chamber.others[0])
-    assert len(chamber.says(MessageType.NEW_VIEW)) == 1
+    harness = ReplicaHarness()
+    for name in harness.others:
+        harness.call(1, name)
+    assert harness.replica.entered
+    harness.says(MessageType.NEW_VIEW)
+    harness.call(1, harness.others[0])
+    assert len(harness.says(MessageType.NEW_VIEW)) == 1
     for _ in range(9):
-        chamber.call(1, chamber.others[0])
-        assert chamber.says(MessageType.NEW_VIEW) == []
-    chamber.now += SECOND
-    chamber.call(1, chamber.others[0])
-    assert len(chamber.says(MessageType.NEW_VIEW)) == 1
+        harness.call(1, harness.others[0])
+        assert harness.says(MessageType.NEW_VIEW) == []
+    harness.now += SECOND
+    harness.call(1, harness.others[0])
+    assert len(harness.says(MessageType.NEW_VIEW)) == 1
 
 
 def test_what_was_added_more_than_an_hour_ago_is_forgotten() -> None:
-    council, growth = Council(4), Growth()
-    tx, delta = renewal(council, 1), swarm("delta")
+    group, growth = ReplicaGroup(4), Growth()
+    tx, delta = renewal(group, 1), swarm("delta")
     for minute in range(100):
         growth.note([tx], minute * 60_000)
     assert growth.of(delta, 99 * 60_000) == 60 * EPOCH
@@ -99,11 +99,11 @@ def test_what_was_added_more_than_an_hour_ago_is_forgotten() -> None:
 
 def test_a_block_by_which_a_member_adds_too_much_gets_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader that lies may propose it; the view ends, and the next leader proposes less."""
-    chamber = Chamber()
-    block = chamber.block()
+    harness = ReplicaHarness()
+    block = harness.block()
     monkeypatch.setattr("consensus.bft.normal_case.ACCEPTED", 10)
-    chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.says(MessageType.PREPARE) == []
+    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.says(MessageType.PREPARE) == []
     monkeypatch.undo()
-    chamber.hear(MessageType.PRE_PREPARE, chamber.pre_prepare(block))
-    assert chamber.says(MessageType.PREPARE)
+    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    assert harness.says(MessageType.PREPARE)

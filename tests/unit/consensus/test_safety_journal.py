@@ -9,7 +9,7 @@ import pytest
 from consensus.bft.messages import Phase, PrePrepare, ViewChange, Vote, open_view_change
 from consensus.bft.safety import Lock, Record, SafetyRules, Signed
 from consensus.blocks import Core, block_hash
-from tests.support.realm import queen, swarm
+from tests.support.chain_builder import queen, swarm
 from wire import cbor, keys
 from wire.ids import sha256
 from wire.types import MessageType

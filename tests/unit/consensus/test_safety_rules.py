@@ -20,7 +20,7 @@ from consensus.bft.messages import (
 )
 from consensus.bft.safety import Lock, Record, SafetyRules, Signed
 from consensus.blocks import Core, block_hash
-from tests.support.realm import queen, swarm
+from tests.support.chain_builder import queen, swarm
 from wire import cbor, keys
 from wire.ids import ZERO_DIGEST, sha256
 from wire.types import MessageType

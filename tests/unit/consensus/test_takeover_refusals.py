@@ -9,7 +9,7 @@ import pytest
 from consensus.blocks import Block, SupportStatement, TakeoverTx, encode_tx, make_certificate, sign_core
 from consensus.chain import draft_takeover
 from consensus.takeover import roots
-from tests.support.realm import CREATOR, Realm, key, queen, root, swarm
+from tests.support.chain_builder import CREATOR, ChainBuilder, key, queen, root, swarm
 from tests.support.takeovers import OTHERS, certificate, core, of_before, signatures, supported, supports, unweighed
 from wire import cbor, cose
 from wire.errors import BadSignature, DecodeError, ProtocolViolation, RemoteError, Stale
@@ -19,7 +19,7 @@ from wire.types import ContentType
 
 
 @pytest.fixture
-def realm() -> Realm:
+def builder() -> ChainBuilder:
     return of_before(*OTHERS)
 
 
@@ -48,34 +48,34 @@ def realm() -> Realm:
     ],
 )
 def test_signatures_are_refused(
-    realm: Realm, signed: Callable[[Realm, bytes], Mapping[SwarmId, bytes]], why: str
+    builder: ChainBuilder, signed: Callable[[ChainBuilder, bytes], Mapping[SwarmId, bytes]], why: str
 ) -> None:
-    block = supported(realm, *OTHERS)
-    before = realm.chain.head_hash
+    block = supported(builder, *OTHERS)
+    before = builder.chain.head_hash
     with pytest.raises(RemoteError, match=why):
-        realm.chain.append(block, unweighed(realm, block, signed(realm, block)))
-    assert (realm.chain.head_hash, realm.chain.governed) == (before, False)
+        builder.chain.append(block, unweighed(builder, block, signed(builder, block)))
+    assert (builder.chain.head_hash, builder.chain.governed) == (before, False)
 
 
-def test_no_swarm_signs_twice(realm: Realm) -> None:
+def test_no_swarm_signs_twice(builder: ChainBuilder) -> None:
     """The places of a certificate are bits: a signature more fits nowhere."""
-    block = supported(realm, *OTHERS)
-    mine = signatures(realm, block, ["beta"])[swarm("beta")]
-    place = roots(realm.chain).position(swarm("beta"))
+    block = supported(builder, *OTHERS)
+    mine = signatures(builder, block, ["beta"])[swarm("beta")]
+    place = roots(builder.chain).position(swarm("beta"))
     assert place is not None
     with pytest.raises(DecodeError, match="does not fit"):
-        realm.chain.append(block, make_certificate(core(realm, block), [place], [mine] * 3, 4))
+        builder.chain.append(block, make_certificate(core(builder, block), [place], [mine] * 3, 4))
 
 
-def test_who_left_has_no_voice_and_is_not_counted(realm: Realm) -> None:
-    realm.order(realm.leave("delta"))
-    block = supported(realm, "beta", "gamma")
-    assert roots(realm.chain).position(swarm("delta")) is None
-    assert len(roots(realm.chain)) == 3
+def test_who_left_has_no_voice_and_is_not_counted(builder: ChainBuilder) -> None:
+    builder.order(builder.leave("delta"))
+    block = supported(builder, "beta", "gamma")
+    assert roots(builder.chain).position(swarm("delta")) is None
+    assert len(roots(builder.chain)) == 3
     gone = of_before(*OTHERS)  # as if it had not left: its place is another's now, or none
     with pytest.raises(RemoteError):
-        realm.chain.append(block, certificate(realm, block, *OTHERS, voters=roots(gone.chain)))
-    realm.chain.append(block, certificate(realm, block, CREATOR, "beta", "gamma"))
+        builder.chain.append(block, certificate(builder, block, *OTHERS, voters=roots(gone.chain)))
+    builder.chain.append(block, certificate(builder, block, CREATOR, "beta", "gamma"))
 
 
 @pytest.mark.parametrize(
@@ -86,19 +86,19 @@ def test_who_left_has_no_voice_and_is_not_counted(realm: Realm) -> None:
     ],
 )
 def test_the_creator_alone_takes_nothing_over(
-    realm: Realm, certify: Callable[[Realm, bytes], bytes], why: str
+    builder: ChainBuilder, certify: Callable[[ChainBuilder, bytes], bytes], why: str
 ) -> None:
-    block = supported(realm, *OTHERS)
+    block = supported(builder, *OTHERS)
     with pytest.raises(RemoteError, match=why):
-        realm.chain.append(block, certify(realm, block))
+        builder.chain.append(block, certify(builder, block))
     with pytest.raises(RemoteError):
-        realm.chain.propose([takeover(*supports(realm, *OTHERS).values())], realm.now_ms, queen(CREATOR))
+        builder.chain.propose([takeover(*supports(builder, *OTHERS).values())], builder.now_ms, queen(CREATOR))
 
 
-def test_root_keys_certify_nothing_else(realm: Realm) -> None:
-    block = realm.block(realm.leave("delta"))
+def test_root_keys_certify_nothing_else(builder: ChainBuilder) -> None:
+    block = builder.block(builder.leave("delta"))
     with pytest.raises(RemoteError):
-        realm.chain.append(block, certificate(realm, block, *OTHERS))
+        builder.chain.append(block, certificate(builder, block, *OTHERS))
 
 
 @pytest.mark.parametrize(
@@ -112,29 +112,29 @@ def test_root_keys_certify_nothing_else(realm: Realm) -> None:
         pytest.param({"prev_state_hash": bytes(32)}, "state differs", id="another state"),
     ],
 )
-def test_a_takeover_follows_this_very_chain(realm: Realm, changes: dict[str, int | bytes], why: str) -> None:
-    says = cbor.decode_as(supported(realm, *OTHERS), Block)
-    block = realm.block(*says.txs, **{"time_ms": says.time_ms, **changes})
+def test_a_takeover_follows_this_very_chain(builder: ChainBuilder, changes: dict[str, int | bytes], why: str) -> None:
+    says = cbor.decode_as(supported(builder, *OTHERS), Block)
+    block = builder.block(*says.txs, **{"time_ms": says.time_ms, **changes})
     with pytest.raises(RemoteError, match=why):
-        realm.chain.append(block, certificate(realm, block, *OTHERS))
+        builder.chain.append(block, certificate(builder, block, *OTHERS))
 
 
-def test_nothing_else_is_in_its_block(realm: Realm) -> None:
-    tx = takeover(*(raw for _, raw in sorted(supports(realm, *OTHERS).items())))
-    for others in ([tx, realm.bump("beta", 2)], [realm.bump(CREATOR, 2), tx]):
-        block = realm.block(*others)
+def test_nothing_else_is_in_its_block(builder: ChainBuilder) -> None:
+    tx = takeover(*(raw for _, raw in sorted(supports(builder, *OTHERS).items())))
+    for others in ([tx, builder.bump("beta", 2)], [builder.bump(CREATOR, 2), tx]):
+        block = builder.block(*others)
         with pytest.raises(ProtocolViolation, match="not alone in its block"):
-            realm.chain.append(block, certificate(realm, block, *OTHERS))
+            builder.chain.append(block, certificate(builder, block, *OTHERS))
 
 
 def takeover(*raws: bytes) -> bytes:
     return encode_tx(TakeoverTx(raws))
 
 
-def statement(realm: Realm, name: str, signer: SigningKey | None = None, **changes: object) -> bytes:
-    says = {"federation": realm.federation, "swarm": swarm(name), "term": 1, **changes}
+def statement(builder: ChainBuilder, name: str, signer: SigningKey | None = None, **changes: object) -> bytes:
+    says = {"federation": builder.federation, "swarm": swarm(name), "term": 1, **changes}
     body = cbor.encode_struct(SupportStatement(**says))  # type: ignore[arg-type]
-    return cose.seal(ContentType.SUPPORT, body, signer or queen(name), realm.federation)
+    return cose.seal(ContentType.SUPPORT, body, signer or queen(name), builder.federation)
 
 
 @pytest.mark.parametrize(
@@ -150,31 +150,31 @@ def statement(realm: Realm, name: str, signer: SigningKey | None = None, **chang
         pytest.param(lambda r: statement(r, "beta", federation=bytes(32)), "another federation", id="for others"),
     ],
 )
-def test_a_support_is_refused(realm: Realm, raw: Callable[[Realm], bytes], why: str) -> None:
-    realm.order(realm.approve("eve"))
-    realm.order(realm.bump("gamma", 2))
-    realm.order(realm.leave("delta"))
+def test_a_support_is_refused(builder: ChainBuilder, raw: Callable[[ChainBuilder], bytes], why: str) -> None:
+    builder.order(builder.approve("eve"))
+    builder.order(builder.bump("gamma", 2))
+    builder.order(builder.leave("delta"))
     with pytest.raises(RemoteError, match=why):
-        realm.check(takeover(raw(realm)))
+        builder.check(takeover(raw(builder)))
 
 
-def test_the_supporters_have_one_order_and_each_is_named_once(realm: Realm) -> None:
-    beta, gamma = (raw for _, raw in sorted(supports(realm, "beta", "gamma").items()))
-    realm.check(takeover(beta, gamma))
+def test_the_supporters_have_one_order_and_each_is_named_once(builder: ChainBuilder) -> None:
+    beta, gamma = (raw for _, raw in sorted(supports(builder, "beta", "gamma").items()))
+    builder.check(takeover(beta, gamma))
     for wrong in ((gamma, beta), (beta, beta)):
         with pytest.raises(ProtocolViolation, match="in the order of their ids, each once"):
-            realm.check(takeover(*wrong))
+            builder.check(takeover(*wrong))
     with pytest.raises(DecodeError):
-        realm.check(takeover())
+        builder.check(takeover())
 
 
-def test_nothing_is_drafted_that_may_not_be(realm: Realm) -> None:
+def test_nothing_is_drafted_that_may_not_be(builder: ChainBuilder) -> None:
     with pytest.raises(BadSignature):
-        draft_takeover(realm.chain, {swarm("beta"): statement(realm, "beta", term=2)})
+        draft_takeover(builder.chain, {swarm("beta"): statement(builder, "beta", term=2)})
 
 
-def test_there_is_one_takeover(realm: Realm) -> None:
-    block = supported(realm, *OTHERS)
-    realm.chain.append(block, certificate(realm, block, *OTHERS))
+def test_there_is_one_takeover(builder: ChainBuilder) -> None:
+    block = supported(builder, *OTHERS)
+    builder.chain.append(block, certificate(builder, block, *OTHERS))
     with pytest.raises(Stale, match="govern already"):
-        draft_takeover(realm.chain, supports(realm, *OTHERS))
+        draft_takeover(builder.chain, supports(builder, *OTHERS))

@@ -12,7 +12,7 @@ from consensus.governance.proposals import Choice, Subject, choice_named
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
-from tests.support.realm import queen, swarm
+from tests.support.chain_builder import queen, swarm
 from wire.errors import UsageError
 from wire.ids import SwarmId
 

@@ -19,13 +19,13 @@ from consensus.tickets import (
     peek_grant,
     seal_join,
 )
-from tests.support.realm import CREATED_MS, DAY_MS, Realm, key, queen, swarm
+from tests.support.chain_builder import CREATED_MS, DAY_MS, ChainBuilder, key, queen, swarm
 from wire import cbor, keys
 from wire.errors import RemoteError, UsageError
 from wire.ids import sha256
 
-REALM = Realm()
-TICKET = REALM.ticket()
+BUILDER = ChainBuilder()
+TICKET = BUILDER.ticket()
 
 
 def written(body: bytes) -> str:
@@ -38,8 +38,8 @@ def same(one: Ticket, other: Ticket) -> bool:
 
 def test_a_ticket_goes_round_trip() -> None:
     assert same(parse_ticket(TICKET.text), TICKET)
-    assert (TICKET.federation, TICKET.federation_name) == (REALM.federation, "meadow")
-    assert (TICKET.anchor.height, TICKET.anchor.block_hash) == (0, REALM.federation)
+    assert (TICKET.federation, TICKET.federation_name) == (BUILDER.federation, "meadow")
+    assert (TICKET.anchor.height, TICKET.anchor.block_hash) == (0, BUILDER.federation)
     assert TICKET.expires_ms == CREATED_MS + DAY_MS
 
 
@@ -76,7 +76,7 @@ def test_what_is_too_long_for_a_ticket_is_not_decoded(text: str, monkeypatch: py
 
 
 def test_the_longest_ticket_that_can_be_made_is_read() -> None:
-    ticket = REALM.ticket(addresses=["/dns4/" + "a" * 249] * 16, federation_name="m" * 64)
+    ticket = BUILDER.ticket(addresses=["/dns4/" + "a" * 249] * 16, federation_name="m" * 64)
     assert len(ticket.text) <= MAX_TEXT
 
 
@@ -87,13 +87,13 @@ def test_the_secret_is_in_no_repr() -> None:
 
 
 def test_at_most_sixteen_addresses_are_written() -> None:
-    ticket = REALM.ticket(addresses=[f"/ip4/10.0.0.{n}/tcp/1" for n in range(20)])
+    ticket = BUILDER.ticket(addresses=[f"/ip4/10.0.0.{n}/tcp/1" for n in range(20)])
     assert len(ticket.addresses) == 16
 
 
 def test_a_ticket_whose_anchor_is_not_its_federation_is_refused() -> None:
     with pytest.raises(UsageError, match="this ticket contradicts itself"):
-        REALM.ticket(anchor=Anchor(0, 0, bytes(32)))
+        BUILDER.ticket(anchor=Anchor(0, 0, bytes(32)))
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_what_is_no_ticket_is_refused_with_a_sentence(text: str, why: str) -> No
 
 
 def test_a_grant_is_opened_with_its_inviters_key() -> None:
-    grant = open_grant(TICKET.grant, queen("alpha").public, REALM.federation, keys.verify)
+    grant = open_grant(TICKET.grant, queen("alpha").public, BUILDER.federation, keys.verify)
     assert grant == peek_grant(TICKET.grant)
     assert (grant.inviter, grant.inviter_term) == (swarm("alpha"), 1)
 
@@ -129,7 +129,7 @@ def test_a_grant_is_opened_with_its_inviters_key() -> None:
 @pytest.mark.parametrize(
     ("opener", "federation"),
     [
-        pytest.param(queen("alpha", 2), REALM.federation, id="another key"),
+        pytest.param(queen("alpha", 2), BUILDER.federation, id="another key"),
         pytest.param(queen("alpha"), sha256(b"other"), id="another federation"),
     ],
 )
@@ -138,7 +138,7 @@ def test_a_grant_is_refused(opener: keys.SigningKey, federation: bytes) -> None:
         open_grant(TICKET.grant, opener.public, federation, keys.verify)
 
 
-CERTIFICATE = REALM.certificate("beta")
+CERTIFICATE = BUILDER.certificate("beta")
 JOIN = seal_join(TICKET, CERTIFICATE)
 
 
@@ -149,8 +149,8 @@ def test_a_join_is_the_ticket_holders_word_for_a_certificate() -> None:
 @pytest.mark.parametrize(
     ("join", "certificate"),
     [
-        pytest.param(JOIN, REALM.certificate("eve"), id="overheard and used for another certificate"),
-        pytest.param(seal_join(REALM.ticket(), CERTIFICATE), CERTIFICATE, id="signed with another ticket"),
+        pytest.param(JOIN, BUILDER.certificate("eve"), id="overheard and used for another certificate"),
+        pytest.param(seal_join(BUILDER.ticket(), CERTIFICATE), CERTIFICATE, id="signed with another ticket"),
     ],
 )
 def test_a_join_is_refused(join: bytes, certificate: bytes) -> None:
@@ -160,7 +160,7 @@ def test_a_join_is_refused(join: bytes, certificate: bytes) -> None:
 
 def test_making_a_ticket_is_a_function_of_its_arguments() -> None:
     made_of = {
-        "federation": REALM.federation,
+        "federation": BUILDER.federation,
         "federation_name": "meadow",
         "inviter": swarm("alpha"),
         "inviter_term": 1,

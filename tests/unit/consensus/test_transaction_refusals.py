@@ -24,96 +24,96 @@ from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.membership import MemberState
 from consensus.tickets import seal_join
 from consensus.transactions import PROMOTE_HEIGHTS
-from tests.support.council import governed_realm
-from tests.support.realm import CREATED_MS, DAY_MS, Realm, certificate, peer, queen, root, swarm
+from tests.support.chain_builder import CREATED_MS, DAY_MS, ChainBuilder, certificate, peer, queen, root, swarm
+from tests.support.replica_group import governed_builder
 from wire import cbor, cose
 from wire.errors import DecodeError, RemoteError, Stale
 from wire.ids import sha256
 from wire.types import ContentType
 
-Make = Callable[[Realm], bytes]
+Make = Callable[[ChainBuilder], bytes]
 ZERO = bytes(32)
 
 
 @pytest.fixture
-def realm() -> Realm:
+def builder() -> ChainBuilder:
     """alpha governs, beta is active, gamma a learner, delta has left."""
-    realm = Realm()
-    realm.order(realm.join("beta"), realm.join("gamma"), realm.join("delta"))
-    realm.order(realm.promote("beta"), realm.leave("delta"))
-    return realm
+    builder = ChainBuilder()
+    builder.order(builder.join("beta"), builder.join("gamma"), builder.join("delta"))
+    builder.order(builder.promote("beta"), builder.leave("delta"))
+    return builder
 
 
-def standing(realm: Realm, name: str) -> tuple[MemberState, int, int]:
-    member = realm.chain.member(swarm(name))
+def standing(builder: ChainBuilder, name: str) -> tuple[MemberState, int, int]:
+    member = builder.chain.member(swarm(name))
     assert member is not None
     return member.state, member.term, member.weight
 
 
-def test_a_ticket_makes_a_learner_and_is_used_up(realm: Realm) -> None:
-    realm.order(realm.join("eve"))
-    assert standing(realm, "eve") == (MemberState.LEARNER, 1, 0)
-    assert realm.chain.member_by_peer(peer("eve")) == realm.chain.member_by_name("eve")
+def test_a_ticket_makes_a_learner_and_is_used_up(builder: ChainBuilder) -> None:
+    builder.order(builder.join("eve"))
+    assert standing(builder, "eve") == (MemberState.LEARNER, 1, 0)
+    assert builder.chain.member_by_peer(peer("eve")) == builder.chain.member_by_name("eve")
 
 
-def test_a_promotion_gives_a_learner_its_weight(realm: Realm) -> None:
-    realm.order(realm.promote("gamma"))
-    assert standing(realm, "gamma") == (MemberState.ACTIVE, 1, 1)
+def test_a_promotion_gives_a_learner_its_weight(builder: ChainBuilder) -> None:
+    builder.order(builder.promote("gamma"))
+    assert standing(builder, "gamma") == (MemberState.ACTIVE, 1, 1)
 
 
 @pytest.mark.parametrize("term", [2, 3, 7, (1 << 31) - 1])
-def test_a_later_term_replaces_the_key_and_closes_the_log(realm: Realm, term: int) -> None:
-    realm.order(realm.bump("beta", term, (5, sha256(b"head"))))
-    assert standing(realm, "beta") == (MemberState.ACTIVE, term, 1)
-    assert realm.chain.queen_key(swarm("beta"), 1) == queen("beta").public
-    assert realm.chain.queen_key(swarm("beta"), term) == queen("beta", term).public
-    assert realm.chain.close_of(swarm("beta"), 1) == (5, sha256(b"head"))
-    assert realm.chain.close_of(swarm("beta"), term) is None
+def test_a_later_term_replaces_the_key_and_closes_the_log(builder: ChainBuilder, term: int) -> None:
+    builder.order(builder.bump("beta", term, (5, sha256(b"head"))))
+    assert standing(builder, "beta") == (MemberState.ACTIVE, term, 1)
+    assert builder.chain.queen_key(swarm("beta"), 1) == queen("beta").public
+    assert builder.chain.queen_key(swarm("beta"), term) == queen("beta", term).public
+    assert builder.chain.close_of(swarm("beta"), 1) == (5, sha256(b"head"))
+    assert builder.chain.close_of(swarm("beta"), term) is None
 
 
-def test_who_left_is_no_member_but_its_keys_stay_known(realm: Realm) -> None:
-    assert realm.chain.member(swarm("delta")) is None
-    assert realm.chain.member_by_name("delta") is None
-    assert realm.chain.queen_key(swarm("delta"), 1) == queen("delta").public
+def test_who_left_is_no_member_but_its_keys_stay_known(builder: ChainBuilder) -> None:
+    assert builder.chain.member(swarm("delta")) is None
+    assert builder.chain.member_by_name("delta") is None
+    assert builder.chain.queen_key(swarm("delta"), 1) == queen("delta").public
 
 
-def test_who_left_returns_in_a_later_term(realm: Realm) -> None:
-    realm.order(realm.join("delta", term=2))
-    assert standing(realm, "delta") == (MemberState.LEARNER, 2, 0)
-    assert realm.chain.queen_key(swarm("delta"), 1) == queen("delta").public
+def test_who_left_returns_in_a_later_term(builder: ChainBuilder) -> None:
+    builder.order(builder.join("delta", term=2))
+    assert standing(builder, "delta") == (MemberState.LEARNER, 2, 0)
+    assert builder.chain.queen_key(swarm("delta"), 1) == queen("delta").public
 
 
-def used_ticket(realm: Realm) -> bytes:
-    ticket = realm.ticket()
-    first, second = realm.certificate("eve"), realm.certificate("frank")
-    realm.order(join_tx(ticket.grant, first, seal_join(ticket, first)))
+def used_ticket(builder: ChainBuilder) -> bytes:
+    ticket = builder.ticket()
+    first, second = builder.certificate("eve"), builder.certificate("frank")
+    builder.order(join_tx(ticket.grant, first, seal_join(ticket, first)))
     return join_tx(ticket.grant, second, seal_join(ticket, second))
 
 
-def by_ticket(realm: Realm, name: str = "eve", **changes: object) -> bytes:
-    ticket, proof = realm.ticket(**changes), realm.certificate(name)
+def by_ticket(builder: ChainBuilder, name: str = "eve", **changes: object) -> bytes:
+    ticket, proof = builder.ticket(**changes), builder.certificate(name)
     return join_tx(ticket.grant, proof, seal_join(ticket, proof))
 
 
-def overheard(realm: Realm) -> bytes:
-    ticket = realm.ticket()
-    return join_tx(ticket.grant, realm.certificate("eve"), seal_join(ticket, realm.certificate("frank")))
+def overheard(builder: ChainBuilder) -> bytes:
+    ticket = builder.ticket()
+    return join_tx(ticket.grant, builder.certificate("eve"), seal_join(ticket, builder.certificate("frank")))
 
 
-def one_guest_too_many(realm: Realm) -> bytes:
-    realm.order(*(realm.join(f"n{number}", "beta") for number in range(MAX_WITHOUT_VOTE)))
-    return realm.join("late", "beta")
+def one_guest_too_many(builder: ChainBuilder) -> bytes:
+    builder.order(*(builder.join(f"n{number}", "beta") for number in range(MAX_WITHOUT_VOTE)))
+    return builder.join("late", "beta")
 
 
-def stale(realm: Realm) -> bytes:
-    promotion = realm.promote("gamma")
+def stale(builder: ChainBuilder) -> bytes:
+    promotion = builder.promote("gamma")
     for number in range(PROMOTE_HEIGHTS + 1):
-        realm.order(realm.bump("beta", number + 2))
+        builder.order(builder.bump("beta", number + 2))
     return promotion
 
 
-def ordered(realm: Realm, first: bytes, then: bytes) -> bytes:
-    realm.order(first)
+def ordered(builder: ChainBuilder, first: bytes, then: bytes) -> bytes:
+    builder.order(first)
     return then
 
 
@@ -177,16 +177,16 @@ PROMOTIONS = [
 ]
 
 
-def bump_statement(realm: Realm, federation: bytes) -> bytes:
+def bump_statement(builder: ChainBuilder, federation: bytes) -> bytes:
     """A new term of beta whose statement names `federation`, sealed for ours."""
-    statement = [federation, realm.certificate("beta", 2), 0, ZERO]
-    sealed = cose.seal(ContentType.TERM_BUMP, cbor.encode(statement), queen("beta", 2), realm.federation)
+    statement = [federation, builder.certificate("beta", 2), 0, ZERO]
+    sealed = cose.seal(ContentType.TERM_BUMP, cbor.encode(statement), queen("beta", 2), builder.federation)
     return encode_tx(TermBumpTx(sealed))
 
 
-def leave_statement(realm: Realm, federation: bytes) -> bytes:
+def leave_statement(builder: ChainBuilder, federation: bytes) -> bytes:
     sealed = cose.seal(
-        ContentType.LEAVE, cbor.encode([federation, swarm("beta"), 1]), queen("beta"), realm.federation
+        ContentType.LEAVE, cbor.encode([federation, swarm("beta"), 1]), queen("beta"), builder.federation
     )
     return cbor.encode([4, cbor.encode([sealed])])
 
@@ -219,23 +219,23 @@ LEAVES = [
 
 
 def test_the_last_one_with_a_vote_stays() -> None:
-    realm = governed_realm(["alpha"])
-    realm.order(realm.join("beta"))
+    builder = governed_builder(["alpha"])
+    builder.order(builder.join("beta"))
     with pytest.raises(RemoteError, match="no voter would be left"):
-        realm.check(realm.leave("alpha"))
-    realm.order(realm.promote("beta"))
-    realm.check(realm.leave("alpha"))
+        builder.check(builder.leave("alpha"))
+    builder.order(builder.promote("beta"))
+    builder.check(builder.leave("alpha"))
 
 
 @pytest.mark.parametrize(("make", "why"), [*JOINS, *PROMOTIONS, *BUMPS, *LEAVES])
-def test_a_transaction_is_refused(realm: Realm, make: Make, why: str) -> None:
-    tx = make(realm)
-    before = realm.chain.state_hash
+def test_a_transaction_is_refused(builder: ChainBuilder, make: Make, why: str) -> None:
+    tx = make(builder)
+    before = builder.chain.state_hash
     with pytest.raises(RemoteError, match=why):
-        realm.check(tx)
+        builder.check(tx)
     with pytest.raises(RemoteError, match=why):
-        realm.chain.propose([tx], realm.now_ms, realm.governor)
-    assert realm.chain.state_hash == before
+        builder.chain.propose([tx], builder.now_ms, builder.governor)
+    assert builder.chain.state_hash == before
 
 
 @pytest.mark.parametrize(
@@ -273,10 +273,10 @@ def test_a_transaction_is_refused(realm: Realm, make: Make, why: str) -> None:
     ],
 )
 def test_what_was_right_when_it_was_sent_is_told_from_what_never_was(
-    realm: Realm, make: Make, overtaken: bool
+    builder: ChainBuilder, make: Make, overtaken: bool
 ) -> None:
     with pytest.raises(RemoteError) as caught:
-        realm.check(make(realm))
+        builder.check(make(builder))
     assert isinstance(caught.value, Stale) is overtaken
 
 
@@ -298,49 +298,49 @@ def test_what_is_no_transaction_is_refused(raw: bytes, why: str) -> None:
     assert isinstance(caught.value, DecodeError) or len(raw) > MAX_TX
 
 
-def test_a_transaction_that_is_too_long_is_refused_before_it_is_read(realm: Realm) -> None:
+def test_a_transaction_that_is_too_long_is_refused_before_it_is_read(builder: ChainBuilder) -> None:
     with pytest.raises(RemoteError, match=f"at most {MAX_TX} bytes"):
-        realm.check(bytes(MAX_TX + 1))
+        builder.check(bytes(MAX_TX + 1))
 
 
-def test_the_governors_own_guests_and_the_approved_are_not_counted(realm: Realm) -> None:
-    realm.order(*(realm.join(f"m{n}") for n in range(5)))
-    one_guest_too_many(realm)
-    ticket, proof = realm.ticket("beta"), realm.certificate("late")
-    realm.order(join_tx(ticket.grant, proof, seal_join(ticket, proof), approved=True))
-    assert realm.chain.member_by_name("late") is not None
+def test_the_governors_own_guests_and_the_approved_are_not_counted(builder: ChainBuilder) -> None:
+    builder.order(*(builder.join(f"m{n}") for n in range(5)))
+    one_guest_too_many(builder)
+    ticket, proof = builder.ticket("beta"), builder.certificate("late")
+    builder.order(join_tx(ticket.grant, proof, seal_join(ticket, proof), approved=True))
+    assert builder.chain.member_by_name("late") is not None
 
 
 def test_an_open_federation_lets_in_whoever_asks() -> None:
-    realm = Realm(Params(admission="open"))
-    realm.order(join_tx(None, realm.certificate("eve"), None))
-    assert realm.chain.member_by_name("eve") is not None
+    builder = ChainBuilder(Params(admission="open"))
+    builder.order(join_tx(None, builder.certificate("eve"), None))
+    assert builder.chain.member_by_name("eve") is not None
 
 
-def test_a_ticket_ends_with_the_term_of_its_inviter(realm: Realm) -> None:
-    invitation = realm.join("eve", "beta")
-    realm.check(invitation)
-    realm.order(realm.bump("beta", 2))
+def test_a_ticket_ends_with_the_term_of_its_inviter(builder: ChainBuilder) -> None:
+    invitation = builder.join("eve", "beta")
+    builder.check(invitation)
+    builder.order(builder.bump("beta", 2))
     with pytest.raises(RemoteError, match="another term of its inviter"):
-        realm.check(invitation)
-    realm.check(realm.join("eve", "beta"))
+        builder.check(invitation)
+    builder.check(builder.join("eve", "beta"))
 
 
 @pytest.mark.parametrize("back", range(PROMOTE_HEIGHTS + 1))
-def test_a_promotion_may_name_one_of_the_last_blocks(realm: Realm, back: int) -> None:
-    promotion = realm.promote("gamma")
+def test_a_promotion_may_name_one_of_the_last_blocks(builder: ChainBuilder, back: int) -> None:
+    promotion = builder.promote("gamma")
     for number in range(back):
-        realm.order(realm.bump("beta", number + 2))
-    realm.order(promotion)
-    assert standing(realm, "gamma")[0] is MemberState.ACTIVE
+        builder.order(builder.bump("beta", number + 2))
+    builder.order(promotion)
+    assert standing(builder, "gamma")[0] is MemberState.ACTIVE
 
 
-def test_certificates_and_tickets_end_at_their_last_millisecond(realm: Realm) -> None:
-    realm.now_ms = CREATED_MS + DAY_MS
+def test_certificates_and_tickets_end_at_their_last_millisecond(builder: ChainBuilder) -> None:
+    builder.now_ms = CREATED_MS + DAY_MS
     with pytest.raises(RemoteError, match="the ticket has expired"):
-        realm.check(realm.join("eve"))
-    realm.now_ms = CREATED_MS + YEAR_MS
+        builder.check(builder.join("eve"))
+    builder.now_ms = CREATED_MS + YEAR_MS
     with pytest.raises(RemoteError, match="the certificate has expired"):
-        realm.check(realm.approve("eve"))
-    realm.now_ms -= 1
-    realm.check(realm.approve("eve"))
+        builder.check(builder.approve("eve"))
+    builder.now_ms -= 1
+    builder.check(builder.approve("eve"))

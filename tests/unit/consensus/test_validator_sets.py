@@ -10,7 +10,7 @@ import pytest
 from consensus.blocks import Certificate, Core, sign_core
 from consensus.quorum import QuorumName, QuorumRule, QuorumSetting
 from consensus.validators import ROTATION, Validator, ValidatorSet
-from tests.support.realm import queen, swarm
+from tests.support.chain_builder import queen, swarm
 from wire import cbor, keys
 from wire.errors import BadSignature, RemoteError
 from wire.ids import SwarmId, sha256
@@ -22,7 +22,7 @@ NAMES = sorted((f"v{n}" for n in range(10)), key=swarm)
 LARGEST = 3  # weight
 
 
-def council(weights: tuple[int, ...], setting: str = "auto", silent: int = 0) -> ValidatorSet:
+def group(weights: tuple[int, ...], setting: str = "auto", silent: int = 0) -> ValidatorSet:
     """Validators of these weights; who is silent counts as one member more."""
     validators = tuple(
         Validator(swarm=swarm(name), term=1, key=queen(name).public, weight=weight)
@@ -37,12 +37,12 @@ def coalitions(voters: ValidatorSet) -> list[frozenset[SwarmId]]:
     return [frozenset(s for at, s in enumerate(everyone) if who >> at & 1) for who in range(1 << len(everyone))]
 
 
-def every_council(members: int) -> Iterator[ValidatorSet]:
+def every_set(members: int) -> Iterator[ValidatorSet]:
     """Each weighing of so many, under each rule, with and without a member that is silent."""
     for weights in combinations_with_replacement(range(1, LARGEST + 1), members):
         for setting in QuorumSetting:
             for silent in (0, 1, LARGEST):
-                yield council(weights, setting, silent)
+                yield group(weights, setting, silent)
 
 
 def liars(voters: ValidatorSet) -> int:
@@ -52,7 +52,7 @@ def liars(voters: ValidatorSet) -> int:
 
 @pytest.mark.parametrize("members", range(1, 7))
 def test_what_is_survived_is_survived_whoever_it_hits(members: int) -> None:
-    for voters in every_council(members):
+    for voters in every_set(members):
         everyone = frozenset(validator.swarm for validator in voters.validators)
 
         def survived(
@@ -69,17 +69,17 @@ def test_what_is_survived_is_survived_whoever_it_hits(members: int) -> None:
 @pytest.mark.parametrize(
     ("voters", "crashes", "lying"),
     [
-        pytest.param(council(()), 0, 0, id="nobody"),
-        pytest.param(council((1,)), 0, 0, id="alone"),
-        pytest.param(council((1, 1)), 0, 0, id="two: both are needed"),
-        pytest.param(council((1, 1, 1)), 1, 0, id="three: one may crash, none may lie"),
-        pytest.param(council((1,) * 4), 1, 1, id="four: one may lie"),
-        pytest.param(council((1,) * 7), 2, 2, id="seven: two may lie"),
-        pytest.param(council((1, 1, 1), "byzantine"), 0, 0, id="three, insisting: all are needed"),
-        pytest.param(council((1,) * 10, "byzantine"), 3, 3, id="ten, insisting"),
-        pytest.param(council((1, 1, 1), silent=1), 0, 0, id="three of four, one suspended: all are needed"),
-        pytest.param(council((2, 2, 2, 1)), 1, 1, id="whoever it hits, one of the heaviest as well"),
-        pytest.param(council((2, 1, 1, 1, 1)), 0, 0, id="the heaviest is needed, so no one can be spared for sure"),
+        pytest.param(group(()), 0, 0, id="nobody"),
+        pytest.param(group((1,)), 0, 0, id="alone"),
+        pytest.param(group((1, 1)), 0, 0, id="two: both are needed"),
+        pytest.param(group((1, 1, 1)), 1, 0, id="three: one may crash, none may lie"),
+        pytest.param(group((1,) * 4), 1, 1, id="four: one may lie"),
+        pytest.param(group((1,) * 7), 2, 2, id="seven: two may lie"),
+        pytest.param(group((1, 1, 1), "byzantine"), 0, 0, id="three, insisting: all are needed"),
+        pytest.param(group((1,) * 10, "byzantine"), 3, 3, id="ten, insisting"),
+        pytest.param(group((1, 1, 1), silent=1), 0, 0, id="three of four, one suspended: all are needed"),
+        pytest.param(group((2, 2, 2, 1)), 1, 1, id="whoever it hits, one of the heaviest as well"),
+        pytest.param(group((2, 1, 1, 1, 1)), 0, 0, id="the heaviest is needed, so no one can be spared for sure"),
     ],
 )
 def test_how_many_may_be_down_or_lie(voters: ValidatorSet, crashes: int, lying: int) -> None:
@@ -88,7 +88,7 @@ def test_how_many_may_be_down_or_lie(voters: ValidatorSet, crashes: int, lying: 
 
 @pytest.mark.parametrize("members", range(1, 7))
 def test_any_two_quorums_share_more_than_the_liars_weigh(members: int) -> None:
-    for voters in every_council(members):
+    for voters in every_set(members):
         quorums = [who for who in coalitions(voters) if voters.is_quorum(who)]
         for one in quorums:
             for other in quorums:
@@ -97,7 +97,7 @@ def test_any_two_quorums_share_more_than_the_liars_weigh(members: int) -> None:
 
 @pytest.mark.parametrize("members", range(1, 7))
 def test_the_honest_decide_without_the_liars(members: int) -> None:
-    for voters in every_council(members):
+    for voters in every_set(members):
         for who in coalitions(voters):
             if voters.total - voters.weight(who) <= liars(voters):
                 assert voters.is_quorum(who), (voters, who)
@@ -105,7 +105,7 @@ def test_the_honest_decide_without_the_liars(members: int) -> None:
 
 @pytest.mark.parametrize("members", range(1, 7))
 def test_a_weak_quorum_holds_an_honest_one_and_a_majority_is_alone(members: int) -> None:
-    for voters in every_council(members):
+    for voters in every_set(members):
         everyone = frozenset(validator.swarm for validator in voters.validators)
         for who in coalitions(voters):
             if voters.is_weak(who):
@@ -119,17 +119,15 @@ def test_a_weak_quorum_holds_an_honest_one_and_a_majority_is_alone(members: int)
 @pytest.mark.parametrize(
     ("voters", "quorum", "weak", "majority"),
     [
-        pytest.param(council((1,)), 1, 1, 1, id="one alone"),
-        pytest.param(council((1, 1)), 2, 1, 2, id="two: more than half"),
-        pytest.param(council((1, 1, 1)), 2, 1, 2, id="three: more than half"),
-        pytest.param(council((1, 1, 1), "byzantine"), 3, 1, 2, id="three, insisting: more than two thirds"),
-        pytest.param(
-            council((1, 1, 1), silent=1), 3, 2, 3, id="three of four, one suspended: it counts in the total"
-        ),
-        pytest.param(council((1,) * 4), 3, 2, 3, id="four: more than two thirds"),
-        pytest.param(council((1,) * 6), 5, 2, 4, id="six: two thirds are too few, a third is weak"),
-        pytest.param(council((1,) * 7), 5, 3, 4, id="seven"),
-        pytest.param(council((1,) * 9), 7, 3, 5, id="nine"),
+        pytest.param(group((1,)), 1, 1, 1, id="one alone"),
+        pytest.param(group((1, 1)), 2, 1, 2, id="two: more than half"),
+        pytest.param(group((1, 1, 1)), 2, 1, 2, id="three: more than half"),
+        pytest.param(group((1, 1, 1), "byzantine"), 3, 1, 2, id="three, insisting: more than two thirds"),
+        pytest.param(group((1, 1, 1), silent=1), 3, 2, 3, id="three of four, one suspended: it counts in the total"),
+        pytest.param(group((1,) * 4), 3, 2, 3, id="four: more than two thirds"),
+        pytest.param(group((1,) * 6), 5, 2, 4, id="six: two thirds are too few, a third is weak"),
+        pytest.param(group((1,) * 7), 5, 3, 4, id="seven"),
+        pytest.param(group((1,) * 9), 7, 3, 5, id="nine"),
     ],
 )
 def test_how_many_of_equal_weight_it_takes(voters: ValidatorSet, quorum: int, weak: int, majority: int) -> None:
@@ -139,7 +137,7 @@ def test_how_many_of_equal_weight_it_takes(voters: ValidatorSet, quorum: int, we
 
 
 def test_who_does_not_vote_weighs_nothing_and_nobody_counts_twice() -> None:
-    voters = council((1, 2, 3, 1), silent=2)
+    voters = group((1, 2, 3, 1), silent=2)
     first, second = voters.validators[0].swarm, voters.validators[1].swarm
     assert voters.total == 9
     assert voters.weight([first, first, second, swarm("a stranger")]) == 3
@@ -148,7 +146,7 @@ def test_who_does_not_vote_weighs_nothing_and_nobody_counts_twice() -> None:
 
 
 def test_validators_are_found_by_swarm_and_by_key() -> None:
-    voters = council((1, 2, 3, 4))
+    voters = group((1, 2, 3, 4))
     assert len(voters) == 4
     for place, validator in enumerate(voters.validators):
         assert voters.position(validator.swarm) == place
@@ -171,7 +169,7 @@ def test_validators_are_found_by_swarm_and_by_key() -> None:
     ],
 )
 def test_the_leader_of_a_view_and_height(view: int, height: int, place: int) -> None:
-    voters = council((1, 1, 1, 1))
+    voters = group((1, 1, 1, 1))
     assert voters.leader(view, height) == voters.validators[place]
 
 
@@ -189,7 +187,7 @@ def signatures(
 
 @pytest.mark.parametrize("members", range(1, 7))
 def test_what_any_quorum_certifies_convinces_and_holds_no_more_than_it_takes(members: int) -> None:
-    voters = council(tuple(1 + n % 2 for n in range(members)))
+    voters = group(tuple(1 + n % 2 for n in range(members)))
     names = NAMES[:members]
     signed = signatures(names)
     for who in coalitions(voters):
@@ -207,7 +205,7 @@ def test_what_any_quorum_certifies_convinces_and_holds_no_more_than_it_takes(mem
 
 @pytest.mark.parametrize("content", [ContentType.PREPARE, ContentType.COMMIT])
 def test_a_certificate_is_of_one_phase(content: ContentType) -> None:
-    voters = council((1, 1, 1, 1))
+    voters = group((1, 1, 1, 1))
     raw = voters.certify(CORE, signatures(NAMES[:3], CORE, content))
     for phase in (ContentType.PREPARE, ContentType.COMMIT):
         if phase is content:
@@ -218,7 +216,7 @@ def test_a_certificate_is_of_one_phase(content: ContentType) -> None:
 
 
 def test_a_strangers_signature_goes_into_no_certificate() -> None:
-    voters = council((1, 1, 1, 1))
+    voters = group((1, 1, 1, 1))
     raw = voters.certify(CORE, signatures([*NAMES[:3], NAMES[9]]))
     assert voters.open(raw, ContentType.COMMIT, FEDERATION, keys.verify) == CORE
     with pytest.raises(AssertionError):
@@ -241,18 +239,18 @@ def certified(core: Core) -> Make:
             certified(Core(bytes(32), EPOCH, 0, 9, bytes(32))), "another federation", id="another federation's"
         ),
         pytest.param(
-            lambda v: council((1, 1, 4, 4)).certify(CORE, signatures(NAMES[2:4])),
+            lambda v: group((1, 1, 4, 4)).certify(CORE, signatures(NAMES[2:4])),
             "too little weight",
             id="signers that weigh enough elsewhere",
         ),
-        pytest.param(lambda v: council((1, 1, 1)).certify(CORE, signatures(NAMES[:2])), "weight", id="a majority"),
+        pytest.param(lambda v: group((1, 1, 1)).certify(CORE, signatures(NAMES[:2])), "weight", id="a majority"),
         pytest.param(
-            lambda v: council((1,) * 9).certify(CORE, signatures(NAMES[:7])), "does not fit", id="of more validators"
+            lambda v: group((1,) * 9).certify(CORE, signatures(NAMES[:7])), "does not fit", id="of more validators"
         ),
         pytest.param(lambda v: b"\xff", "not CBOR", id="no certificate"),
     ],
 )
 def test_a_certificate_that_proves_nothing(make: Make, why: str) -> None:
-    voters = council((1, 1, 1, 1))
+    voters = group((1, 1, 1, 1))
     with pytest.raises(RemoteError, match=why):
         voters.open(make(voters), ContentType.COMMIT, FEDERATION, keys.verify)

@@ -9,8 +9,8 @@ import pytest
 
 from consensus.bft.effects import Blame, Effect, Fetch, Say, Serve, Store
 from consensus.bft.messages import Phase, ViewChange, ViewChangeHeader
-from tests.support.realm import swarm
-from tests.support.replica_harness import Chamber
+from tests.support.chain_builder import swarm
+from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose
 from wire.ids import ZERO_DIGEST, sha256
 from wire.types import MessageType
@@ -19,41 +19,41 @@ PRE_PREPARE = MessageType.PRE_PREPARE
 VIEW_CHANGE = MessageType.VIEW_CHANGE
 
 
-def called(chamber: Chamber) -> list[ViewChangeHeader]:
+def called(harness: ReplicaHarness) -> list[ViewChangeHeader]:
     """What it just said as it left a view."""
-    messages = [cbor.decode_as(body, ViewChange) for body in chamber.says(VIEW_CHANGE)]
+    messages = [cbor.decode_as(body, ViewChange) for body in harness.says(VIEW_CHANGE)]
     return [cbor.decode_as(cose.parse(message.header).payload, ViewChangeHeader) for message in messages]
 
 
 # leaving
 
 
-def test_a_view_without_decision_is_left_when_its_time_is_over(chamber: Chamber) -> None:
-    chamber.submit(chamber.proposal_tx())
-    chamber.tick(0.9)
-    assert called(chamber) == []
-    effects = chamber.tick(0.2)
-    [header] = called(chamber)
-    assert (header.new_view, header.committed_height) == (1, chamber.chain.height)
+def test_a_view_without_decision_is_left_when_its_time_is_over(harness: ReplicaHarness) -> None:
+    harness.submit(harness.proposal_tx())
+    harness.tick(0.9)
+    assert called(harness) == []
+    effects = harness.tick(0.2)
+    [header] = called(harness)
+    assert (header.new_view, header.committed_height) == (1, harness.chain.height)
     assert (header.prepared_view, header.prepared_hash) == (-1, ZERO_DIGEST)
     assert [type(effect) for effect in effects if isinstance(effect, Store | Say)] == [Store, Say]
-    assert (chamber.replica.view, chamber.replica.entered) == (1, False)
+    assert (harness.replica.view, harness.replica.entered) == (1, False)
 
 
-def test_a_view_is_not_left_while_there_is_nothing_to_decide(chamber: Chamber) -> None:
-    assert chamber.replica.next_deadline(chamber.now, chamber.wall_ms) is None
-    assert chamber.tick(3600) == []
+def test_a_view_is_not_left_while_there_is_nothing_to_decide(harness: ReplicaHarness) -> None:
+    assert harness.replica.next_deadline(harness.now, harness.wall_ms) is None
+    assert harness.tick(3600) == []
 
 
-def test_who_leaves_a_view_says_what_it_is_locked_on(chamber: Chamber) -> None:
-    block = chamber.block()
-    chamber.hear(PRE_PREPARE, chamber.pre_prepare(block))
-    chamber.votes(Phase.PREPARE, chamber.core(block))
-    chamber.tick(0.9)
-    chamber.tick(0.2)
-    [header] = called(chamber)
+def test_who_leaves_a_view_says_what_it_is_locked_on(harness: ReplicaHarness) -> None:
+    block = harness.block()
+    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    harness.votes(Phase.PREPARE, harness.core(block))
+    harness.tick(0.9)
+    harness.tick(0.2)
+    [header] = called(harness)
     assert (header.prepared_view, header.prepared_hash) == (0, sha256(block))
-    assert cbor.decode_as(chamber.says(VIEW_CHANGE)[0], ViewChange).block == block
+    assert cbor.decode_as(harness.says(VIEW_CHANGE)[0], ViewChange).block == block
 
 
 @pytest.mark.parametrize(
@@ -67,101 +67,101 @@ def test_who_leaves_a_view_says_what_it_is_locked_on(chamber: Chamber) -> None:
     ],
 )
 def test_it_joins_the_least_view_that_a_weak_quorum_calls_for(
-    chamber: Chamber, calls: list[int], joins: int | None
+    harness: ReplicaHarness, calls: list[int], joins: int | None
 ) -> None:
-    for view, name in zip(calls, chamber.others, strict=False):
-        chamber.call(view, name)
+    for view, name in zip(calls, harness.others, strict=False):
+        harness.call(view, name)
     if joins is None:
-        assert (chamber.replica.view, chamber.replica.entered) == (0, True)
+        assert (harness.replica.view, harness.replica.entered) == (0, True)
     else:
-        assert joins in [header.new_view for header in called(chamber)] or chamber.replica.view > joins
-        assert chamber.replica.view >= joins
+        assert joins in [header.new_view for header in called(harness)] or harness.replica.view > joins
+        assert harness.replica.view >= joins
 
 
-def test_an_earlier_call_that_comes_late_replaces_nothing(chamber: Chamber) -> None:
-    first, second = chamber.others[:2]
+def test_an_earlier_call_that_comes_late_replaces_nothing(harness: ReplicaHarness) -> None:
+    first, second = harness.others[:2]
     for view in (7, 4):
-        chamber.call(view, first)
-    chamber.call(7, second)
-    assert chamber.replica.view == 7
+        harness.call(view, first)
+    harness.call(7, second)
+    assert harness.replica.view == 7
 
 
-def test_each_view_that_fails_gets_twice_the_time_of_the_one_before(chamber: Chamber) -> None:
-    chamber.submit(chamber.proposal_tx())
+def test_each_view_that_fails_gets_twice_the_time_of_the_one_before(harness: ReplicaHarness) -> None:
+    harness.submit(harness.proposal_tx())
     for view, time in enumerate((1, 2, 4, 8, 16, 32, 60, 60), start=1):
-        chamber.tick(time - 0.001)
-        assert chamber.replica.view == view - 1
-        chamber.tick(0.001)
-        assert chamber.replica.view == view
-        follow(chamber)
+        harness.tick(time - 0.001)
+        assert harness.replica.view == view - 1
+        harness.tick(0.001)
+        assert harness.replica.view == view
+        follow(harness)
 
 
-def follow(chamber: Chamber) -> None:
+def follow(harness: ReplicaHarness) -> None:
     """So many others call for its view that nobody is left behind by the next one."""
-    for name in chamber.others[:2]:
-        chamber.call(chamber.replica.view, name)
+    for name in harness.others[:2]:
+        harness.call(harness.replica.view, name)
 
 
-def test_nobody_leaves_a_view_in_which_it_is_alone(chamber: Chamber) -> None:
-    chamber.time_out()
+def test_nobody_leaves_a_view_in_which_it_is_alone(harness: ReplicaHarness) -> None:
+    harness.time_out()
     for _ in range(3):
-        chamber.time_out()
-        assert chamber.replica.view == 1
-    follow(chamber)
-    chamber.time_out()
-    assert chamber.replica.view == 2
+        harness.time_out()
+        assert harness.replica.view == 1
+    follow(harness)
+    harness.time_out()
+    assert harness.replica.view == 2
 
 
 def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all() -> None:
     """It may hold a block, and everybody says it to everybody."""
-    chamber = Chamber(at=2)
-    chamber.submit(chamber.proposal_tx())
-    chamber.tick(0.9)
-    chamber.tick(0.1)
-    [said] = chamber.says(VIEW_CHANGE)
+    harness = ReplicaHarness(at=2)
+    harness.submit(harness.proposal_tx())
+    harness.tick(0.9)
+    harness.tick(0.1)
+    [said] = harness.says(VIEW_CHANGE)
     heard = []
     for _ in range(9):
-        chamber.tick(0.5)
-        heard += [say.to for say in chamber.of(Say) if say.body == said]
-    leader = swarm(chamber.leader(1))
+        harness.tick(0.5)
+        heard += [say.to for say in harness.of(Say) if say.body == said]
+    leader = swarm(harness.leader(1))
     assert heard == [None, leader, leader, None, *[leader] * 5]
 
 
-def test_nobody_calls_for_a_view_that_has_begun(chamber: Chamber) -> None:
+def test_nobody_calls_for_a_view_that_has_begun(harness: ReplicaHarness) -> None:
     """Each who heard it would show how it began."""
-    chamber.time_out()
-    for name in chamber.others[:2]:
-        chamber.call(1, name)
-    [beginning] = chamber.says(MessageType.NEW_VIEW)
-    chamber.tick(0.5)
-    assert (chamber.says(VIEW_CHANGE), chamber.says(MessageType.NEW_VIEW)) == ([], [beginning])
-    chamber.met(chamber.others[0])
-    assert (chamber.says(VIEW_CHANGE), chamber.says(MessageType.NEW_VIEW)) == ([], [beginning])
+    harness.time_out()
+    for name in harness.others[:2]:
+        harness.call(1, name)
+    [beginning] = harness.says(MessageType.NEW_VIEW)
+    harness.tick(0.5)
+    assert (harness.says(VIEW_CHANGE), harness.says(MessageType.NEW_VIEW)) == ([], [beginning])
+    harness.met(harness.others[0])
+    assert (harness.says(VIEW_CHANGE), harness.says(MessageType.NEW_VIEW)) == ([], [beginning])
 
 
-def test_what_can_be_ordered_no_more_is_no_reason_to_leave_a_view(chamber: Chamber) -> None:
-    chamber.submit(chamber.proposal_tx())
-    chamber.wall_ms += 8 * 24 * 3600 * 1000  # no deadline is so far away
-    chamber.tick(60)
-    assert (chamber.replica.view, chamber.replica.pending) == (0, 0)
+def test_what_can_be_ordered_no_more_is_no_reason_to_leave_a_view(harness: ReplicaHarness) -> None:
+    harness.submit(harness.proposal_tx())
+    harness.wall_ms += 8 * 24 * 3600 * 1000  # no deadline is so far away
+    harness.tick(60)
+    assert (harness.replica.view, harness.replica.pending) == (0, 0)
 
 
-def test_a_call_of_ones_own_key_from_elsewhere_is_not_kept(chamber: Chamber) -> None:
-    chamber.call(3, chamber.me)
-    chamber.call(3, chamber.others[0])
-    assert chamber.replica.view == 0
+def test_a_call_of_ones_own_key_from_elsewhere_is_not_kept(harness: ReplicaHarness) -> None:
+    harness.call(3, harness.me)
+    harness.call(3, harness.others[0])
+    assert harness.replica.view == 0
 
 
 # whose calls are judged how
 
 
-Make = Callable[[Chamber], ViewChange]
+Make = Callable[[ReplicaHarness], ViewChange]
 
 
-def shows(**parts: Callable[[Chamber], bytes | None]) -> Make:
+def shows(**parts: Callable[[ReplicaHarness], bytes | None]) -> Make:
     """The call of one who is locked on a block, with other parts."""
 
-    def make(c: Chamber) -> ViewChange:
+    def make(c: ReplicaHarness) -> ViewChange:
         change = c.change(2, "beta", c.locked(c.block()))
         return msgspec.structs.replace(change, **{name: part(c) for name, part in parts.items()})
 
@@ -203,7 +203,7 @@ UNPROVEN = [
 ]
 
 
-def elsewhere(c: Chamber) -> bytes:
+def elsewhere(c: ReplicaHarness) -> bytes:
     """A quorum prepared that block, in that view, at another height."""
     return c.certificate(Phase.PREPARE, c.core(c.block(), height=c.height + 1))
 
@@ -211,9 +211,9 @@ def elsewhere(c: Chamber) -> bytes:
 UNPROVEN.append(pytest.param(shows(certificate=elsewhere), "block or view", id="certified is another height"))
 
 
-def at_home(name: str = "alpha") -> Chamber:
+def at_home(name: str = "alpha") -> ReplicaHarness:
     """The replica is that of `name`."""
-    return Chamber(at=Chamber().order.index(name))
+    return ReplicaHarness(at=ReplicaHarness().order.index(name))
 
 
 @pytest.mark.parametrize(
@@ -227,25 +227,25 @@ def at_home(name: str = "alpha") -> Chamber:
     ],
 )
 def test_a_call_that_no_honest_replica_makes_is_blamed_and_never_counts(change: Make, why: str) -> None:
-    chamber = at_home()
-    chamber.hear(VIEW_CHANGE, cbor.encode_struct(change(chamber)), "gamma")
-    [blame] = chamber.of(Blame)
+    harness = at_home()
+    harness.hear(VIEW_CHANGE, cbor.encode_struct(change(harness)), "gamma")
+    [blame] = harness.of(Blame)
     assert blame.swarm == swarm("gamma")
     assert why in blame.error.detail
-    chamber.call(2, "delta")
-    assert chamber.replica.view == 0
+    harness.call(2, "delta")
+    assert harness.replica.view == 0
 
 
 @pytest.mark.parametrize("blocks", [-1, 1])
 @pytest.mark.parametrize(("change", "why"), [*FORGED, *UNPROVEN])
 def test_such_a_call_does_not_count_from_another_height_either(change: Make, why: str, blocks: int) -> None:
     """Its lock must be proven by who is further or behind, too: nothing would judge it once the heights are equal."""
-    chamber, liar = at_home(), at_home("beta")
-    (chamber if blocks < 0 else liar).grow(chamber.block(9))
-    chamber.hear(VIEW_CHANGE, cbor.encode_struct(change(liar)), "beta")
-    assert why in chamber.blamed
-    chamber.call(2, "delta")
-    assert chamber.replica.view == 0
+    harness, liar = at_home(), at_home("beta")
+    (harness if blocks < 0 else liar).grow(harness.block(9))
+    harness.hear(VIEW_CHANGE, cbor.encode_struct(change(liar)), "beta")
+    assert why in harness.blamed
+    harness.call(2, "delta")
+    assert harness.replica.view == 0
 
 
 @pytest.mark.parametrize(
@@ -256,14 +256,14 @@ def test_such_a_call_does_not_count_from_another_height_either(change: Make, why
     ],
 )
 def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
-    ahead: int, answer: Callable[[Chamber], Effect]
+    ahead: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
-    chamber, other = at_home(), at_home("beta")
-    (chamber if ahead < 0 else other).grow(chamber.block(9))
-    chamber.hear(VIEW_CHANGE, cbor.encode_struct(other.change(2, "beta", other.locked(other.block()))), "beta")
-    assert chamber.effects == [answer(chamber)]
-    chamber.call(2, "delta")
-    assert chamber.replica.view == 2
+    harness, other = at_home(), at_home("beta")
+    (harness if ahead < 0 else other).grow(harness.block(9))
+    harness.hear(VIEW_CHANGE, cbor.encode_struct(other.change(2, "beta", other.locked(other.block()))), "beta")
+    assert harness.effects == [answer(harness)]
+    harness.call(2, "delta")
+    assert harness.replica.view == 2
 
 
 @pytest.mark.parametrize("signer", ["beta", "eve"])
@@ -275,9 +275,9 @@ def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
     ],
 )
 def test_who_calls_in_another_epoch_gets_blocks_or_is_asked_for_them(
-    signer: str, later: int, answer: Callable[[Chamber], Effect]
+    signer: str, later: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
     """Who votes there, and with which key, need not be known here."""
-    chamber = at_home()
-    change = chamber.change(2, "beta", signer=signer, epoch=chamber.chain.epoch + later)
-    assert chamber.hear(VIEW_CHANGE, cbor.encode_struct(change), "beta") == [answer(chamber)]
+    harness = at_home()
+    change = harness.change(2, "beta", signer=signer, epoch=harness.chain.epoch + later)
+    assert harness.hear(VIEW_CHANGE, cbor.encode_struct(change), "beta") == [answer(harness)]

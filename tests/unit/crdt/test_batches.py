@@ -8,7 +8,7 @@ from crdt import batch as batches
 from crdt import fork
 from crdt.batch import MAX_OPS, MAX_OPS_BYTES, Header
 from crdt.ops import Author, encode_op
-from tests.support.replicas import Scribe, put
+from tests.support.replicas import LogWriter, put
 from tests.support.sync_pair import FEDERATION, Ring
 from wire import cbor, cose, keys
 from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, RemoteError
@@ -162,9 +162,9 @@ def test_one_flipped_bit_of_the_signature_is_noticed() -> None:
 # fork proofs
 
 
-def two_tongues() -> tuple[Scribe, Scribe]:
+def two_tongues() -> tuple[LogWriter, LogWriter]:
     """Two scribes of one author who agree on one batch and not on the next two."""
-    one = Scribe(Ring())
+    one = LogWriter(Ring())
     one.write(put("common"))
     other = one.twin()
     for number in range(2):
@@ -186,10 +186,10 @@ def test_a_fork_has_one_proof() -> None:
 
 PAIR = [ONE.envelope(2), OTHER.envelope(2)]
 MIMIC = cose.seal(ContentType.BATCH, cbor.encode_struct(HEADER), SigningKey(b"m" * 32), FEDERATION)
-STRANGER = Scribe(ONE.ring, "beta")
+STRANGER = LogWriter(ONE.ring, "beta")
 STRANGER.write(put("k"))
 STRANGER.write(put("k"))
-LATER = Scribe(ONE.ring, "alpha", term=2)
+LATER = LogWriter(ONE.ring, "alpha", term=2)
 LATER.write(put("k"))
 LATER.write(put("k"))
 

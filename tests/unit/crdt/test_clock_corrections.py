@@ -17,7 +17,7 @@ from crdt.clock_corrections import (
 )
 from crdt.ops import Op, OpKind
 from crdt.shared import VALUES
-from tests.support.replicas import Scribe, deliver, replica_of
+from tests.support.replicas import LogWriter, deliver, replica_of
 from tests.support.sync_pair import Ring
 from wire import cbor
 from wire.time import hlc_of
@@ -93,7 +93,7 @@ def test_what_makes_no_sense_mends_nothing(said: Op) -> None:
 
 def test_the_last_writer_wins_though_its_clock_was_ahead_before() -> None:
     ring = Ring()
-    bob, alice = Scribe(ring, "bob"), Scribe(ring, "alice")
+    bob, alice = LogWriter(ring, "bob"), LogWriter(ring, "alice")
 
     def value(text: bytes) -> Op:
         return Op(collection=VALUES, key="k", kind=OpKind.PUT, value=text, observed=())

@@ -7,14 +7,14 @@ import pytest
 from crdt import fork
 from crdt.owner_log import Flag
 from crdt.sync.messages import Want, Wants, pack
-from tests.support.replicas import Scribe, deliver, put
+from tests.support.replicas import LogWriter, deliver, put
 from tests.support.sync_pair import Pair
 from wire.frame import unpack_message
 from wire.ids import ZERO_DIGEST
 
 
-def parted(pair: Pair, common: int, apart: int) -> tuple[Scribe, Scribe]:
-    one = Scribe(pair.ring)
+def parted(pair: Pair, common: int, apart: int) -> tuple[LogWriter, LogWriter]:
+    one = LogWriter(pair.ring)
     for number in range(common):
         one.write(put("a", b"%d" % number), put(f"c{number}"))
     other = one.twin()
@@ -37,7 +37,7 @@ def test_two_branches_that_were_cut_too_high_meet_at_the_fork(shown: int) -> Non
     assert (pair.left.rows()[0].seq, pair.left.rows()[0].flag) == (2, Flag.FORKED)
 
 
-def stranded_pair(common: int, apart: int = 2) -> tuple[Pair, Scribe]:
+def stranded_pair(common: int, apart: int = 2) -> tuple[Pair, LogWriter]:
     """Left knows of a fork and cannot go back before it."""
     pair = Pair()
     one, other = parted(pair, common, apart)

@@ -10,23 +10,23 @@ import pytest
 from crdt import fork
 from crdt.ops import Op, OpKind
 from crdt.replica import Replica
-from tests.support.replicas import REGISTERS, SETS, Scribe, add, delete, deliver, put, remove
+from tests.support.replicas import REGISTERS, SETS, LogWriter, add, delete, deliver, put, remove
 from tests.support.sync_pair import FEDERATION, Ring
 
 Term = list[Op]
 
 
-def written(*terms: Term) -> Scribe:
-    """The scribe of the newest term, who has read all older ones; an op is a batch, so that clocks advance."""
+def written(*terms: Term) -> LogWriter:
+    """The writer of the newest term, who has read all older ones; an op is a batch, so that clocks advance."""
     ring = Ring()
-    scribe = Scribe(ring)
+    writer = LogWriter(ring)
     for number, ops in enumerate(terms, start=1):
-        older, scribe = scribe, Scribe(ring, term=number)
+        older, writer = writer, LogWriter(ring, term=number)
         for raw in older.replica.logs.values():
-            deliver(scribe.replica, raw.batches_from(1))
+            deliver(writer.replica, raw.batches_from(1))
         for op in ops:
-            scribe.write(op)
-    return scribe
+            writer.write(op)
+    return writer
 
 
 @pytest.mark.parametrize(
@@ -52,10 +52,10 @@ def written(*terms: Term) -> Scribe:
     ],
 )
 def test_a_register_shows(terms: list[Term], value: bytes | None) -> None:
-    scribe = written(*terms)
-    found = scribe.replica.get(scribe.author.swarm, REGISTERS, "k")
+    writer = written(*terms)
+    found = writer.replica.get(writer.author.swarm, REGISTERS, "k")
     assert (found.value if found else None) == value
-    listed = dict(scribe.replica.items(scribe.author.swarm, REGISTERS))
+    listed = dict(writer.replica.items(writer.author.swarm, REGISTERS))
     assert listed.get("k") == found
 
 
@@ -87,14 +87,14 @@ def test_a_register_shows(terms: list[Term], value: bytes | None) -> None:
     ],
 )
 def test_a_set_shows(terms: list[Term], elements: list[bytes]) -> None:
-    scribe = written(*terms)
-    assert scribe.replica.elements(scribe.author.swarm, SETS, "k") == elements
+    writer = written(*terms)
+    assert writer.replica.elements(writer.author.swarm, SETS, "k") == elements
 
 
 def test_a_value_tells_its_origin() -> None:
-    scribe = written([put("old", b"1")], [put("new", b"2")])
-    swarm = scribe.author.swarm
-    old, new = scribe.replica.get(swarm, REGISTERS, "old"), scribe.replica.get(swarm, REGISTERS, "new")
+    writer = written([put("old", b"1")], [put("new", b"2")])
+    swarm = writer.author.swarm
+    old, new = writer.replica.get(swarm, REGISTERS, "old"), writer.replica.get(swarm, REGISTERS, "new")
     assert old is not None
     assert new is not None
     assert (old.dot, old.hlc, old.forked) == ((1, 1, 0), 1, False)
@@ -102,15 +102,15 @@ def test_a_value_tells_its_origin() -> None:
 
 
 def test_what_stands_before_a_fork_stays_readable_and_is_marked() -> None:
-    scribe = written([put("k", b"1")])
-    twin = scribe.twin()
-    scribe.write(put("k", b"2"))
+    writer = written([put("k", b"1")])
+    twin = writer.twin()
+    writer.write(put("k", b"2"))
     twin.write(put("k", b"3"))
-    scribe.replica.receive_fork(fork.build(scribe.envelope(2), twin.envelope(2)))
-    found = scribe.replica.get(scribe.author.swarm, REGISTERS, "k")
+    writer.replica.receive_fork(fork.build(writer.envelope(2), twin.envelope(2)))
+    found = writer.replica.get(writer.author.swarm, REGISTERS, "k")
     assert found is not None
     assert (found.value, found.forked) == (b"1", True)
-    assert dict(scribe.replica.items(scribe.author.swarm, REGISTERS)) == {"k": found}
+    assert dict(writer.replica.items(writer.author.swarm, REGISTERS)) == {"k": found}
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_what_stands_before_a_fork_stays_readable_and_is_marked() -> None:
     ],
 )
 def test_items_by_prefix(prefix: str, keys: list[str]) -> None:
-    scribe = written(
+    writer = written(
         [
             put("a/1"),
             put("a/2"),
@@ -132,32 +132,32 @@ def test_items_by_prefix(prefix: str, keys: list[str]) -> None:
         ],
         [put("b"), delete("a/3"), add("a", b"e")],
     )
-    assert sorted(key for key, _ in scribe.replica.items(scribe.author.swarm, REGISTERS, prefix)) == keys
+    assert sorted(key for key, _ in writer.replica.items(writer.author.swarm, REGISTERS, prefix)) == keys
 
 
 def test_registers_and_sets_of_one_name_are_apart() -> None:
-    scribe = written(
+    writer = written(
         [put("k"), Op(collection=REGISTERS, key="l", kind=OpKind.ADD, value=b"in a set", observed=())],
         [add("k", b"e"), Op(collection=SETS, key="k", kind=OpKind.PUT, value=b"in a register", observed=())],
     )
-    swarm = scribe.author.swarm
-    assert [key for key, _ in scribe.replica.items(swarm, REGISTERS)] == ["k"]
-    assert scribe.replica.elements(swarm, SETS, "k") == [b"e"]
+    swarm = writer.author.swarm
+    assert [key for key, _ in writer.replica.items(swarm, REGISTERS)] == ["k"]
+    assert writer.replica.elements(swarm, SETS, "k") == [b"e"]
 
 
 def test_swarms_are_apart() -> None:
     ring = Ring()
-    alpha, beta = Scribe(ring, "alpha"), Scribe(ring, "beta", term=2)
+    alpha, beta = LogWriter(ring, "alpha"), LogWriter(ring, "beta", term=2)
     alpha.write(put("k", b"a"), add("s", b"a"))
     beta.write(put("k", b"b"), add("s", b"b"))
     replica = Replica(FEDERATION, ring)
     deliver(replica, [*alpha.batches, *beta.batches])
     assert replica.swarms() == sorted([alpha.author.swarm, beta.author.swarm])
-    for scribe, name in ((alpha, b"a"), (beta, b"b")):
-        found = replica.get(scribe.author.swarm, REGISTERS, "k")
+    for writer, name in ((alpha, b"a"), (beta, b"b")):
+        found = replica.get(writer.author.swarm, REGISTERS, "k")
         assert found is not None
         assert found.value == name
-        assert replica.elements(scribe.author.swarm, SETS, "s") == [name]
+        assert replica.elements(writer.author.swarm, SETS, "s") == [name]
 
 
 @pytest.mark.parametrize(
@@ -172,14 +172,14 @@ def test_swarms_are_apart() -> None:
     ],
 )
 def test_a_removal_names_the_dots(terms: list[Term], author_term: int, dots: list[tuple[int, int, int]]) -> None:
-    scribe = written(*terms)
-    author = scribe.author._replace(term=author_term)
-    assert list(scribe.replica.observed(author, SETS, "k", b"a")) == dots
+    writer = written(*terms)
+    author = writer.author._replace(term=author_term)
+    assert list(writer.replica.observed(author, SETS, "k", b"a")) == dots
 
 
 def test_a_removal_of_a_register_names_its_dots() -> None:
-    scribe = written([put("k"), add("k", b"e")], [])
-    assert scribe.replica.observed(scribe.author, REGISTERS, "k") == ((1, 1, 0),)
+    writer = written([put("k"), add("k", b"e")], [])
+    assert writer.replica.observed(writer.author, REGISTERS, "k") == ((1, 1, 0),)
 
 
 # removed elements never return
@@ -187,7 +187,7 @@ def test_a_removal_of_a_register_names_its_dots() -> None:
 
 def test_a_removed_element_is_not_there_even_where_the_removed_log_is_held_in_part() -> None:
     older = written([add("k", b"a"), add("k", b"a")])
-    newer = Scribe(older.ring, term=2)
+    newer = LogWriter(older.ring, term=2)
     newer.read(older)
     newer.write(remove("k", b"a"))
     replica = Replica(FEDERATION, older.ring)
@@ -202,7 +202,7 @@ def test_a_removed_element_does_not_return_when_the_removed_log_is_cut() -> None
     twin = older.twin()
     older.write(add("k", b"a"))
     twin.write(put("y"))
-    newer = Scribe(older.ring, term=2)
+    newer = LogWriter(older.ring, term=2)
     newer.read(older)
     newer.write(remove("k", b"a"))
     newer.replica.receive_fork(fork.build(older.envelope(3), twin.envelope(3)))
@@ -210,14 +210,14 @@ def test_a_removed_element_does_not_return_when_the_removed_log_is_cut() -> None
 
 
 def test_a_removal_of_one_element_does_not_cover_another() -> None:
-    scribe = written([add("k", b"b"), add("k", b"a")], [remove("k", b"a")])
-    assert scribe.replica.elements(scribe.author.swarm, SETS, "k") == [b"b"]
+    writer = written([add("k", b"b"), add("k", b"a")], [remove("k", b"a")])
+    assert writer.replica.elements(writer.author.swarm, SETS, "k") == [b"b"]
 
 
 def test_a_removal_does_not_cover_a_term_that_it_has_not_seen() -> None:
-    first, second = written([add("k", b"a")]), Scribe(ring := Ring(), term=2)
+    first, second = written([add("k", b"a")]), LogWriter(ring := Ring(), term=2)
     second.write(add("k", b"a"))
-    third = Scribe(ring, term=3)
+    third = LogWriter(ring, term=3)
     third.read(second)
     third.write(remove("k", b"a"))
     replica = Replica(FEDERATION, ring)
@@ -230,7 +230,7 @@ def test_a_removal_does_not_cover_a_term_that_it_has_not_seen() -> None:
 
 def test_what_was_added_after_the_removal_looked_stays() -> None:
     older = written([add("k", b"a")])
-    newer = Scribe(older.ring, term=2)
+    newer = LogWriter(older.ring, term=2)
     newer.read(older)
     newer.write(remove("k", b"a"))
     older.write(add("k", b"a"))

@@ -9,13 +9,13 @@ import pytest
 from crdt import batch as batches
 from crdt.ops import key_path
 from crdt.owner_log import Flag, Limits, OwnerLog
-from tests.support.replicas import Scribe, add, delete, picture, put, remove, scribe_of
+from tests.support.replicas import LogWriter, add, delete, picture, put, remove, writer_of
 from tests.support.sync_pair import Ring
 from wire.errors import Offence, RemoteError
 from wire.ids import ZERO_DIGEST
 
 
-def replayed(writer: Scribe, limits: Limits | None = None) -> OwnerLog:
+def replayed(writer: LogWriter, limits: Limits | None = None) -> OwnerLog:
     log = OwnerLog(writer.author, limits or Limits())
     for batch in writer.batches:
         log.apply(batches.parse(batch))
@@ -54,8 +54,8 @@ CAPPED = Limits(entries_per_owner=6, bytes_per_owner=400)
         pytest.param(lambda s: s.forge([put("a", b"x" * 400)]), Offence.QUOTA, id="more bytes than the quota"),
     ],
 )
-def test_a_batch_is_refused_and_nothing_changes(forge: Callable[[Scribe], bytes], offence: Offence) -> None:
-    writer = scribe_of(3)
+def test_a_batch_is_refused_and_nothing_changes(forge: Callable[[LogWriter], bytes], offence: Offence) -> None:
+    writer = writer_of(3)
     log = replayed(writer, CAPPED)
     before = picture(log)
     with pytest.raises(RemoteError) as caught:
@@ -65,7 +65,7 @@ def test_a_batch_is_refused_and_nothing_changes(forge: Callable[[Scribe], bytes]
 
 
 def test_the_quota_is_what_stands_after_the_batch() -> None:
-    writer = scribe_of(3)
+    writer = writer_of(3)
     log = replayed(writer, CAPPED)
     writer.write(delete("k1"), delete("k2"), *(put(c) for c in "wxyz"))
     log.apply(batches.parse(writer.batches[-1]))
@@ -74,13 +74,13 @@ def test_the_quota_is_what_stands_after_the_batch() -> None:
 
 
 def test_a_quota_can_be_used_up_to_the_last_byte() -> None:
-    writer = scribe_of(2)
+    writer = writer_of(2)
     full = Limits(entries_per_owner=len(writer.log.entries), bytes_per_owner=writer.log.size)
     assert replayed(writer, full).size == full.bytes_per_owner
 
 
 def test_a_preview_says_the_root_and_changes_nothing() -> None:
-    writer = scribe_of(3)
+    writer = writer_of(3)
     log = replayed(writer)
     before = picture(log)
     batch = batches.parse(writer.write(put("a", b"next"), add("s", b"e"), delete("k1")))
@@ -90,7 +90,7 @@ def test_a_preview_says_the_root_and_changes_nothing() -> None:
 
 
 def test_a_removal_leaves_nothing_unless_it_observed_older_terms() -> None:
-    writer = Scribe(Ring())
+    writer = LogWriter(Ring())
     writer.write(put("k"), add("s", b"e"))
     writer.write(delete("k"), remove("s", b"e"), delete("never there"))
     assert writer.log.entries == {}
@@ -114,7 +114,7 @@ def test_a_removal_leaves_nothing_unless_it_observed_older_terms() -> None:
     ],
 )
 def test_forgetting(keep: int, acked: int, first: int) -> None:
-    writer = scribe_of(4)
+    writer = writer_of(4)
     log = replayed(writer)
     sizes = [retained.size for retained in log._retained]
     log.forget(sum(sizes[4 - keep :]) if keep < 10 else keep, acked)
@@ -144,7 +144,7 @@ def test_forgetting(keep: int, acked: int, first: int) -> None:
     ],
 )
 def test_a_cut(forgotten: int, cut: int, seq: int, left: set[str], known: bool, flag: Flag) -> None:
-    log = replayed(scribe_of(4))
+    log = replayed(writer_of(4))
     log.forget(1 << 20, acked=forgotten)
     assert log.cut_at(cut, flag) is known
     assert (log.seq, keys(log), log.stranded) == (seq, left, not known)
@@ -155,7 +155,7 @@ def test_a_cut(forgotten: int, cut: int, seq: int, left: set[str], known: bool, 
 
 
 def test_a_cut_log_grows_again_up_to_where_it_was() -> None:
-    writer = scribe_of(4)
+    writer = writer_of(4)
     log = replayed(writer)
     whole = picture(log)
     log.cut_at(1, Flag.FORKED)
@@ -169,7 +169,7 @@ def test_a_cut_log_grows_again_up_to_where_it_was() -> None:
 
 
 def test_an_installed_state_replaces_everything() -> None:
-    source, log = scribe_of(4), replayed(scribe_of(2))
+    source, log = writer_of(4), replayed(writer_of(2))
     theirs = replayed(source)
     assert theirs.head is not None
     log.install(theirs.head, dict(theirs.entries), theirs.trie.copy())
@@ -183,15 +183,15 @@ def test_an_installed_state_replaces_everything() -> None:
 
 
 def test_an_unverified_state_is_not_installed() -> None:
-    theirs = replayed(scribe_of(2))
+    theirs = replayed(writer_of(2))
     assert theirs.head is not None
     with pytest.raises(AssertionError, match="verified"):
-        OwnerLog(theirs.author, Limits()).install(theirs.head, {}, replayed(scribe_of(1)).trie)
+        OwnerLog(theirs.author, Limits()).install(theirs.head, {}, replayed(writer_of(1)).trie)
 
 
 @pytest.mark.parametrize("limits", [Limits(entries_per_owner=4), Limits(bytes_per_owner=24 * 4)])
 def test_a_log_is_crowded_when_three_quarters_of_its_quota_are_used(limits: Limits) -> None:
-    writer = Scribe(Ring())
+    writer = LogWriter(Ring())
     log = OwnerLog(writer.author, limits)
     before = []
     for number in range(4):

@@ -13,7 +13,7 @@ from crdt.replica import Receipt, ReceiptStatus, Replica
 from tests.support.replicas import (
     NOW_MS,
     REGISTERS,
-    Scribe,
+    LogWriter,
     add,
     close_term,
     deliver,
@@ -21,8 +21,8 @@ from tests.support.replicas import (
     parted,
     put,
     receiver,
-    scribe_of,
     whole_picture,
+    writer_of,
 )
 from tests.support.sync_pair import FEDERATION, Ring
 from wire.errors import BadSignature, Offence, ProposalTooLarge, ProtocolViolation, RemoteError
@@ -45,7 +45,7 @@ from wire.time import HLC_MAX, hlc_of
     ],
 )
 def test_an_arriving_batch(held: int, arrives: int, status: ReceiptStatus, seq: int) -> None:
-    writer = scribe_of(3)
+    writer = writer_of(3)
     replica = receiver(writer, held)
     before = whole_picture(replica)
     receipt = replica.receive(writer.batches[arrives - 1])
@@ -61,7 +61,7 @@ def test_a_batch_that_is_not_retained_any_more_is_taken_for_the_same() -> None:
 
 
 def test_a_batch_of_an_unknown_author_is_held_and_nothing_is_kept_of_it() -> None:
-    writer = scribe_of(1)
+    writer = writer_of(1)
     replica = Replica(FEDERATION, Ring())
     assert replica.receive(writer.batches[0]) == Receipt(ReceiptStatus.HELD, writer.author, 1)
     assert replica.logs == {}
@@ -70,7 +70,7 @@ def test_a_batch_of_an_unknown_author_is_held_and_nothing_is_kept_of_it() -> Non
 @pytest.mark.parametrize("hlc", [1, hlc_of(NOW_MS + 7_200_000), (HLC_MAX >> 1) - 1])
 def test_a_batch_is_taken_whatever_its_clock_shows(hlc: int) -> None:
     """A clock may have been wrong; what its owner writes afterwards is for everyone all the same."""
-    writer = Scribe(Ring())
+    writer = LogWriter(Ring())
     replica = Replica(FEDERATION, writer.ring)
     for batch in (writer.write(put("during"), hlc=hlc), writer.write(put("after"), hlc=hlc + 1)):
         assert replica.receive(batch).status is ReceiptStatus.APPLIED
@@ -93,9 +93,9 @@ def test_a_batch_is_taken_whatever_its_clock_shows(hlc: int) -> None:
     ],
 )
 def test_a_forged_batch_is_refused_and_nothing_changes(
-    held: int, forge: Callable[[Scribe], bytes], offence: Offence
+    held: int, forge: Callable[[LogWriter], bytes], offence: Offence
 ) -> None:
-    writer = scribe_of(1)
+    writer = writer_of(1)
     replica = receiver(writer, held, Limits(bytes_per_owner=900))
     before = whole_picture(replica)
     with pytest.raises(RemoteError) as caught:
@@ -104,9 +104,9 @@ def test_a_forged_batch_is_refused_and_nothing_changes(
     assert whole_picture(replica) == before
 
 
-def authors_beyond_the_limit() -> tuple[Replica, Scribe, Scribe]:
+def authors_beyond_the_limit() -> tuple[Replica, LogWriter, LogWriter]:
     ring = Ring()
-    one, other = Scribe(ring, "alpha"), Scribe(ring, "beta")
+    one, other = LogWriter(ring, "alpha"), LogWriter(ring, "beta")
     replica = Replica(FEDERATION, ring, Limits(owners=1, terms=0))
     deliver(replica, [one.write(put("k"))])
     return replica, one, other
@@ -133,7 +133,7 @@ def test_authors_are_counted() -> None:
 
 
 def test_what_is_composed_is_what_others_accept() -> None:
-    writer = scribe_of(2)
+    writer = writer_of(2)
     replica = receiver(writer, 2)
     assert replica.rows() == writer.replica.rows()
     assert replica.root() == writer.replica.root()
@@ -149,7 +149,7 @@ def test_what_is_composed_is_what_others_accept() -> None:
     ],
 )
 def test_a_write_over_a_limit_is_refused_and_nothing_changes(ops: list[Op], names: str) -> None:
-    writer = scribe_of(1, limits=Limits(bytes_per_owner=4_000))
+    writer = writer_of(1, limits=Limits(bytes_per_owner=4_000))
     before = whole_picture(writer.replica)
     with pytest.raises(ProposalTooLarge, match=names):
         writer.write(*ops)
@@ -171,18 +171,18 @@ def ops_of(total: int) -> list[Op]:
     ],
 )
 def test_a_batch_may_be_full(ops: list[Op]) -> None:
-    writer = Scribe(Ring())
+    writer = LogWriter(Ring())
     batch = writer.write(*ops)
     assert receiver(writer).receive(batch).status is ReceiptStatus.APPLIED
 
 
 def test_one_byte_more_than_a_full_batch_is_refused() -> None:
     with pytest.raises(ProposalTooLarge):
-        Scribe(Ring()).write(*ops_of(MAX_OPS_BYTES + 1))
+        LogWriter(Ring()).write(*ops_of(MAX_OPS_BYTES + 1))
 
 
 def test_a_write_shows_at_once_and_is_noted() -> None:
-    writer = scribe_of(1)
+    writer = writer_of(1)
     before = writer.replica.root()
     writer.replica.dirty.clear()
     writer.write(put("k"))
@@ -208,7 +208,7 @@ def test_an_ended_log_takes_no_more_writes() -> None:
 
 def test_the_root_is_the_hash_of_the_rows() -> None:
     ring = Ring()
-    alpha, beta = Scribe(ring, "alpha"), Scribe(ring, "beta", term=7)
+    alpha, beta = LogWriter(ring, "alpha"), LogWriter(ring, "beta", term=7)
     replica = Replica(FEDERATION, ring)
     assert replica.root() == sha256(b"zenmesh/federation\0")
     deliver(replica, [alpha.write(put("k")), beta.write(put("k")), beta.write(put("l"))])
@@ -244,7 +244,7 @@ def test_every_change_moves_the_root() -> None:
 
 
 def test_heads() -> None:
-    writer = scribe_of(2)
+    writer = writer_of(2)
     replica = receiver(writer, 1)
     head = replica.head(writer.author)
     assert head is not None
@@ -253,7 +253,7 @@ def test_heads() -> None:
 
 
 def test_what_changed_is_noted_until_it_is_saved() -> None:
-    writer = scribe_of(2)
+    writer = writer_of(2)
     replica = receiver(writer, 2)
     assert list(replica.dirty) == [writer.author]
     replica.dirty.clear()
@@ -266,16 +266,16 @@ def test_what_changed_is_noted_until_it_is_saved() -> None:
     [
         pytest.param(lambda s: s.envelope(1), True, None, id="authentic"),
         pytest.param(
-            lambda s: Scribe(Ring(), "stranger").twin().forge([put("x")]), None, RemoteError, id="no header"
+            lambda s: LogWriter(Ring(), "stranger").twin().forge([put("x")]), None, RemoteError, id="no header"
         ),
         pytest.param(lambda s: STRANGER.envelope(1), False, None, id="of an unknown author"),
         pytest.param(lambda s: s.envelope(1)[:-1] + b"\0", None, BadSignature, id="forged"),
     ],
 )
 def test_verifying_a_head(
-    envelope: Callable[[Scribe], bytes], known: bool | None, refused: type[RemoteError] | None
+    envelope: Callable[[LogWriter], bytes], known: bool | None, refused: type[RemoteError] | None
 ) -> None:
-    writer = scribe_of(1)
+    writer = writer_of(1)
     replica = Replica(FEDERATION, writer.ring)
     if refused is not None:
         with pytest.raises(refused):
@@ -284,7 +284,7 @@ def test_verifying_a_head(
         assert (replica.verify_head(envelope(writer)) is not None) is known
 
 
-STRANGER = Scribe(Ring(), "stranger")
+STRANGER = LogWriter(Ring(), "stranger")
 STRANGER.write(put("k"), add("s", b"e"))
 
 

@@ -16,8 +16,8 @@ from tests.support.replicas import (
     picture,
     put,
     receiver,
-    scribe_of,
     whole_picture,
+    writer_of,
 )
 from tests.support.sync_pair import FEDERATION, Ring
 from wire.errors import BadSignature, ProtocolViolation
@@ -117,7 +117,7 @@ def test_statements_for_another_federation_convict_nobody() -> None:
     ],
 )
 def test_a_term_is_closed(held: int, at: int, row: tuple[int, Flag] | None) -> None:
-    writer = scribe_of(3)
+    writer = writer_of(3)
     replica, informed = receiver(writer, held), receiver(writer)
     close_term(replica, writer, at)
     close_term(informed, writer, at)
@@ -136,7 +136,7 @@ def test_a_term_is_closed(held: int, at: int, row: tuple[int, Flag] | None) -> N
 
 
 def test_a_close_of_a_log_that_is_not_held_is_remembered_by_the_chain_alone() -> None:
-    writer = scribe_of(3)
+    writer = writer_of(3)
     replica = receiver(writer, 0)
     close_term(replica, writer, 2)
     assert replica.logs == {}

@@ -6,7 +6,7 @@ import pytest
 
 from crdt.owner_log import Limits
 from crdt.replica import Replica
-from tests.support.replicas import Scribe, deliver, put, receiver, scribe_of, verify
+from tests.support.replicas import LogWriter, deliver, put, receiver, verify, writer_of
 from tests.support.sizes import memory_of
 from tests.support.sync_pair import FEDERATION, Ring
 
@@ -16,7 +16,7 @@ LIMITS = Limits(retained_bytes=60_000)
 @pytest.mark.parametrize(("writers", "ops", "size"), [(1, 1, 10), (20, 1, 10), (2, 20, 10), (2, 1, 2_000)])
 def test_the_limit_holds_for_real_memory_with_any_number_of_writers(writers: int, ops: int, size: int) -> None:
     ring = Ring()
-    scribes = [Scribe(ring, f"s{number}") for number in range(writers)]
+    scribes = [LogWriter(ring, f"s{number}") for number in range(writers)]
     replica = Replica(FEDERATION, ring, LIMITS, verify)
     for turn in range(120):
         replica.receive(scribes[turn % writers].write(*(put(f"k{key}", bytes(size)) for key in range(ops))))
@@ -26,7 +26,7 @@ def test_the_limit_holds_for_real_memory_with_any_number_of_writers(writers: int
 
 def test_a_busy_writer_does_not_push_out_the_batches_of_a_quiet_one() -> None:
     ring = Ring()
-    quiet, busy = Scribe(ring, "quiet"), Scribe(ring, "busy", limits=LIMITS)
+    quiet, busy = LogWriter(ring, "quiet"), LogWriter(ring, "busy", limits=LIMITS)
     deliver(busy.replica, [quiet.write(put("key")) for _ in range(10)])
     for _ in range(100):
         busy.write(put("key"))
@@ -36,6 +36,6 @@ def test_a_busy_writer_does_not_push_out_the_batches_of_a_quiet_one() -> None:
 
 @pytest.mark.parametrize(("lacking", "first"), [(0, 1), (1, 2)])
 def test_only_what_does_not_fit_is_forgotten(lacking: int, first: int) -> None:
-    writer = scribe_of(4)
+    writer = writer_of(4)
     replica = receiver(writer, 4, Limits(retained_bytes=writer.log.retained_bytes - lacking))
     assert replica.logs[writer.author].first_retained == first

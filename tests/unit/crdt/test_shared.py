@@ -9,7 +9,7 @@ from crdt.ops import Op, OpKind, decode_entry
 from crdt.shared import COUNTS, SETS, VALUES, Kind, Shared
 from crdt.types.counters import PNCounter
 from crdt.types.dots import MAX_COUNTER, Actor
-from tests.support.replicas import Scribe, deliver, fork_proof, put, replica_of
+from tests.support.replicas import LogWriter, deliver, fork_proof, put, replica_of
 from tests.support.sync_pair import Ring
 from wire import cbor
 from wire.errors import UsageError
@@ -22,19 +22,19 @@ def op(collection: str, kind: OpKind, value: bytes | None, key: str = KEY) -> Op
     return Op(collection=collection, key=key, kind=kind, value=value, observed=observed)
 
 
-def write(scribe: Scribe, *ops: Op, hlc: int | None = None) -> None:
-    """As they are: a scribe would name other dots in removals."""
-    stamp = scribe.stamp() if hlc is None else hlc
-    scribe.batches.append(scribe.replica.compose(scribe.author, ops, stamp, scribe.key))
+def write(writer: LogWriter, *ops: Op, hlc: int | None = None) -> None:
+    """As they are: a writer would name other dots in removals."""
+    stamp = writer.stamp() if hlc is None else hlc
+    writer.batches.append(writer.replica.compose(writer.author, ops, stamp, writer.key))
 
 
-def count_of(scribe: Scribe, amount: int, name: str | None = None) -> Op:
+def count_of(writer: LogWriter, amount: int, name: str | None = None) -> Op:
     id_ = b"" if name is None else id_of(name)
-    return op(COUNTS, OpKind.PUT, shared(scribe).add(scribe.author, KEY, amount, scribe.stamp(), id_))
+    return op(COUNTS, OpKind.PUT, shared(writer).add(writer.author, KEY, amount, writer.stamp(), id_))
 
 
-def shared(scribe: Scribe) -> Shared:
-    return scribe.replica.shared
+def shared(writer: LogWriter) -> Shared:
+    return writer.replica.shared
 
 
 @pytest.mark.parametrize(
@@ -52,15 +52,15 @@ def shared(scribe: Scribe) -> Shared:
     ids=lambda one: f"{one.collection} {one.kind.name}",
 )
 def test_what_belongs_to_no_shared_value_shows_nothing(strange: Op) -> None:
-    scribe = Scribe(Ring())
-    write(scribe, strange)
-    scribe.replica.install(scribe.author, scribe.log)  # as when it came in a snapshot
-    assert list(shared(scribe).keys()) == []
-    assert (shared(scribe).kind(KEY), shared(scribe).elements(KEY), shared(scribe).count(KEY)) == (None, [], 0)
+    writer = LogWriter(Ring())
+    write(writer, strange)
+    writer.replica.install(writer.author, writer.log)  # as when it came in a snapshot
+    assert list(shared(writer).keys()) == []
+    assert (shared(writer).kind(KEY), shared(writer).elements(KEY), shared(writer).count(KEY)) == (None, [], 0)
 
 
 def test_nobody_speaks_for_the_count_of_another_swarm() -> None:
-    alpha, beta = Scribe(ring := Ring(), "alpha"), Scribe(ring, "beta")
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(alpha, count_of(alpha, 5))
     (entry,) = alpha.log.entries.values()
     write(beta, decode_entry(entry, 1).op)
@@ -70,7 +70,7 @@ def test_nobody_speaks_for_the_count_of_another_swarm() -> None:
 
 
 def test_a_count_that_somebody_claims_to_have_taken_away_in_advance_goes_on() -> None:
-    alpha, beta = Scribe(ring := Ring(), "alpha"), Scribe(ring, "beta")
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(alpha, count_of(alpha, 5))
     (actor,) = Count.decode(count_of(alpha, 0).value or b"", alpha.author).added.up.totals.counters
     lie = Count(taken=PNCounter().add(actor, MAX_COUNTER), removed=True)
@@ -84,7 +84,7 @@ def test_a_count_that_somebody_claims_to_have_taken_away_in_advance_goes_on() ->
 
 
 def test_an_addition_is_known_by_its_name_as_long_as_it_is_among_the_last() -> None:
-    alpha, beta = Scribe(ring := Ring(), "alpha"), Scribe(ring, "beta")
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(alpha, count_of(alpha, 1, "first"))
     beta.read(alpha)
     write(beta, count_of(beta, 1, "first"))
@@ -97,28 +97,28 @@ def test_an_addition_is_known_by_its_name_as_long_as_it_is_among_the_last() -> N
 
 
 def test_a_total_has_63_bits() -> None:
-    scribe = Scribe(Ring())
-    write(scribe, count_of(scribe, MAX_COUNTER))
+    writer = LogWriter(Ring())
+    write(writer, count_of(writer, MAX_COUNTER))
     with pytest.raises(UsageError):
-        count_of(scribe, 1)
-    write(scribe, count_of(scribe, -3))
-    assert shared(scribe).count(KEY) == MAX_COUNTER - 3
+        count_of(writer, 1)
+    write(writer, count_of(writer, -3))
+    assert shared(writer).count(KEY) == MAX_COUNTER - 3
 
 
 def test_a_batch_that_is_not_written_yet_counts_for_the_next_change() -> None:
-    scribe = Scribe(Ring())
-    author = scribe.author
-    first = shared(scribe).add(author, KEY, 2, 7)
-    second = shared(scribe).add(author, KEY, 3, 7, before=first)
-    write(scribe, op(COUNTS, OpKind.PUT, second))
-    assert shared(scribe).count(KEY) == 5
-    third = shared(scribe).add(author, KEY, 4, 8)
-    write(scribe, op(COUNTS, OpKind.PUT, shared(scribe).uncount(author, KEY, third)))
-    assert (shared(scribe).count(KEY), shared(scribe).kind(KEY)) == (0, None)
+    writer = LogWriter(Ring())
+    author = writer.author
+    first = shared(writer).add(author, KEY, 2, 7)
+    second = shared(writer).add(author, KEY, 3, 7, before=first)
+    write(writer, op(COUNTS, OpKind.PUT, second))
+    assert shared(writer).count(KEY) == 5
+    third = shared(writer).add(author, KEY, 4, 8)
+    write(writer, op(COUNTS, OpKind.PUT, shared(writer).uncount(author, KEY, third)))
+    assert (shared(writer).count(KEY), shared(writer).kind(KEY)) == (0, None)
 
 
 def test_a_stamp_from_the_future_does_not_count_yet() -> None:
-    alpha, beta = Scribe(ring := Ring(), "alpha"), Scribe(ring, "beta")
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(alpha, op(VALUES, OpKind.PUT, b"1"), op(SETS, OpKind.ADD, b"1", "s"), hlc=10)
     beta.read(alpha)
     clear = shared(beta).clear("s")
@@ -137,19 +137,19 @@ def test_a_stamp_from_the_future_does_not_count_yet() -> None:
 
 
 def test_a_log_that_is_cut_takes_back_what_it_said() -> None:
-    scribe = Scribe(Ring())
-    write(scribe, put("plain"), op(VALUES, OpKind.PUT, b"1"), op(VALUES, OpKind.PUT, b"1", "other"))
-    twin = scribe.twin()
-    write(scribe, op(VALUES, OpKind.PUT, b"2"), op(SETS, OpKind.ADD, b"2", "s"))
+    writer = LogWriter(Ring())
+    write(writer, put("plain"), op(VALUES, OpKind.PUT, b"1"), op(VALUES, OpKind.PUT, b"1", "other"))
+    twin = writer.twin()
+    write(writer, op(VALUES, OpKind.PUT, b"2"), op(SETS, OpKind.ADD, b"2", "s"))
     write(twin, put("x"))
-    assert shared(scribe).value(KEY) == b"2"
-    scribe.replica.receive_fork(fork_proof(scribe, twin, 2))
-    assert shared(scribe).value(KEY) == b"1"
-    assert sorted(shared(scribe).keys()) == [(KEY, Kind.VALUE), ("other", Kind.VALUE)]
+    assert shared(writer).value(KEY) == b"2"
+    writer.replica.receive_fork(fork_proof(writer, twin, 2))
+    assert shared(writer).value(KEY) == b"1"
+    assert sorted(shared(writer).keys()) == [(KEY, Kind.VALUE), ("other", Kind.VALUE)]
 
 
 def test_a_removal_goes_once_it_hides_nothing() -> None:
-    alpha, beta = Scribe(ring := Ring(), "alpha"), Scribe(ring, "beta")
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(
         alpha,
         op(VALUES, OpKind.PUT, b"1"),
@@ -171,27 +171,27 @@ def test_a_removal_goes_once_it_hides_nothing() -> None:
 
 
 def test_an_actor_is_named_by_its_swarm_and_term() -> None:
-    scribe = Scribe(Ring())
+    writer = LogWriter(Ring())
     foreign = Count(added=PNCounter().add(Actor(b"somebody"), 1))
-    write(scribe, op(COUNTS, OpKind.PUT, foreign.encode()))
-    assert shared(scribe).count(KEY) == 0
+    write(writer, op(COUNTS, OpKind.PUT, foreign.encode()))
+    assert shared(writer).count(KEY) == 0
 
 
 @pytest.mark.parametrize("known_at", range(4))
 def test_a_limit_hides_the_same_whenever_it_becomes_known(known_at: int) -> None:
     ring = Ring()
-    scribe, reader = Scribe(ring, "alpha"), replica_of(ring)
+    writer, reader = LogWriter(ring, "alpha"), replica_of(ring)
     for key in ("early", "late", "later"):
-        write(scribe, op(VALUES, OpKind.PUT, b"1", key))
-    for batch in scribe.batches[:known_at]:
+        write(writer, op(VALUES, OpKind.PUT, b"1", key))
+    for batch in writer.batches[:known_at]:
         reader.receive(batch)
     assert len(list(reader.shared.keys())) == known_at
-    limits = {scribe.author.swarm: (scribe.author.term, 1)}
+    limits = {writer.author.swarm: (writer.author.term, 1)}
     reader.shared.restrict(limits, reader.logs.values())
-    for batch in scribe.batches[known_at:]:
+    for batch in writer.batches[known_at:]:
         reader.receive(batch)
     reader.shared.restrict(limits, reader.logs.values())
     assert list(reader.shared.keys()) == [("early", Kind.VALUE)]
-    assert reader.root() == scribe.replica.root()
+    assert reader.root() == writer.replica.root()
     reader.shared.restrict({}, reader.logs.values())
     assert [key for key, _ in reader.shared.keys("la")] == ["late", "later"]

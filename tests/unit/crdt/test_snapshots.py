@@ -11,7 +11,7 @@ from crdt import fork
 from crdt.owner_log import Flag, Limits
 from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import encode_snapshot, load_snapshot
-from tests.support.replicas import Scribe, add, close_term, delete, deliver, put, receiver, remove, whole_picture
+from tests.support.replicas import LogWriter, add, close_term, delete, deliver, put, receiver, remove, whole_picture
 from tests.support.sync_pair import FEDERATION, Ring
 from wire import cbor
 from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, RemoteError
@@ -19,17 +19,17 @@ from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, R
 FORM = ["version", "swarm", "term", "head", "proof", "entries"]
 
 
-def scribe(count: int = 4) -> Scribe:
+def written_log(count: int = 4) -> LogWriter:
     """One who overwrites, adds, removes; each batch leaves a trace."""
-    writer = Scribe(Ring())
+    writer = LogWriter(Ring())
     for number in range(1, count + 1):
         writer.write(put("a", b"%d" % number), put(f"k{number}"), add("s", b"%d" % (number % 3)))
     return writer
 
 
-def forked(common: int, longer: int) -> tuple[Scribe, bytes]:
-    """A scribe who went on after `common` batches, and the proof that there is another branch from there on."""
-    writer = scribe(common)
+def forked(common: int, longer: int) -> tuple[LogWriter, bytes]:
+    """A writer who went on after `common` batches, and the proof that there is another branch from there on."""
+    writer = written_log(common)
     twin = writer.twin()
     twin.write(put("other"))
     for number in range(longer):
@@ -47,7 +47,7 @@ def changed(blob: bytes, **fields: Any) -> bytes:
 
 @pytest.mark.parametrize("held", [0, 1, 3])
 def test_a_log_survives_as_one_value(held: int) -> None:
-    writer = scribe()
+    writer = written_log()
     replica = receiver(writer, held)
     replica.dirty.clear()
     blob = encode_snapshot(writer.replica, writer.author)
@@ -61,7 +61,7 @@ def test_a_log_survives_as_one_value(held: int) -> None:
 
 @pytest.mark.parametrize("held", [4, 5])
 def test_what_is_held_is_never_lowered(held: int) -> None:
-    writer = scribe(5)
+    writer = written_log(5)
     replica = receiver(writer, held)
     before = whole_picture(replica)
     load_snapshot(replica, encode_snapshot(writer.twin(4).replica, writer.author))
@@ -114,7 +114,7 @@ def test_of_a_stranded_log_the_proof_survives_and_the_rest_is_fetched_again() ->
 
 
 def test_a_closed_log_is_closed_again_by_the_chain() -> None:
-    writer = scribe()
+    writer = written_log()
     replica, fresh = receiver(writer, 4), receiver(writer)
     close_term(replica, writer, 3)
     close_term(fresh, writer, 3)
@@ -165,9 +165,9 @@ def test_a_stranded_log_is_replaced_by_a_state_that_counts(offered: int, strande
 # what is refused
 
 WRITER, PROOF = forked(2, 2)
-STRANGER = Scribe(Ring(), "stranger")
+STRANGER = LogWriter(Ring(), "stranger")
 STRANGER.write(put("k"))
-NEIGHBOUR = Scribe(WRITER.ring, "beta")
+NEIGHBOUR = LogWriter(WRITER.ring, "beta")
 NEIGHBOUR.write(put("k"))
 NEIGHBOUR_TWIN = NEIGHBOUR.twin(0)
 NEIGHBOUR_TWIN.write(put("l"))

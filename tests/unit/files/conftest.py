@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.support.trees import LINES, Loan, exactly, repository, write
+from tests.support.trees import LINES, LentDirectory, exactly, repository, write
 
 
 @pytest.fixture
 def loan(tmp_path):
     texts = {"app.py": LINES, "old.py": LINES.upper(), "lib/util.py": "util\n", ".gitignore": ".env\n*.pyc\n.venv/\n"}
-    return Loan(repository(tmp_path / "my repo", texts | {".env": "TOKEN=made-up\n"}), tmp_path / "task")
+    return LentDirectory(repository(tmp_path / "my repo", texts | {".env": "TOKEN=made-up\n"}), tmp_path / "task")
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from tests.support.trees import LINES, Loan, MemoryChunks, as_git_sees, repository, sh, write
+from tests.support.trees import LINES, LentDirectory, MemoryChunks, as_git_sees, repository, sh, write
 from zenmesh import files
 from zenmesh._manifest import CHUNK
 
@@ -23,7 +23,7 @@ def test_a_repository_travels_as_it_is_without_what_git_ignores(loan):
 
 def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):
     write(loan.directory, {".git/info/exclude": "/lib/notes\n"})
-    part = Loan(loan.directory / "lib", loan.task)
+    part = LentDirectory(loan.directory / "lib", loan.task)
     assert part.turn("touch a.pyc; echo more >> util.py; git status -s; touch notes") == " M util.py\n"
     assert sh(part.directory, "git apply --numstat", part.diff()) == "1\t0\tlib/util.py\n"
     assert part.apply(loan.directory) == [files.Change("util.py", "modified")]
@@ -32,7 +32,7 @@ def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):
 def test_worktrees_and_submodules(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": "inner\n", ".gitignore": "*.o\n"})
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module; git worktree add -q ../second")
-    second = Loan(tmp_path / "second", loan.task)
+    second = LentDirectory(tmp_path / "second", loan.task)
     second.turn("true")
     assert second.told == ["module is a submodule that is not checked out: left out"]
     sh(second.directory, "git submodule -q update --init; touch module/a.o")

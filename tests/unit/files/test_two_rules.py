@@ -7,17 +7,17 @@ import os
 
 import pytest
 
-from tests.support.trees import Loan, repository, sh, write
+from tests.support.trees import LentDirectory, repository, sh, write
 from zenmesh import files
 from zenmesh.files import origins
 
 
-def has_left(loan: Loan) -> bool:
+def has_left(loan: LentDirectory) -> bool:
     return any(b"made-up" in chunk for chunk in loan.store.chunks.values())
 
 
-def again(loan: Loan) -> Loan:
-    return Loan(loan.directory, loan.task)
+def again(loan: LentDirectory) -> LentDirectory:
+    return LentDirectory(loan.directory, loan.task)
 
 
 def test_a_rule_that_the_user_adds_later_stays_in_force(loan):
@@ -34,7 +34,7 @@ def test_rules_that_travel_are_not_read_through_an_agents_link(loan, rules):
     sh(loan.directory, "git config core.excludesFile global")
     loan.turn(f"ln -sf .env {rules}")
     loan.apply()
-    (part := Loan(loan.directory / "lib", loan.task)).turn("true")
+    (part := LentDirectory(loan.directory / "lib", loan.task)).turn("true")
     loan.turn("true")
     assert not has_left(part)
     assert not has_left(loan)
@@ -81,7 +81,7 @@ def test_an_untracked_secret_gets_a_warning(loan):
 def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": ""})
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module")
-    inner = Loan(loan.directory / "module", loan.task)
+    inner = LentDirectory(loan.directory / "module", loan.task)
     inner.turn("touch new.py")
     sh(loan.directory, "git submodule -q deinit module")
     for step in (inner.apply, lambda: inner.apply(inner.directory), lambda: inner.turn("true")):

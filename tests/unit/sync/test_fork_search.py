@@ -11,7 +11,7 @@ from crdt.owner_log import Flag, OwnerLog
 from crdt.replica import Replica
 from crdt.sync.fork_search import ForkSearch
 from crdt.sync.messages import HeaderReply, Wants, pack
-from tests.support.replicas import Scribe, fork_proof, parted, receiver
+from tests.support.replicas import LogWriter, fork_proof, parted, receiver
 from tests.support.sync_pair import Pair, Report
 from wire import cbor
 from wire.errors import ProtocolViolation
@@ -19,13 +19,13 @@ from wire.frame import unpack_message
 from wire.types import MessageType
 
 
-def search_of(one: Scribe, other: Scribe, log: OwnerLog | None = None) -> ForkSearch:
+def search_of(one: LogWriter, other: LogWriter, log: OwnerLog | None = None) -> ForkSearch:
     """The first holds its log, and was shown the newest header of the second."""
     seq = min(len(one.batches), len(other.batches))
     return ForkSearch(log or one.log, batches.parse_header(other.envelope(seq)))
 
 
-def run(search: ForkSearch, other: Scribe, known_from: int = 1) -> list[int]:
+def run(search: ForkSearch, other: LogWriter, known_from: int = 1) -> list[int]:
     """Answer until nothing is asked any more, from what the other still knows; the places asked about."""
     asked = []
     while (seq := search.next_seq()) is not None:

@@ -25,11 +25,11 @@ SIZE = 4_000
 class Server:
     """A session of the newcomer with one peer; what it said counts by the author of the entries."""
 
-    def __init__(self, town: Town, replica: Replica) -> None:
-        town.nonce += 2
+    def __init__(self, servers: Servers, replica: Replica) -> None:
+        servers.nonce += 2
         make = {"epoch": 0, "height": 0}
-        self.here = SyncSession(town.new, town.staging, nonce=town.nonce, shares=town.shares, **make)
-        self.there = SyncSession(replica, Staging(), nonce=town.nonce + 1, **make)
+        self.here = SyncSession(servers.new, servers.staging, nonce=servers.nonce, shares=servers.shares, **make)
+        self.there = SyncSession(replica, Staging(), nonce=servers.nonce + 1, **make)
         self.under_way: list[bytes] = []
         self.said: Counter[bytes] = Counter()
         self.asked = 0
@@ -52,7 +52,7 @@ class Server:
         return True
 
 
-class Town:
+class Servers:
     """Two full members, whose logs are larger than a message, and a newcomer."""
 
     def __init__(self, *authors: str, values: int = 200, shares: Shares | None = None) -> None:
@@ -80,73 +80,75 @@ class Town:
 
 @pytest.mark.parametrize("lag", [0, 1, 2, 4])
 def test_a_log_that_comes_from_two_peers_at_once_gets_nobody_blamed(lag: int) -> None:
-    town = Town("alpha")
+    servers = Servers("alpha")
     for _ in range(lag):
-        town.left.step()
-    town.run(town.left, town.right)
-    assert town.in_step
+        servers.left.step()
+    servers.run(servers.left, servers.right)
+    assert servers.in_step
 
 
 def test_each_log_comes_from_one_peer_and_both_give_some() -> None:
-    town = Town("alpha", "beta", "gamma", shares=Shares())
-    town.run(town.left, town.right)
-    assert town.in_step
-    assert not town.left.said.keys() & town.right.said.keys()
-    assert town.left.said
-    assert town.right.said
-    assert max(town.left.asked, town.right.asked) <= 2, "for nothing that another has brought"
+    servers = Servers("alpha", "beta", "gamma", shares=Shares())
+    servers.run(servers.left, servers.right)
+    assert servers.in_step
+    assert not servers.left.said.keys() & servers.right.said.keys()
+    assert servers.left.said
+    assert servers.right.said
+    assert max(servers.left.asked, servers.right.asked) <= 2, "for nothing that another has brought"
 
 
 def test_what_one_peer_brings_is_left_to_it_until_its_session_ends() -> None:
     shares = Shares()
-    town = Town("alpha", shares=shares)
-    author = town.pair.ring.author("alpha")
+    servers = Servers("alpha", shares=shares)
+    author = servers.pair.ring.author("alpha")
     for _ in range(3):
-        town.left.step()
-    town.run(town.right)
-    assert town.right.here.finished
-    assert town.right.here.left == {author: 4}
-    assert not town.right.here.futile
+        servers.left.step()
+    servers.run(servers.right)
+    assert servers.right.here.finished
+    assert servers.right.here.left == {author: 4}
+    assert not servers.right.here.futile
     assert not shares.free(author)
-    town.left.here.end()
+    servers.left.here.end()
     assert shares.free(author)
 
 
 @pytest.mark.parametrize("written", [{}, {"k1": b"new", "k2": None, "more": b"new"}], ids=["still", "moved on"])
 def test_another_peer_goes_on_where_one_went_away(written: dict[str, bytes | None]) -> None:
-    town = Town("alpha", values=300, shares=Shares())
-    while town.left.said.total() < 100:
-        town.left.step()
-    town.left.here.end()
+    servers = Servers("alpha", values=300, shares=Shares())
+    while servers.left.said.total() < 100:
+        servers.left.step()
+    servers.left.here.end()
     if written:
-        town.pair.write(town.pair.right, "alpha", written)
-    town.run(town.right)
-    assert town.new.root() == town.pair.right.root()
-    assert town.right.said.total() <= 300 - town.left.said.total() + len(written)
+        servers.pair.write(servers.pair.right, "alpha", written)
+    servers.run(servers.right)
+    assert servers.new.root() == servers.pair.right.root()
+    assert servers.right.said.total() <= 300 - servers.left.said.total() + len(written)
 
 
 def test_what_a_repair_fetched_is_kept_when_the_peer_goes_away() -> None:
-    town = Town("alpha", values=300)
-    town.run(town.left)
+    servers = Servers("alpha", values=300)
+    servers.run(servers.left)
     for first in range(0, 300, 50):
-        town.pair.write(town.pair.left, "alpha", {f"k{n}": b"y" * SIZE for n in range(first, first + 50)})
-    town.pair.sync()
-    first, second = Server(town, town.pair.left), Server(town, town.pair.right)
+        servers.pair.write(servers.pair.left, "alpha", {f"k{n}": b"y" * SIZE for n in range(first, first + 50)})
+    servers.pair.sync()
+    first, second = Server(servers, servers.pair.left), Server(servers, servers.pair.right)
     while not first.said:
         first.step()
-    town.run(second)
-    assert town.in_step
+    servers.run(second)
+    assert servers.in_step
     assert first.said.total() >= DATA_BYTES // SIZE
     assert first.said.total() + second.said.total() == 300
 
 
 def test_a_log_that_never_stands_still_is_repaired_as_it_was() -> None:
-    town = Town("alpha")
-    town.run(town.left)
-    town.pair.write(town.pair.left, "alpha", {f"k{n}": b"y" for n in range(200)})
-    session, writes = Server(town, town.pair.left), iter(range(1_000))
-    town.run(session, between=lambda: town.pair.write(town.pair.left, "alpha", {f"new{next(writes)}": b"z"}) and None)
-    head = town.new.head(town.pair.ring.author("alpha"))
+    servers = Servers("alpha")
+    servers.run(servers.left)
+    servers.pair.write(servers.pair.left, "alpha", {f"k{n}": b"y" for n in range(200)})
+    session, writes = Server(servers, servers.pair.left), iter(range(1_000))
+    servers.run(
+        session, between=lambda: servers.pair.write(servers.pair.left, "alpha", {f"new{next(writes)}": b"z"}) and None
+    )
+    head = servers.new.head(servers.pair.ring.author("alpha"))
     assert head is not None
     assert head.seq > 5
     assert next(writes) < 60
@@ -156,68 +158,70 @@ def test_a_log_that_never_stands_still_is_left_to_the_next_session_where_no_form
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(serving, "MAX_PINNED", 0)
-    town = Town("alpha")
-    town.run(town.left)
-    town.pair.write(town.pair.left, "alpha", {"k1": b"y"})
-    session = Server(town, town.pair.left)
-    town.run(session, between=lambda: town.pair.write(town.pair.left, "alpha", {"again": b"z"}) and None)
+    servers = Servers("alpha")
+    servers.run(servers.left)
+    servers.pair.write(servers.pair.left, "alpha", {"k1": b"y"})
+    session = Server(servers, servers.pair.left)
+    servers.run(session, between=lambda: servers.pair.write(servers.pair.left, "alpha", {"again": b"z"}) and None)
     assert session.here.finished
-    town.run(Server(town, town.pair.left))
-    assert town.in_step
+    servers.run(Server(servers, servers.pair.left))
+    assert servers.in_step
 
 
 def test_a_peer_that_keeps_no_former_state_is_followed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(serving, "MAX_PINNED", 0)
-    town = Town("alpha")
-    town.run(town.left)
-    town.pair.write(town.pair.left, "alpha", {f"k{n}": b"y" for n in range(200)})
+    servers = Servers("alpha")
+    servers.run(servers.left)
+    servers.pair.write(servers.pair.left, "alpha", {f"k{n}": b"y" for n in range(200)})
     writes = iter(range(8))
-    session = Server(town, town.pair.left)
-    town.run(session, between=lambda: [town.pair.write(town.pair.left, "alpha", {f"n{n}": b""}) for n in writes][:0])
-    assert town.in_step
+    session = Server(servers, servers.pair.left)
+    servers.run(
+        session, between=lambda: [servers.pair.write(servers.pair.left, "alpha", {f"n{n}": b""}) for n in writes][:0]
+    )
+    assert servers.in_step
 
 
 def test_a_key_that_is_deleted_while_its_log_is_repaired_is_gone() -> None:
-    town = Town("alpha")
-    town.run(town.left)
-    pair = town.pair
+    servers = Servers("alpha")
+    servers.run(servers.left)
+    pair = servers.pair
     pair.write(pair.left, "alpha", {"lock": b"1"} | {f"k{n}": b"y" * SIZE for n in range(60)})
-    session = Server(town, pair.left)
+    session = Server(servers, pair.left)
     deleted: list[bytes] = []
 
     def delete() -> None:
         if session.said and not deleted:
             deleted.append(pair.write(pair.left, "alpha", {"lock": None}))
 
-    town.run(session, between=delete)
-    town.run(Server(town, pair.left))
+    servers.run(session, between=delete)
+    servers.run(Server(servers, pair.left))
     assert deleted
-    assert town.in_step
+    assert servers.in_step
 
 
 def test_progress_never_falls_and_ends_in_full() -> None:
     shares = Shares()
-    town = Town("alpha", "beta", shares=shares)
+    servers = Servers("alpha", "beta", shares=shares)
     seen: list[float] = []
     news: list[bytes] = []
 
     def look() -> None:
-        received, expected = shares.progress(town.new)
+        received, expected = shares.progress(servers.new)
         assert received <= expected
         seen.append(received / max(expected, 1))
         if seen[-1] > 0.4 and not news:
-            news.extend(town.pair.write(town.pair.left, "gamma", {"k": b"x"}) for _ in range(20))
-            Server(town, town.pair.left).step()
+            news.extend(servers.pair.write(servers.pair.left, "gamma", {"k": b"x"}) for _ in range(20))
+            Server(servers, servers.pair.left).step()
 
-    town.run(town.left, town.right, between=look)
+    servers.run(servers.left, servers.right, between=look)
     assert seen == sorted(seen)
     assert len(set(seen)) > 2
-    town.run(Server(town, town.pair.left))
-    received, expected = shares.progress(town.new)
+    servers.run(Server(servers, servers.pair.left))
+    received, expected = shares.progress(servers.new)
     assert received == expected > 0
     shares.settle()
-    shares.staged(town.pair.ring.author("alpha"), 1, 2)  # what nobody misses any more
-    assert shares.progress(town.new) == (0, 0)
+    shares.staged(servers.pair.ring.author("alpha"), 1, 2)  # what nobody misses any more
+    assert shares.progress(servers.new) == (0, 0)
 
 
 def test_the_staging_area_holds_no_more_than_a_quota() -> None:

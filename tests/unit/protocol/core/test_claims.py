@@ -13,8 +13,8 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
-from tests.support.governed import propose, read_only, result, town_of
-from tests.support.small_swarms import Town
+from tests.support.governed import propose, read_only, result, sim_of
+from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from wire import cbor
 from wire.frame import unpack_message
@@ -46,88 +46,88 @@ either = pytest.mark.parametrize("lie", [HEADS, TERMS], ids=["another record", "
 
 @either
 def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(lie: Lie) -> None:
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    assert isinstance(town.world.ask(town["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    town.world.run(5 * SECOND)
-    town.world.crash(town["alpha"])  # nobody else says what it holds
-    town.world.crash(town["gamma"])
-    town.world.tamper = lie
-    town.world.start(town["gamma"])
-    town.world.run_until(lambda: lie.shown in read_only(town, "gamma"))
-    town.world.run_until(lambda: read_only(town, "gamma") == "")
-    assert isinstance(town.world.ask(town["gamma"], MemoryPut(key="k", value=b"2")), Success)
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
+    sim.world.run(5 * SECOND)
+    sim.world.crash(sim["alpha"])  # nobody else says what it holds
+    sim.world.crash(sim["gamma"])
+    sim.world.tamper = lie
+    sim.world.start(sim["gamma"])
+    sim.world.run_until(lambda: lie.shown in read_only(sim, "gamma"))
+    sim.world.run_until(lambda: read_only(sim, "gamma") == "")
+    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"2")), Success)
 
 
 @either
 def test_a_word_that_cannot_be_checked_holds_it_back(lie: Lie) -> None:
     """Nothing of a session comes through: nobody knows whether there is such a record."""
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    assert isinstance(town.world.ask(town["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    town.world.run(5 * SECOND)
-    town.world.crash(town["alpha"])
-    town.world.crash(town["gamma"])
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
+    sim.world.run(5 * SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.crash(sim["gamma"])
 
     def silent(host: Host, peer: PeerId, effect: Send) -> bytes | None:
         lost = host.name == "beta" and effect.channel is Channel.SYNC
         return None if lost else lie(host, peer, effect)
 
-    town.world.tamper = silent
-    town.world.start(town["gamma"])
-    town.world.run(120 * SECOND)
-    assert lie.shown in read_only(town, "gamma")
+    sim.world.tamper = silent
+    sim.world.start(sim["gamma"])
+    sim.world.run(120 * SECOND)
+    assert lie.shown in read_only(sim, "gamma")
 
 
 @either
 def test_who_leaves_takes_its_word_along(lie: Lie) -> None:
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    assert isinstance(town.world.ask(town["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    town.world.run(5 * SECOND)
-    town.world.crash(town["alpha"])
-    town.world.crash(town["gamma"])
-    town.world.tamper = lambda host, peer, effect: None if effect.channel is Channel.SYNC else lie(host, peer, effect)
-    town.world.start(town["gamma"])
-    town.world.run_until(lambda: lie.shown in read_only(town, "gamma"))
-    town.world.crash(town["beta"])
-    town.world.run_until(lambda: read_only(town, "gamma") == "")
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
+    sim.world.run(5 * SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.crash(sim["gamma"])
+    sim.world.tamper = lambda host, peer, effect: None if effect.channel is Channel.SYNC else lie(host, peer, effect)
+    sim.world.start(sim["gamma"])
+    sim.world.run_until(lambda: lie.shown in read_only(sim, "gamma"))
+    sim.world.crash(sim["beta"])
+    sim.world.run_until(lambda: read_only(sim, "gamma") == "")
 
 
 @either
 def test_who_may_sign_hears_no_empty_word(lie: Lie) -> None:
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    assert isinstance(town.world.ask(town["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    town.world.run(5 * SECOND)
-    town.world.crash(town["beta"])
-    town.world.tamper = lie
-    town.world.start(town["beta"])
-    town.world.run(5 * SECOND)
-    assert read_only(town, "gamma") == ""
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
+    sim.world.run(5 * SECOND)
+    sim.world.crash(sim["beta"])
+    sim.world.tamper = lie
+    sim.world.start(sim["beta"])
+    sim.world.run(5 * SECOND)
+    assert read_only(sim, "gamma") == ""
 
 
 @pytest.mark.parametrize("lie", [HEADS, TERMS, Lie({"seq": 101}, "fetching")], ids=["head", "term", "longer"])
 def test_one_of_four_silences_nobody_for_long_though_it_shows_nothing(lie: Lie) -> None:
-    town = town_of(4)
-    result(town.world.ask(town["gamma"], MemoryPut(key="k", value=b"1")))
-    town.world.run(2 * SECOND)
-    town.world.crash(town["delta"])  # so the liar is one of those by whom a majority has answered
-    town.world.crash(town["gamma"])
+    sim = sim_of(4)
+    result(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")))
+    sim.world.run(2 * SECOND)
+    sim.world.crash(sim["delta"])  # so the liar is one of those by whom a majority has answered
+    sim.world.crash(sim["gamma"])
 
     def silent(host: Host, peer: PeerId, effect: Send) -> bytes | None:
         lost = host.name == "beta" and effect.channel is Channel.SYNC
         return None if lost else lie(host, peer, effect)
 
-    town.world.tamper = silent
-    town.world.start(town["gamma"])
-    town.world.run_until(lambda: lie.shown in read_only(town, "gamma"))
-    town.world.run_until(lambda: read_only(town, "gamma") == "", limit=12 * SECOND)
-    assert not town.node("gamma").services.find(ReplicaDriver).abstaining
+    sim.world.tamper = silent
+    sim.world.start(sim["gamma"])
+    sim.world.run_until(lambda: lie.shown in read_only(sim, "gamma"))
+    sim.world.run_until(lambda: read_only(sim, "gamma") == "", limit=12 * SECOND)
+    assert not sim.node("gamma").services.find(ReplicaDriver).abstaining
 
 
 def test_a_height_that_one_member_claims_costs_a_queen_with_a_damaged_disk_no_vote() -> None:
-    town = town_of(4)
+    sim = sim_of(4)
     shows: dict[int, type[Hello | Ping]] = {MessageType.HELLO: Hello, MessageType.PING: Ping, MessageType.PONG: Ping}
 
     def boast(host: Host, peer: PeerId, effect: Send) -> bytes | None:
@@ -136,14 +136,14 @@ def test_a_height_that_one_member_claims_costs_a_queen_with_a_damaged_disk_no_vo
             return effect.message
         return pack(MessageType(code), replace(cbor.decode_as(payload, shows[code]), height=1 << 40))
 
-    town.world.tamper = boast
-    town.world.crash(town["gamma"])
-    town["gamma"].files |= {FORGOTTEN_FILE: save_doubt(True)}
-    town.world.start(town["gamma"])
-    town.world.run(15 * SECOND)
-    assert town.node("gamma").services.find(ReplicaDriver).abstaining
-    swarm = town.node("beta").context.me.swarm.hex()
+    sim.world.tamper = boast
+    sim.world.crash(sim["gamma"])
+    sim["gamma"].files |= {FORGOTTEN_FILE: save_doubt(True)}
+    sim.world.start(sim["gamma"])
+    sim.world.run(15 * SECOND)
+    assert sim.node("gamma").services.find(ReplicaDriver).abstaining
+    swarm = sim.node("beta").context.me.swarm.hex()
     for weight in (2, 1):
-        result(propose(town, "delta"))
-        propose(town, "delta", "set_weight", swarm=swarm, weight=weight)
-    town.world.run_until(lambda: not town.node("gamma").services.find(ReplicaDriver).abstaining)
+        result(propose(sim, "delta"))
+        propose(sim, "delta", "set_weight", swarm=swarm, weight=weight)
+    sim.world.run_until(lambda: not sim.node("gamma").services.find(ReplicaDriver).abstaining)

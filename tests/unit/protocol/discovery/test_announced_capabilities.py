@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.discovery.announcing import ANNOUNCED_FOR, Announce
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import seconds
 
 
 def test_announced_workers_are_seen_and_then_forgotten() -> None:
-    town = Town("alpha", "beta")
-    town.form()
+    sim = SimFederation("alpha", "beta")
+    sim.form()
 
     def seen() -> tuple[object, ...]:
-        status = town.world.ask(town["beta"], GetStatus()).result
+        status = sim.world.ask(sim["beta"], GetStatus()).result
         told = next(row["capabilities"] for row in status["members"] if row["swarm"] == "alpha")
         return told["worker_types"], told["max_workers"], told["current_load"]
 
-    town.world.ask(town["alpha"], Announce(worker_types=("tester",), max_workers=4, current_load=0.25))
-    town.world.run(seconds(4))
+    sim.world.ask(sim["alpha"], Announce(worker_types=("tester",), max_workers=4, current_load=0.25))
+    sim.world.run(seconds(4))
     assert seen() == (["tester"], 4, 0.25)
-    town.world.run(ANNOUNCED_FOR)
+    sim.world.run(ANNOUNCED_FOR)
     assert seen() == ([], 0, 0)

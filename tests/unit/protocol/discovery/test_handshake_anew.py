@@ -6,7 +6,7 @@ import pytest
 
 from mesh.protocol.effects import Send
 from mesh.protocol.events import MessageReceived
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.time import SECOND
@@ -21,9 +21,9 @@ from wire.types import Channel, MessageType
     ],
 )
 def test_a_second_hello_is_answered_unless_ours_is_young(after: int, answers: int) -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    node, peer = town.node("alpha"), town["beta"].peer
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    node, peer = sim.node("alpha"), sim["beta"].peer
     link = node.context.links.get(peer)
     assert link is not None
     assert link.hello is not None

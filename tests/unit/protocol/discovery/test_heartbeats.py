@@ -12,17 +12,17 @@ from mesh.protocol.effects import Publish
 from mesh.protocol.events import AddressesChanged
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
 
 
-def formed() -> Town:
-    town = Town("alpha", "beta")
-    town.form()
-    town.world.run_until(lambda: len(town.node("alpha").context.links.members()) == 1)
-    return town
+def formed() -> SimFederation:
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    sim.world.run_until(lambda: len(sim.node("alpha").context.links.members()) == 1)
+    return sim
 
 
 def timers_of(context: Context) -> Timers:
@@ -53,32 +53,32 @@ def test_a_heartbeat_that_says_the_same_again_is_as_rare_as_an_announcement() ->
 
 
 def test_news_is_told_within_a_period() -> None:
-    town = formed()
-    context = town.node("alpha").context
+    sim = formed()
+    context = sim.node("alpha").context
     profile = context.config.profile
     announcing = timers_of(context)
     assert len(said(announcing, MessageType.HEARTBEAT, context.started + 3 * profile.heartbeat)) == 1
-    town.world.ask(town["alpha"], MemoryPut(key="k", value=b"1"))
+    sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1"))
     (told,) = said(announcing, MessageType.HEARTBEAT, context.started + 5 * profile.heartbeat)
     assert told <= context.started + 5 * profile.heartbeat
 
 
 def test_swarms_that_began_together_do_not_speak_together() -> None:
-    town = formed()
+    sim = formed()
     periods = set()
     for name in ("alpha", "beta"):
-        announcing = timers_of(town.node(name).context)
+        announcing = timers_of(sim.node(name).context)
         announcing.tick(announcing.next_deadline(), Outbox())
-        periods.add(announcing.next_deadline() - town.node(name).context.started)
-    profile = town.node("alpha").context.config.profile
+        periods.add(announcing.next_deadline() - sim.node(name).context.started)
+    profile = sim.node("alpha").context.config.profile
     assert len(periods) == 2
     assert all(0.9 * profile.heartbeat <= period <= 1.1 * profile.heartbeat for period in periods)
 
 
 def test_who_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
-    town = Town("alpha")
-    town.form()
-    node = town.node("alpha")
+    sim = SimFederation("alpha")
+    sim.form()
+    node = sim.node("alpha")
     announcing = timers_of(node.context)
     end = node.context.started + 2 * node.context.config.profile.announce
     assert said(announcing, MessageType.DISCOVERY, end) == []
@@ -87,20 +87,20 @@ def test_who_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
 
 def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     """Its disk was damaged, and not everybody is there who could confirm its log."""
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    town.world.run(10 * SECOND)
-    said = dict(town.node("alpha").services.find(Announcing).heartbeats)
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    sim.world.run(10 * SECOND)
+    said = dict(sim.node("alpha").services.find(Announcing).heartbeats)
     for name in ("beta", "gamma"):
-        town.world.crash(town[name])
-    town["beta"].files |= {FORGOTTEN_FILE: save_doubt(True)}
-    town.world.start(town["beta"])
-    alpha, beta, home = town.node("alpha"), town.node("beta"), town["beta"]
-    town.world.run_until(lambda: alpha.context.links.stands(home.peer))
+        sim.world.crash(sim[name])
+    sim["beta"].files |= {FORGOTTEN_FILE: save_doubt(True)}
+    sim.world.start(sim["beta"])
+    alpha, beta, home = sim.node("alpha"), sim.node("beta"), sim["beta"]
+    sim.world.run_until(lambda: alpha.context.links.stands(home.peer))
     home.address = "/ip4/192.0.2.7/tcp/4150"
-    town.world.deliver(home, AddressesChanged(addresses=(home.address,)))
-    town.world.run_until(lambda: home.address in alpha.context.dialer.addresses(home.peer), limit=SECOND)
-    town.world.run(2 * beta.context.config.profile.announce)
+    sim.world.deliver(home, AddressesChanged(addresses=(home.address,)))
+    sim.world.run_until(lambda: home.address in alpha.context.dialer.addresses(home.peer), limit=SECOND)
+    sim.world.run(2 * beta.context.config.profile.announce)
     assert not beta.context.signing
     assert beta.context.me.swarm in said
     assert alpha.services.find(Announcing).heartbeats == said

@@ -15,7 +15,7 @@ from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.reach import Reach, widest
 from mesh.protocol.peers.relay_address import MAX_RELAYS, RelayAddress, admits, parse_relay
 from mesh.protocol.peers.relay_io import OTHER_PEER, REFUSED, RelaysChanged, RelaysConfigured, RelayState, UseRelays
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from wire.ids import PeerId, PublicKey, peer_id_of
 from wire.time import SECOND
@@ -27,7 +27,7 @@ RELAY, *OTHERS = (
 )
 
 
-class Team(Town):
+class Team(SimFederation):
     """Three members. The relays in `up` admit whoever shows their token."""
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
 from tests.support.governed import propose, refused, result, voting
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message
 from wire.ids import swarm_id_of
@@ -37,31 +37,31 @@ CONFIG = NodeConfig(
 FEW, MANY = 4, 30
 
 
-def town_of(*names: str, config: NodeConfig = CONFIG) -> Town:
+def sim_of(*names: str, config: NodeConfig = CONFIG) -> SimFederation:
     """A federation that governs itself; `names` are there from the beginning."""
-    town = Town("alpha", "beta", "gamma", "delta", "epsilon", config=config)
-    town.form(names)
-    town.world.run_until(lambda: all(voting(node) for node in town.nodes()))
-    return town
+    sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon", config=config)
+    sim.form(names)
+    sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
+    return sim
 
 
-def decide(town: Town, times: int, first: int = 0) -> None:
+def decide(sim: SimFederation, times: int, first: int = 0) -> None:
     for number in range(first, first + times):
-        outcome = propose(town, "alpha", kind="task", target=f"t{number}", priority="high")
+        outcome = propose(sim, "alpha", kind="task", target=f"t{number}", priority="high")
         assert result(outcome)["status"] == "APPROVED"
 
 
-def away(town: Town, name: str, times: int = MANY) -> None:
+def away(sim: SimFederation, name: str, times: int = MANY) -> None:
     """It is stopped, and many things are decided meanwhile."""
-    town.world.stop(town[name])
-    decide(town, times)
-    town.world.start(town[name])
+    sim.world.stop(sim[name])
+    decide(sim, times)
+    sim.world.start(sim[name])
 
 
-def same(town: Town, name: str) -> None:
+def same(sim: SimFederation, name: str) -> None:
     """It holds what alpha holds, to the last outcome."""
-    town.world.run_until(town.equal, 30 * SECOND)
-    ours, theirs = town.node(name).context.chain, town.node("alpha").context.chain
+    sim.world.run_until(sim.equal, 30 * SECOND)
+    ours, theirs = sim.node(name).context.chain, sim.node("alpha").context.chain
     assert (ours.state, ours.whole) == (theirs.state, True)
 
 
@@ -69,33 +69,33 @@ ALL = ("alpha", "beta", "gamma", "delta")
 
 
 def test_one_that_was_away_for_long_leaps_and_votes_again() -> None:
-    town = town_of(*ALL)
-    away(town, "delta")
-    same(town, "delta")
-    node = town.node("delta")
+    sim = sim_of(*ALL)
+    away(sim, "delta")
+    same(sim, "delta")
+    node = sim.node("delta")
     assert node.context.counters["leaps"] == 1
     assert node.context.chain.first > MANY // 2
-    town.world.run_until(lambda: node.services.find(ReplicaDriver).replica.voting)
-    town.world.stop(town["gamma"])
-    decide(town, 1, MANY)
-    assert not any(node.context.counters["offence_chain"] for node in town.nodes())
+    sim.world.run_until(lambda: node.services.find(ReplicaDriver).replica.voting)
+    sim.world.stop(sim["gamma"])
+    decide(sim, 1, MANY)
+    assert not any(node.context.counters["offence_chain"] for node in sim.nodes())
 
 
 def test_one_that_was_away_for_a_moment_gets_the_blocks() -> None:
-    town = town_of(*ALL)
-    away(town, "delta", FEW)
-    same(town, "delta")
-    assert (town.node("delta").context.counters["leaps"], town.node("delta").context.chain.first) == (0, 1)
+    sim = sim_of(*ALL)
+    away(sim, "delta", FEW)
+    same(sim, "delta")
+    assert (sim.node("delta").context.counters["leaps"], sim.node("delta").context.chain.first) == (0, 1)
 
 
 def test_who_joins_late_leaps_and_its_anchor_holds() -> None:
-    town = town_of("alpha", "beta", "gamma")
-    decide(town, MANY)
-    town.swarms["delta"].intent = JoinIntent(ticket=parse_ticket(town.ticket("beta")))
-    town.world.start(town["delta"])
-    town.settle()
-    same(town, "delta")
-    chain = town.node("delta").context.chain
+    sim = sim_of("alpha", "beta", "gamma")
+    decide(sim, MANY)
+    sim.swarms["delta"].intent = JoinIntent(ticket=parse_ticket(sim.ticket("beta")))
+    sim.world.start(sim["delta"])
+    sim.settle()
+    same(sim, "delta")
+    chain = sim.node("delta").context.chain
     assert (chain.anchored, chain.first > MANY // 2) == (True, True)
     assert chain.anchor_height is not None
     assert chain.first <= chain.anchor_height
@@ -103,115 +103,115 @@ def test_who_joins_late_leaps_and_its_anchor_holds() -> None:
 
 @pytest.mark.parametrize("folded", [False, True], ids=["from the journal", "from a snapshot"])
 def test_after_a_restart_it_is_where_it_was_and_shows_others_the_way(folded: bool) -> None:
-    town = town_of("alpha", "beta", "gamma")
-    decide(town, MANY)
-    town.swarms["delta"].intent = JoinIntent(ticket=parse_ticket(town.ticket("alpha")))
-    town.world.start(town["delta"])
-    town.settle()
+    sim = sim_of("alpha", "beta", "gamma")
+    decide(sim, MANY)
+    sim.swarms["delta"].intent = JoinIntent(ticket=parse_ticket(sim.ticket("alpha")))
+    sim.world.start(sim["delta"])
+    sim.settle()
     if folded:
-        town.world.deliver(town["delta"], DamageFound(path="x", detail="write it anew"))
-    first = town.node("delta").context.chain.first
-    town.world.crash(town["delta"])
-    town.world.start(town["delta"])
-    town.settle()
-    town.world.run_until(lambda: town.node("delta").context.links.established == 3)
-    same(town, "delta")
-    assert town.node("delta").context.chain.first == first
+        sim.world.deliver(sim["delta"], DamageFound(path="x", detail="write it anew"))
+    first = sim.node("delta").context.chain.first
+    sim.world.crash(sim["delta"])
+    sim.world.start(sim["delta"])
+    sim.settle()
+    sim.world.run_until(lambda: sim.node("delta").context.links.established == 3)
+    same(sim, "delta")
+    assert sim.node("delta").context.chain.first == first
     for name in ("alpha", "beta", "gamma"):
-        town.world.stop(town[name])
-    town["gamma"].wipe()
-    town.world.start(town["gamma"])
-    town.world.run_until(lambda: town.node("gamma").context.chain.height >= first, 60 * SECOND)
-    assert town.node("gamma").context.counters["leaps"] == 1  # behind block 1, which its ticket names
+        sim.world.stop(sim[name])
+    sim["gamma"].wipe()
+    sim.world.start(sim["gamma"])
+    sim.world.run_until(lambda: sim.node("gamma").context.chain.height >= first, 60 * SECOND)
+    assert sim.node("gamma").context.counters["leaps"] == 1  # behind block 1, which its ticket names
 
 
 # lies
 
 
-def lie(town: Town, record: Record, by: str = "alpha") -> None:
+def lie(sim: SimFederation, record: Record, by: str = "alpha") -> None:
     """Somebody answers delta, which had asked."""
-    tell(town, BlockRecord(*record), by=by)
+    tell(sim, BlockRecord(*record), by=by)
 
 
-def tell(town: Town, *records: BlockRecord, by: str = "alpha") -> None:
+def tell(sim: SimFederation, *records: BlockRecord, by: str = "alpha") -> None:
     news = ChainBlocks(height=1 << 20, blocks=records)
     message = pack_message(MessageType.CHAIN_BLOCKS, cbor.encode_struct(news))
-    event = MessageReceived(peer=town[by].peer, channel=Channel.MESH, message=message)
-    town.world.deliver(town["delta"], event)
+    event = MessageReceived(peer=sim[by].peer, channel=Channel.MESH, message=message)
+    sim.world.deliver(sim["delta"], event)
 
 
 def test_a_lie_is_refused_counted_scored_and_the_node_goes_on() -> None:
-    town = town_of(*ALL)
-    node = town.node("delta")
+    sim = sim_of(*ALL)
+    node = sim.node("delta")
     chain = node.context.chain
     before = chain.height
-    decide(town, 1)
-    town.world.run_until(town.equal)
+    decide(sim, 1)
+    sim.world.run_until(sim.equal)
     (block, certificate) = chain.blocks(chain.height, 0)[0]
-    node.context.chain = past(town, before)
-    lie(town, Record(block, certificate, b"\x80"))
+    node.context.chain = past(sim, before)
+    lie(sim, Record(block, certificate, b"\x80"))
     assert node.context.counters["leaps_refused"] == 1
     assert node.context.counters["offence_decode"] == 1
-    assert node.context.scores.score(town["alpha"].peer, town.world.now) < 0
+    assert node.context.scores.score(sim["alpha"].peer, sim.world.now) < 0
     assert node.context.chain.height == before
-    request = node.services.find(Handshake).state_sync.request(town["alpha"].peer)
+    request = node.services.find(Handshake).state_sync.request(sim["alpha"].peer)
     assert request == ChainRequest(from_height=before + 1), "it is asked for blocks alone from then on"
-    assert node.services.find(Handshake).state_sync.request(town["beta"].peer).leaps is StateSyncMode.FAR
+    assert node.services.find(Handshake).state_sync.request(sim["beta"].peer).leaps is StateSyncMode.FAR
 
 
-def past(town: Town, height: int) -> Chain:
+def past(sim: SimFederation, height: int) -> Chain:
     """The chain as delta held it at an earlier height."""
-    whole = town.node("alpha").context.chain
+    whole = sim.node("alpha").context.chain
     chain = Chain.from_genesis(whole.genesis.raw)
     for block, certificate in whole.all_blocks()[:height]:
         chain.append(block, certificate)
     return chain
 
 
-def begun(town: Town) -> tuple[Chain, Chain]:
+def begun(sim: SimFederation) -> tuple[Chain, Chain]:
     """Delta stands at an earlier height, and has taken a first, light leap from alpha: (its chain, alpha's)."""
-    node, whole = town.node("delta"), town.node("alpha").context.chain
-    node.context.chain = past(town, 7)
+    node, whole = sim.node("delta"), sim.node("alpha").context.chain
+    node.context.chain = past(sim, 7)
     height = 20
-    light = encode(state_at(town, height - 1), whole=False)
-    lie(town, Record(*whole.blocks(height, 0)[0], light))
-    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer).leaps is StateSyncMode.WANTED
+    light = encode(state_at(sim, height - 1), whole=False)
+    lie(sim, Record(*whole.blocks(height, 0)[0], light))
+    assert node.services.find(Handshake).state_sync.request(sim["alpha"].peer).leaps is StateSyncMode.WANTED
     return node.context.chain, whole
 
 
-def state_at(town: Town, height: int) -> State:
-    return past(town, height).state
+def state_at(sim: SimFederation, height: int) -> State:
+    return past(sim, height).state
 
 
 @pytest.mark.parametrize("what", ["nothing", "news of a later block"])
 def test_what_does_not_go_on_from_where_it_stands_is_no_offence(what: str) -> None:
-    town = town_of(*ALL)
-    decide(town, 25)
-    town.world.run_until(town.equal)
-    node = town.node("delta")
-    chain, whole = begun(town)
-    asked = node.services.find(Handshake).state_sync.request(town["alpha"].peer)
+    sim = sim_of(*ALL)
+    decide(sim, 25)
+    sim.world.run_until(sim.equal)
+    node = sim.node("delta")
+    chain, whole = begun(sim)
+    asked = node.services.find(Handshake).state_sync.request(sim["alpha"].peer)
     tip = whole.blocks(whole.height, 0)[0]
     message = {
         "nothing": (),
         "news of a later block": (BlockRecord(*tip),),
     }[what]
-    tell(town, *message)
-    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer) == asked, "it asks for what it lacks"
+    tell(sim, *message)
+    assert node.services.find(Handshake).state_sync.request(sim["alpha"].peer) == asked, "it asks for what it lacks"
     assert not any(name.startswith("offence") for name in node.context.counters)
     assert node.context.chain is chain
 
 
 def test_a_copy_that_its_chain_has_overtaken_is_given_up() -> None:
-    town = town_of(*ALL)
-    decide(town, 25)
-    town.world.run_until(town.equal)
-    node = town.node("delta")
-    chain, whole = begun(town)
+    sim = sim_of(*ALL)
+    decide(sim, 25)
+    sim.world.run_until(sim.equal)
+    node = sim.node("delta")
+    chain, whole = begun(sim)
     chain.append(*whole.blocks(8, 0)[0])
-    tell(town, BlockRecord(*whole.blocks(21, 0)[0]))
+    tell(sim, BlockRecord(*whole.blocks(21, 0)[0]))
     assert node.context.counters["leaps_overtaken"] == 1
-    assert node.services.find(Handshake).state_sync.request(town["alpha"].peer).from_height == 9
+    assert node.services.find(Handshake).state_sync.request(sim["alpha"].peer).from_height == 9
     assert not any(name.startswith("offence") for name in node.context.counters)
 
 
@@ -219,16 +219,16 @@ def test_a_copy_that_its_chain_has_overtaken_is_given_up() -> None:
 
 
 def test_what_was_decided_before_the_leap_is_listed_and_proven_elsewhere() -> None:
-    town = town_of(*ALL)
-    away(town, "delta")
-    same(town, "delta")
-    decide(town, 1, MANY)
-    town.world.run_until(town.equal)
-    chain = town.node("delta").context.chain
+    sim = sim_of(*ALL)
+    away(sim, "delta")
+    same(sim, "delta")
+    decide(sim, 1, MANY)
+    sim.world.run_until(sim.equal)
+    chain = sim.node("delta").context.chain
     first, *_, last = chain.standing.outcomes
-    said = refused(town.world.ask(town["delta"], GetDecisions(proposal=first.hex())))
+    said = refused(sim.world.ask(sim["delta"], GetDecisions(proposal=first.hex())))
     assert "caught up by a checkpoint" in said.message
-    document = result(town.world.ask(town["delta"], GetDecisions(proposal=last.hex())))
+    document = result(sim.world.ask(sim["delta"], GetDecisions(proposal=last.hex())))
     genesis, text = chain.genesis.raw, spelled(document)
     assert verify(text.encode(), genesis).document == document
     assert any("state" in entry for entry in document["proof"])
@@ -243,18 +243,18 @@ def test_what_was_decided_before_the_leap_is_listed_and_proven_elsewhere() -> No
 
 
 def test_who_was_suspended_before_the_leap_is_so_since_then() -> None:
-    town = town_of(*ALL, "epsilon", config=replace(CONFIG, suspend_after=5 * SECOND))
-    town.world.stop(town["gamma"])
-    swarm = swarm_id_of(town.swarms["gamma"].root.public)
-    standing = town.node("alpha").context.chain.member_state
-    town.world.run_until(lambda: standing(swarm) is MemberState.SUSPENDED, 90 * SECOND)
-    away(town, "delta")
-    town.world.run_until(town.equal, 30 * SECOND)
-    assert town.node("delta").context.counters["leaps"] == 1
+    sim = sim_of(*ALL, "epsilon", config=replace(CONFIG, suspend_after=5 * SECOND))
+    sim.world.stop(sim["gamma"])
+    swarm = swarm_id_of(sim.swarms["gamma"].root.public)
+    standing = sim.node("alpha").context.chain.member_state
+    sim.world.run_until(lambda: standing(swarm) is MemberState.SUSPENDED, 90 * SECOND)
+    away(sim, "delta")
+    sim.world.run_until(sim.equal, 30 * SECOND)
+    assert sim.node("delta").context.counters["leaps"] == 1
     told = [
         next(
             row["health"]
-            for row in result(town.world.ask(town[name], GetMembers()))["members"]
+            for row in result(sim.world.ask(sim[name], GetMembers()))["members"]
             if row["swarm"] == "gamma"
         )
         for name in ("alpha", "delta")

@@ -11,7 +11,7 @@ from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.probes import Probes
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
-from tests.support.governed import propose, result, town_of
+from tests.support.governed import propose, result, sim_of
 from wire import cbor, keys
 from wire.frame import unpack_message
 from wire.ids import SwarmId
@@ -29,12 +29,12 @@ class Judge:
     """A detector of alpha's own; beta keeps silent from the beginning, and nothing happens but what the test does."""
 
     def __init__(self) -> None:
-        self.town = town_of(4)
-        self.town.world.run(5 * SECOND)
-        node = self.town.node("alpha")
+        self.sim = sim_of(4)
+        self.sim.world.run(5 * SECOND)
+        node = self.sim.node("alpha")
         self.context = node.context
         self.detector = Detector(self.context, node.services.find(ReplicaDriver), Probes(self.context))
-        self.began: Instant = self.town.world.now
+        self.began: Instant = self.sim.world.now
         self.now = self.began
         for name in ("gamma", "delta"):
             self._silent_since(name, None)
@@ -43,7 +43,7 @@ class Judge:
         self.tells(0)
 
     def swarm(self, name: str) -> SwarmId:
-        return self.town.node(name).context.me.swarm
+        return self.sim.node(name).context.me.swarm
 
     def _silent_since(self, name: str, since: Instant | None) -> None:
         link = self.context.links.of_swarm(self.swarm(name))
@@ -95,7 +95,7 @@ class Judge:
             made_ms=self.context.wall_ms(self.now) + made_after_ms,
         )
         out = Outbox()
-        raw = seal_accusation(body, self.town.node(accuser).context.me.queen_key)
+        raw = seal_accusation(body, self.sim.node(accuser).context.me.queen_key)
         self.detector.on_accusation(raw, self.now, out)
         return out
 
@@ -120,7 +120,7 @@ def test_what_is_said_before_the_block_of_its_epoch_is_here_counts_in_it(judge: 
     beta = judge.swarm("beta")
     assert judge.detector.accusers(beta, judge.now) == ()
     before = judge.context.chain.epoch
-    result(propose(judge.town, "gamma", "set_weight", swarm=beta.hex(), weight=1))
+    result(propose(judge.sim, "gamma", "set_weight", swarm=beta.hex(), weight=1))
     assert judge.context.chain.epoch == before + 1
     judge.pass_to(2 * PERIOD)
     assert set(judge.detector.accusers(beta, judge.now)) == {judge.swarm("gamma"), judge.swarm("delta")}
@@ -166,9 +166,9 @@ def test_who_answered_meanwhile_is_accused_anew_when_it_is_suspected_again(judge
 
 
 def test_who_may_not_vote_accuses_nobody(judge: Judge) -> None:
-    judge.town.node("alpha").services.find(ReplicaDriver).allow(False, judge.now, Outbox())
+    judge.sim.node("alpha").services.find(ReplicaDriver).allow(False, judge.now, Outbox())
     assert judge.pass_to(SUSPECTED + PERIOD) == []
-    judge.town.node("alpha").services.find(ReplicaDriver).allow(True, judge.now, Outbox())
+    judge.sim.node("alpha").services.find(ReplicaDriver).allow(True, judge.now, Outbox())
     assert len(judge.pass_to(SUSPECTED + 2 * PERIOD)) == 1
 
 
@@ -251,7 +251,7 @@ def test_who_accuses_of_what_is_refuted_is_shown_the_refutation(judge: Judge, to
     judge.tells(told)
     judge.tells(told)
     out = judge.hear("gamma", incarnation=1)
-    gamma = judge.town.node("gamma").context.me.peer
+    gamma = judge.sim.node("gamma").context.me.peer
     sent = [(effect.peer, *unpack_message(effect.message)) for effect in out.effects if isinstance(effect, Send)]
     assert sent == [(gamma, MessageType.HEARTBEAT, beat) for beat in shown]
 

@@ -14,7 +14,7 @@ from mesh.protocol.failover.probes import LOOKS, MAX_ASKERS, Probes
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import unpack_message
 from wire.ids import SwarmId
@@ -31,21 +31,21 @@ SUSPECTED = PERIOD * NodeConfig().profile.missed_probes
 class Post:
     """Alpha's post: it watches, and the test has its links and its clock in hand."""
 
-    town: Town
+    sim: SimFederation
     watching: Probes = field(init=False)
     began: Instant = field(init=False)
     now: Instant = field(init=False)
 
     def __post_init__(self) -> None:
-        self.context = self.town.node("alpha").context
-        self.began = self.now = self.town.world.now
+        self.context = self.sim.node("alpha").context
+        self.began = self.now = self.sim.world.now
         self.probes = Probes(self.context)
         self.probes.reset(self.now)
         for name in NAMES[1:]:
             self.answers(name)
 
     def swarm(self, name: str) -> SwarmId:
-        return self.town.node(name).context.me.swarm
+        return self.sim.node(name).context.me.swarm
 
     def link(self, name: str) -> Link:
         link = self.context.links.of_swarm(self.swarm(name))
@@ -87,7 +87,7 @@ class Post:
 
     def said(self, out: Outbox, kind: MessageType) -> list[tuple[str, str]]:
         """(to whom, about whom) of the messages of a kind."""
-        names = {host.peer: name for name, host in self.town.hosts.items()}
+        names = {host.peer: name for name, host in self.sim.hosts.items()}
         swarms = {self.swarm(name): name for name in NAMES}
         sent = [effect for effect in out.effects if isinstance(effect, Send)]
         opened = [(effect.peer, *unpack_message(effect.message)) for effect in sent]
@@ -116,9 +116,9 @@ class Post:
 
 @pytest.fixture
 def post() -> Post:
-    town = Town(*NAMES, config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE)))
-    town.form()
-    return Post(town)
+    sim = SimFederation(*NAMES, config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE)))
+    sim.form()
+    return Post(sim)
 
 
 # since when

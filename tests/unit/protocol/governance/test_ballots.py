@@ -15,8 +15,8 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.replication.signing import Signing
-from tests.support.governed import URGENT, decisions, proposals, propose, put_to_vote, refused, result, town_of
-from tests.support.small_swarms import Swarm, Town
+from tests.support.governed import URGENT, decisions, proposals, propose, put_to_vote, refused, result, sim_of
+from tests.support.small_swarms import SimFederation, Swarm
 from tests.support.small_world import Host
 from wire.errors import Overloaded
 from wire.frame import unpack_message
@@ -27,62 +27,62 @@ from wire.types import MessageType
 MORE_INVITES = {"name": "max_unvouched_per_inviter", "value": 1000}
 
 
-def undecided(size: int = 3) -> tuple[Town, str]:
-    """A town without policy, and the id of a proposal that everyone knows."""
-    town = town_of(size, default=None)
-    proposal = put_to_vote(town, "beta")
-    town.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in town.nodes()))
-    return town, proposal
+def undecided(size: int = 3) -> tuple[SimFederation, str]:
+    """A federation without policy, and the id of a proposal that everyone knows."""
+    sim = sim_of(size, default=None)
+    proposal = put_to_vote(sim, "beta")
+    sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
+    return sim, proposal
 
 
-def counted(town: Town, proposal: str) -> dict[str, str]:
+def counted(sim: SimFederation, proposal: str) -> dict[str, str]:
     """Names and choices of the ballots on the chain, as alpha has it."""
-    context = town.node("alpha").context
+    context = sim.node("alpha").context
     entry = context.chain.standing.open[bytes.fromhex(proposal)]
     return {context.name_of(swarm): choice.name for swarm, choice in entry.ballots.items()}
 
 
 def test_a_ballot_that_a_crash_kept_at_home_is_sent_after_the_restart() -> None:
-    town, proposal = undecided()
-    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
-    voter = next(node.context.me.name for node in town.nodes() if node.context.me.swarm != leader)
-    result(town.world.ask(town[voter], Vote(proposal=proposal, choice="reject")))
-    town.world.crash(town[voter])
-    town.world.run(5 * SECOND)
-    town.world.start(town[voter])
-    town.world.run_until(lambda: voter in counted(town, proposal))
-    assert counted(town, proposal) == {voter: "REJECT"}
+    sim, proposal = undecided()
+    leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
+    voter = next(node.context.me.name for node in sim.nodes() if node.context.me.swarm != leader)
+    result(sim.world.ask(sim[voter], Vote(proposal=proposal, choice="reject")))
+    sim.world.crash(sim[voter])
+    sim.world.run(5 * SECOND)
+    sim.world.start(sim[voter])
+    sim.world.run_until(lambda: voter in counted(sim, proposal))
+    assert counted(sim, proposal) == {voter: "REJECT"}
 
 
 def test_a_vote_is_final_and_saying_it_again_is_no_fault() -> None:
-    town, proposal = undecided()
+    sim, proposal = undecided()
     for _ in range(2):
-        assert result(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="approve")))["choice"] == "APPROVE"
-        town.world.run(SECOND)
-    failure = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
+        assert result(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="approve")))["choice"] == "APPROVE"
+        sim.world.run(SECOND)
+    failure = refused(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="reject")))
     assert (failure.kind, "has voted APPROVE" in failure.message) == (FailureKind.REJECTED, True)
-    failure = refused(town.world.ask(town["beta"], Vote(proposal=proposal, choice="reject", reason="é" * 257)))
+    failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject", reason="é" * 257)))
     assert (failure.kind, failure.message) == (FailureKind.USAGE, "reason has 514 bytes, and the limit is 512")
-    assert counted(town, proposal) == {"alpha": "APPROVE"}
+    assert counted(sim, proposal) == {"alpha": "APPROVE"}
 
 
 def test_operators_who_ask_the_same_at_once_agree() -> None:
     """Each proposes it and says yes to the own proposal only."""
-    town = town_of(4, default=None)
+    sim = sim_of(4, default=None)
     command = Propose(subject="FEDERATION_POLICY", action="set_parameter", details=MORE_INVITES)
     for name in ("alpha", "beta", "gamma"):
-        opened = result(town.world.ask(town[name], command))["proposal"]
-        assert result(town.world.ask(town[name], Vote(proposal=opened, choice="approve")))
-    town.world.run_until(lambda: len(decisions(town, "delta")) > 0)
-    assert [status for _, status in decisions(town, "delta")] == ["APPROVED"]
+        opened = result(sim.world.ask(sim[name], command))["proposal"]
+        assert result(sim.world.ask(sim[name], Vote(proposal=opened, choice="approve")))
+    sim.world.run_until(lambda: len(decisions(sim, "delta")) > 0)
+    assert [status for _, status in decisions(sim, "delta")] == ["APPROVED"]
 
 
 def test_the_same_allocation_twice_is_asked_about_twice() -> None:
-    town, first = undecided()
-    result(town.world.ask(town["alpha"], Vote(proposal=first, choice="approve")))
-    second = put_to_vote(town, "beta")
-    town.world.run(5 * SECOND)
-    assert (counted(town, first), counted(town, second)) == ({"alpha": "APPROVE"}, {})
+    sim, first = undecided()
+    result(sim.world.ask(sim["alpha"], Vote(proposal=first, choice="approve")))
+    second = put_to_vote(sim, "beta")
+    sim.world.run(5 * SECOND)
+    assert (counted(sim, first), counted(sim, second)) == ({"alpha": "APPROVE"}, {})
 
 
 @pytest.mark.parametrize(
@@ -94,38 +94,38 @@ def test_the_same_allocation_twice_is_asked_about_twice() -> None:
     ],
 )
 def test_a_vote_that_cannot_be_is_refused(proposal: str | None, choice: str, why: str) -> None:
-    town, opened = undecided()
+    sim, opened = undecided()
     command = Vote(proposal=opened if proposal is None else proposal, choice=choice)
-    failure = refused(town.world.ask(town["alpha"], command))
+    failure = refused(sim.world.ask(sim["alpha"], command))
     assert (failure.kind, why in failure.message) == (FailureKind.USAGE, True), failure
 
 
 def test_a_ballot_for_which_there_is_no_room_leaves_the_choice_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    town, proposal = undecided()
-    node = town.node("alpha")
+    sim, proposal = undecided()
+    node = sim.node("alpha")
 
     def full(*_: object) -> None:
         raise Overloaded("too many transactions wait")
 
     with monkeypatch.context() as patched:
         patched.setattr(node.services.find(ReplicaDriver), "submit", full)
-        failure = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="approve")))
+        failure = refused(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert RecordKind.BALLOT not in [kind for kind, _ in town["alpha"].records]
-    result(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
+    assert RecordKind.BALLOT not in [kind for kind, _ in sim["alpha"].records]
+    result(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="reject")))
     assert node.services.find(Voting).records() == [
-        (kind, body) for kind, body in town["alpha"].records if kind == RecordKind.BALLOT
+        (kind, body) for kind, body in sim["alpha"].records if kind == RecordKind.BALLOT
     ]
 
 
 def test_no_policy_votes_before_its_node_may_sign() -> None:
-    town, proposal = undecided()
-    town.world.crash(town["alpha"])
-    town.config = NodeConfig(voting=VotingPolicy(default=Choice.APPROVE))
-    town.world.start(town["alpha"])
-    assert town.node("alpha").services.find(Signing).read_only_reason(town.world.now)
-    assert town.node("alpha").services.find(Voting).records() == []
-    town.world.run_until(lambda: counted(town, proposal) == {"alpha": "APPROVE"})
+    sim, proposal = undecided()
+    sim.world.crash(sim["alpha"])
+    sim.config = NodeConfig(voting=VotingPolicy(default=Choice.APPROVE))
+    sim.world.start(sim["alpha"])
+    assert sim.node("alpha").services.find(Signing).read_only_reason(sim.world.now)
+    assert sim.node("alpha").services.find(Voting).records() == []
+    sim.world.run_until(lambda: counted(sim, proposal) == {"alpha": "APPROVE"})
 
 
 def only_a_learner(host: Host, peer: PeerId, send: Send) -> bytes | None:
@@ -135,68 +135,68 @@ def only_a_learner(host: Host, peer: PeerId, send: Send) -> bytes | None:
 
 
 def test_who_proposes_is_answered_once_the_chain_has_it() -> None:
-    town = town_of(3, default=None)
+    sim = sim_of(3, default=None)
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT)
-    asked = result(town.world.ask(town["beta"], command))
-    assert asked["height"] == town.node("beta").context.chain.height
-    assert [entry.proposal.id.hex() for entry in town.node("beta").context.chain.standing.open.values()] == [
+    asked = result(sim.world.ask(sim["beta"], command))
+    assert asked["height"] == sim.node("beta").context.chain.height
+    assert [entry.proposal.id.hex() for entry in sim.node("beta").context.chain.standing.open.values()] == [
         asked["proposal"]
     ]
 
 
 def test_a_proposal_that_nobody_hears_is_a_failure() -> None:
-    town = town_of(3, default=None)
-    town.world.tamper = lambda host, peer, send: None if host is town["beta"] else send.message
+    sim = sim_of(3, default=None)
+    sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=600)
-    failure = refused(town.world.ask(town["beta"], command, limit=90 * SECOND))
+    failure = refused(sim.world.ask(sim["beta"], command, limit=90 * SECOND))
     assert failure.kind is FailureKind.NO_QUORUM
     assert "is not on the chain yet: too few members could be reached in time" in failure.message
 
 
 def test_who_has_no_vote_is_told_so() -> None:
-    town, proposal = undecided()
-    town.world.tamper = only_a_learner
-    zeta = Swarm("zeta", b"zeta", intent=JoinIntent(ticket=parse_ticket(town.ticket("alpha"))))
-    town.world.start(town.add(zeta, "/ip4/10.0.0.99/tcp/4150"))
-    town.world.run_until(lambda: len(town.nodes()) == 4 and proposals(town, "zeta") == [proposal])
-    town.world.run(5 * SECOND)
-    member = town.node("zeta").context.chain.member_by_name("zeta")
+    sim, proposal = undecided()
+    sim.world.tamper = only_a_learner
+    zeta = Swarm("zeta", b"zeta", intent=JoinIntent(ticket=parse_ticket(sim.ticket("alpha"))))
+    sim.world.start(sim.add(zeta, "/ip4/10.0.0.99/tcp/4150"))
+    sim.world.run_until(lambda: len(sim.nodes()) == 4 and proposals(sim, "zeta") == [proposal])
+    sim.world.run(5 * SECOND)
+    member = sim.node("zeta").context.chain.member_by_name("zeta")
     assert member is not None
     assert member.state is MemberState.LEARNER
-    for outcome in (town.world.ask(town["zeta"], Vote(proposal=proposal, choice="reject")), propose(town, "zeta")):
+    for outcome in (sim.world.ask(sim["zeta"], Vote(proposal=proposal, choice="reject")), propose(sim, "zeta")):
         failure = refused(outcome)
         assert (failure.kind, "zeta has no vote: it is LEARNER" in failure.message) == (FailureKind.REJECTED, True)
 
 
 def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:
-    town = town_of(3, default=None, set_policy=Choice.APPROVE)
-    proposal = put_to_vote(town, "beta")
-    town.world.run(5 * SECOND)
+    sim = sim_of(3, default=None, set_policy=Choice.APPROVE)
+    proposal = put_to_vote(sim, "beta")
+    sim.world.run(5 * SECOND)
     for name in ("alpha", "beta", "gamma"):
-        (asked,) = town[name].proposals
+        (asked,) = sim[name].proposals
         assert asked.items() >= {"proposal": proposal, "proposer": "beta", "action": "set_priority"}.items()
         assert asked["details"] == URGENT
     for name in ("alpha", "gamma"):
-        result(town.world.ask(town[name], Vote(proposal=proposal, choice="approve")))
-    town.world.run_until(lambda: decisions(town, "alpha") == [(proposal, "APPROVED")])
-    town.world.run(5 * SECOND)
-    assert [town[name].concluded for name in ("alpha", "beta", "gamma")] == [[proposal]] * 3
-    town.world.crash(town["beta"])
-    town.world.start(town["beta"])
-    town.world.run(10 * SECOND)
-    assert result(propose(town, "beta", "set_policy", max_agents=3))["status"] == "APPROVED"
-    assert [len(town[name].proposals) for name in ("alpha", "beta", "gamma")] == [1, 1, 1]
+        result(sim.world.ask(sim[name], Vote(proposal=proposal, choice="approve")))
+    sim.world.run_until(lambda: decisions(sim, "alpha") == [(proposal, "APPROVED")])
+    sim.world.run(5 * SECOND)
+    assert [sim[name].concluded for name in ("alpha", "beta", "gamma")] == [[proposal]] * 3
+    sim.world.crash(sim["beta"])
+    sim.world.start(sim["beta"])
+    sim.world.run(10 * SECOND)
+    assert result(propose(sim, "beta", "set_policy", max_agents=3))["status"] == "APPROVED"
+    assert [len(sim[name].proposals) for name in ("alpha", "beta", "gamma")] == [1, 1, 1]
 
 
 def test_any_node_answers_who_waits_for_a_decision_in_the_step_that_brings_it() -> None:
-    town, proposal = undecided()
-    early = refused(town.world.ask(town["beta"], GetDecisions(proposal=proposal, wait_s=1)))
+    sim, proposal = undecided()
+    early = refused(sim.world.ask(sim["beta"], GetDecisions(proposal=proposal, wait_s=1)))
     assert (early.kind, "too few members have voted so far" in early.message) == (FailureKind.NO_QUORUM, True)
     for request in (-1, -2):
-        town.world.deliver(
-            town["beta"], Command(request_id=request, operation=GetDecisions(proposal=proposal[:6], wait_s=30))
+        sim.world.deliver(
+            sim["beta"], Command(request_id=request, operation=GetDecisions(proposal=proposal[:6], wait_s=30))
         )
-    for name in town.swarms:
-        result(town.world.ask(town[name], Vote(proposal=proposal, choice="approve")))
-    town.world.run_until(lambda: bytes.fromhex(proposal) in town.node("beta").context.chain.standing.outcomes)
-    assert [result(town["beta"].replies[request])["status"] for request in (-1, -2)] == ["APPROVED"] * 2
+    for name in sim.swarms:
+        result(sim.world.ask(sim[name], Vote(proposal=proposal, choice="approve")))
+    sim.world.run_until(lambda: bytes.fromhex(proposal) in sim.node("beta").context.chain.standing.outcomes)
+    assert [result(sim["beta"].replies[request])["status"] for request in (-1, -2)] == ["APPROVED"] * 2

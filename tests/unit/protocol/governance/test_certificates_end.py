@@ -11,118 +11,118 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.governance import expiry
 from mesh.protocol.governance.expiry import DAY_MS
 from mesh.protocol.governance.replica_driver import ReplicaDriver
-from tests.support.governed import propose, result, town_of, voting
-from tests.support.small_swarms import CREATORS_RULE, Town
+from tests.support.governed import propose, result, sim_of, voting
+from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from tests.support.small_world import WALL_START_MS
 from wire.time import MILLISECOND, SECOND
 
 
-def aged(size: int, **lives_ms: int) -> Town:
+def aged(size: int, **lives_ms: int) -> SimFederation:
     """A federation that governs itself, some of whose certificates hold for so long only."""
-    return town_of(size, lives_ms=lives_ms)
+    return sim_of(size, lives_ms=lives_ms)
 
 
-def warnings(town: Town, name: str, ask: Any = None) -> list[str]:
-    found = result(town.world.ask(town[name], ask or GetStatus()))["warnings"]
+def warnings(sim: SimFederation, name: str, ask: Any = None) -> list[str]:
+    found = result(sim.world.ask(sim[name], ask or GetStatus()))["warnings"]
     return [str(line) for line in found if "certificate" in line or "backup" in line]
 
 
-def renew(town: Town, name: str, until_ms: int) -> dict[str, Any]:
+def renew(sim: SimFederation, name: str, until_ms: int) -> dict[str, Any]:
     """What `zenmesh renew` does, with the root key of a swarm."""
-    return dict(result(town.world.ask(town[name], town.renewal(name, until_ms - WALL_START_MS), limit=60 * SECOND)))
+    return dict(result(sim.world.ask(sim[name], sim.renewal(name, until_ms - WALL_START_MS), limit=60 * SECOND)))
 
 
-def state(town: Town, at: str, of: str) -> MemberState:
-    member = town.node(at).context.chain.member_by_name(of)
+def state(sim: SimFederation, at: str, of: str) -> MemberState:
+    member = sim.node(at).context.chain.member_by_name(of)
     assert member is not None
     return member.state
 
 
 def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_mends_it() -> None:
-    town = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
+    sim = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
     command = "`zenmesh renew` with the root key"
-    assert warnings(town, "beta") == [f"the certificate of this swarm ends in 29 day(s): {command}"]
+    assert warnings(sim, "beta") == [f"the certificate of this swarm ends in 29 day(s): {command}"]
     theirs = f"the certificate of beta ends in 29 day(s): its operator runs {command}"
-    assert warnings(town, "alpha") == warnings(town, "alpha", GetMembers()) == [theirs]
-    renewed = renew(town, "beta", WALL_START_MS + YEAR_MS)
+    assert warnings(sim, "alpha") == warnings(sim, "alpha", GetMembers()) == [theirs]
+    renewed = renew(sim, "beta", WALL_START_MS + YEAR_MS)
     assert (renewed["state"], renewed["expires_ms"]) == ("ACTIVE", WALL_START_MS + YEAR_MS)
-    assert warnings(town, "beta") == []
+    assert warnings(sim, "beta") == []
 
 
 def test_a_backup_whose_time_is_nearly_up_is_named_to_its_own_operator_alone() -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    name = town.add_backup("beta")
-    town.name_backups("beta", name)
-    member = town.node("beta").context.chain.member_by_name("beta")
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    name = sim.add_backup("beta")
+    sim.name_backups("beta", name)
+    member = sim.node("beta").context.chain.member_by_name("beta")
     assert member is not None
-    later = town.world.now + (YEAR_MS - 3 * DAY_MS) * MILLISECOND
-    own, backup, other = expiry.warnings(town.node("beta").context, later)
+    later = sim.world.now + (YEAR_MS - 3 * DAY_MS) * MILLISECOND
+    own, backup, other = expiry.warnings(sim.node("beta").context, later)
     assert "alpha" in other
     assert "this swarm ends in" in own
     assert backup == f"the backup {member.backups[0].peer} ends in 3 day(s): `zenmesh backup add` names it again"
 
 
 def test_after_its_end_the_others_say_so_once_and_the_root_key_brings_the_vote_back() -> None:
-    town = aged(4, delta=60_000)
-    height = town.node("alpha").context.chain.height
-    town.world.run_until(lambda: state(town, "alpha", "delta") is MemberState.EXPIRED, 90 * SECOND)
-    town.world.run_until(town.equal)
-    assert town.node("alpha").context.chain.height == height + 1, "four said so, and it was ordered once"
-    health = {row["swarm"]: row["health"] for row in result(town.world.ask(town["alpha"], GetMembers()))["members"]}
+    sim = aged(4, delta=60_000)
+    height = sim.node("alpha").context.chain.height
+    sim.world.run_until(lambda: state(sim, "alpha", "delta") is MemberState.EXPIRED, 90 * SECOND)
+    sim.world.run_until(sim.equal)
+    assert sim.node("alpha").context.chain.height == height + 1, "four said so, and it was ordered once"
+    health = {row["swarm"]: row["health"] for row in result(sim.world.ask(sim["alpha"], GetMembers()))["members"]}
     assert health["delta"] == {"state": "expired", "since_ms": WALL_START_MS + 60_000, "accused_by": []}
-    assert "has ended" in warnings(town, "delta")[0]
-    assert not town.node("delta").services.find(ReplicaDriver).replica.voting
-    assert result(propose(town, "alpha"))["status"] == "APPROVED"
-    renewed = renew(town, "delta", WALL_START_MS + YEAR_MS)
+    assert "has ended" in warnings(sim, "delta")[0]
+    assert not sim.node("delta").services.find(ReplicaDriver).replica.voting
+    assert result(propose(sim, "alpha"))["status"] == "APPROVED"
+    renewed = renew(sim, "delta", WALL_START_MS + YEAR_MS)
     assert renewed["state"] == "ACTIVE"
-    town.world.run_until(lambda: town.node("delta").services.find(ReplicaDriver).replica.voting)
-    assert result(propose(town, "delta", kind="task", target="t2", priority="low"))["status"] == "APPROVED"
-    assert all(not node.context.counters["offences"] for node in town.nodes())
+    sim.world.run_until(lambda: sim.node("delta").services.find(ReplicaDriver).replica.voting)
+    assert result(propose(sim, "delta", kind="task", target="t2", priority="low"))["status"] == "APPROVED"
+    assert all(not node.context.counters["offences"] for node in sim.nodes())
 
 
 def test_two_and_one_go_on_after_the_end_and_are_asked_again_when_a_third_has_come() -> None:
-    town = aged(2, alpha=60_000, beta=60_000)
-    town.world.run(200 * SECOND)
-    assert state(town, "alpha", "beta") is state(town, "beta", "alpha") is MemberState.ACTIVE
-    assert result(propose(town, "alpha"))["status"] == "APPROVED"
-    assert renew(town, "alpha", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
+    sim = aged(2, alpha=60_000, beta=60_000)
+    sim.world.run(200 * SECOND)
+    assert state(sim, "alpha", "beta") is state(sim, "beta", "alpha") is MemberState.ACTIVE
+    assert result(propose(sim, "alpha"))["status"] == "APPROVED"
+    assert renew(sim, "alpha", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
 
 
 def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
-    town = Town("alpha", "beta", lives_ms={"beta": 10_000})
-    town.form()
-    town.world.run(60 * SECOND)
-    assert state(town, "alpha", "beta") is MemberState.ACTIVE
-    assert "has ended" in warnings(town, "beta")[0]
+    sim = SimFederation("alpha", "beta", lives_ms={"beta": 10_000})
+    sim.form()
+    sim.world.run(60 * SECOND)
+    assert state(sim, "alpha", "beta") is MemberState.ACTIVE
+    assert "has ended" in warnings(sim, "beta")[0]
 
 
 def test_who_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
     """Nobody enforced an end while the creator governed; nobody loses a vote before its operator could act."""
-    town = Town("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
-    town.form()
-    town.world.run(60 * SECOND)
-    assert len([line for line in warnings(town, "beta") if "has ended" in line]) == 2
-    town.config = NodeConfig(govern_patience=60 * SECOND)
+    sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
+    sim.form()
+    sim.world.run(60 * SECOND)
+    assert len([line for line in warnings(sim, "beta") if "has ended" in line]) == 2
+    sim.config = NodeConfig(govern_patience=60 * SECOND)
     for name in ("alpha", "beta", "gamma"):
-        town.world.stop(town[name])
-        town.world.start(town[name])
-    town.world.run_until(lambda: all(voting(node) for node in town.nodes()))
-    town.world.run(120 * SECOND)
-    assert all(voting(node) for node in town.nodes())
+        sim.world.stop(sim[name])
+        sim.world.start(sim[name])
+    sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
+    sim.world.run(120 * SECOND)
+    assert all(voting(node) for node in sim.nodes())
     command = "`zenmesh renew` with the root key"
-    mine, theirs = warnings(town, "beta")
+    mine, theirs = warnings(sim, "beta")
     assert mine == f"the certificate of this swarm ends in 30 day(s): {command}"
     assert theirs == f"the certificate of alpha ends in 30 day(s): its operator runs {command}"
-    assert renew(town, "beta", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
-    assert warnings(town, "beta") == [theirs]
-    assert not any(node.context.counters["offences"] for node in town.nodes())
+    assert renew(sim, "beta", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
+    assert warnings(sim, "beta") == [theirs]
+    assert not any(node.context.counters["offences"] for node in sim.nodes())
 
 
 def test_what_has_ended_is_never_due_before_now_since_a_node_would_spin_on_it() -> None:
-    town = aged(3, gamma=20_000)
-    ended = town.world.now + 60 * SECOND
-    node = town.node("alpha")
+    sim = aged(3, gamma=20_000)
+    ended = sim.world.now + 60 * SECOND
+    node = sim.node("alpha")
     node.tick(ended)
     assert node.next_deadline() > ended
     assert node.services.find(ReplicaDriver).submitted == 1

@@ -39,24 +39,24 @@ from tests.support.governed import (
     put_to_vote,
     refused,
     result,
+    sim_of,
     swarm_hex,
-    town_of,
 )
-from tests.support.small_swarms import CREATORS_RULE, Town
+from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.time import SECOND
 from wire.types import MessageType
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 def test_a_proposal_is_decided_and_its_proof_convinces_who_has_the_genesis(size: int) -> None:
-    town = town_of(size)
-    decided = result(propose(town, NAMES[size - 1]))
+    sim = sim_of(size)
+    decided = result(propose(sim, NAMES[size - 1]))
     assert (decided["status"], decided["void"]) == ("APPROVED", None)
-    town.world.run_until(lambda: everyone_at(town, decided["height"]))
-    assert len({node.context.chain.state_hash for node in town.nodes()}) == 1
-    genesis = town.node("alpha").context.chain.genesis.raw
+    sim.world.run_until(lambda: everyone_at(sim, decided["height"]))
+    assert len({node.context.chain.state_hash for node in sim.nodes()}) == 1
+    genesis = sim.node("alpha").context.chain.genesis.raw
     for name in NAMES[:size]:
-        document = result(town.world.ask(town[name], GetDecisions(proposal=decided["proposal"][:8])))
+        document = result(sim.world.ask(sim[name], GetDecisions(proposal=decided["proposal"][:8])))
         proof: Any = document["proof"]
         rows = [(bytes.fromhex(row["block"]), bytes.fromhex(row["certificate"])) for row in proof]
         replayed = proofs.replay(genesis, rows)
@@ -65,132 +65,132 @@ def test_a_proposal_is_decided_and_its_proof_convinces_who_has_the_genesis(size:
 
 
 def test_the_queens_admit_whom_a_ticket_brings() -> None:
-    town = town_of(3)
-    chain = town.node("gamma").context.chain
+    sim = sim_of(3)
+    chain = sim.node("gamma").context.chain
     assert chain.governed
     assert [member.state for member in chain.members()] == [MemberState.ACTIVE] * 3
 
 
 def test_what_the_queens_reject_changes_nothing() -> None:
-    town = town_of(4, set_priority=Choice.REJECT)
-    decided = result(propose(town, "beta"))
+    sim = sim_of(4, set_priority=Choice.REJECT)
+    decided = result(propose(sim, "beta"))
     assert (decided["status"], decided["tally"]["approve"]) == ("REJECTED", 0)
-    assert town.node("alpha").context.chain.standing.priorities == {}
+    assert sim.node("alpha").context.chain.standing.priorities == {}
 
 
 def test_operators_vote_where_no_policy_does() -> None:
-    town = town_of(3, default=None)
-    proposal = put_to_vote(town, "beta")
+    sim = sim_of(3, default=None)
+    proposal = put_to_vote(sim, "beta")
     for name in ("alpha", "gamma"):
-        town.world.run_until(lambda name=name: proposals(town, name) == [proposal])
+        sim.world.run_until(lambda name=name: proposals(sim, name) == [proposal])
         vote = Vote(proposal=proposal[:8], choice="approve", reason="it is urgent")
-        assert result(town.world.ask(town[name], vote))["choice"] == "APPROVE"
-    town.world.run_until(lambda: decisions(town, "beta") == decisions(town, "alpha") == [(proposal, "APPROVED")])
-    again = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
+        assert result(sim.world.ask(sim[name], vote))["choice"] == "APPROVE"
+    sim.world.run_until(lambda: decisions(sim, "beta") == decisions(sim, "alpha") == [(proposal, "APPROVED")])
+    again = refused(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="reject")))
     assert again.kind is FailureKind.USAGE
 
 
 def test_a_ballot_that_did_not_get_out_is_ordered_after_the_next_start() -> None:
-    town = town_of(3, default=None)
+    sim = sim_of(3, default=None)
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=60)
-    proposal = result(town.world.ask(town["beta"], command))["proposal"]
-    town.world.run_until(lambda: proposals(town, "alpha") == [proposal] == proposals(town, "gamma"))
-    town.world.partition([town["alpha"]], [town["beta"], town["gamma"]])
+    proposal = result(sim.world.ask(sim["beta"], command))["proposal"]
+    sim.world.run_until(lambda: proposals(sim, "alpha") == [proposal] == proposals(sim, "gamma"))
+    sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
     vote = Vote(proposal=proposal, choice="approve")
-    assert result(town.world.ask(town["alpha"], vote))["choice"] == "APPROVE"
-    town.world.crash(town["alpha"])
-    town.world.heal()
-    town.world.start(town["alpha"])
-    town.world.run(10 * SECOND)
-    again = refused(town.world.ask(town["alpha"], Vote(proposal=proposal, choice="reject")))
+    assert result(sim.world.ask(sim["alpha"], vote))["choice"] == "APPROVE"
+    sim.world.crash(sim["alpha"])
+    sim.world.heal()
+    sim.world.start(sim["alpha"])
+    sim.world.run(10 * SECOND)
+    again = refused(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="reject")))
     assert "a vote is final" in again.message
-    assert result(town.world.ask(town["gamma"], vote))["choice"] == "APPROVE"
-    town.world.run_until(lambda: decisions(town, "beta") == [(proposal, "APPROVED")])
+    assert result(sim.world.ask(sim["gamma"], vote))["choice"] == "APPROVE"
+    sim.world.run_until(lambda: decisions(sim, "beta") == [(proposal, "APPROVED")])
 
 
 def test_a_proposal_that_nobody_votes_on_expires() -> None:
-    town = town_of(3, default=None)
-    assert result(propose(town, "alpha"))["status"] == "EXPIRED"
+    sim = sim_of(3, default=None)
+    assert result(propose(sim, "alpha"))["status"] == "EXPIRED"
 
 
 def test_of_three_two_decide_and_the_one_alone_refuses_and_catches_up() -> None:
-    town = town_of(3)
-    town.world.partition([town["alpha"], town["gamma"]], [town["beta"]])
-    town.world.run_until(lambda: refused_alone(town))
-    decided = result(propose(town, "gamma"))
+    sim = sim_of(3)
+    sim.world.partition([sim["alpha"], sim["gamma"]], [sim["beta"]])
+    sim.world.run_until(lambda: refused_alone(sim))
+    decided = result(propose(sim, "gamma"))
     assert decided["status"] == "APPROVED"
-    assert town.node("beta").context.chain.height < decided["height"]
-    town.world.heal()
-    town.world.run_until(lambda: everyone_at(town, decided["height"]))
+    assert sim.node("beta").context.chain.height < decided["height"]
+    sim.world.heal()
+    sim.world.run_until(lambda: everyone_at(sim, decided["height"]))
 
 
-def refused_alone(town: Town) -> bool:
+def refused_alone(sim: SimFederation) -> bool:
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT)
-    outcome = town.world.ask(town["beta"], command)
+    outcome = sim.world.ask(sim["beta"], command)
     return isinstance(outcome, Failure) and outcome.kind is FailureKind.NO_QUORUM and "MINORITY" in outcome.message
 
 
 def test_of_five_cut_in_two_and_three_nobody_decides() -> None:
-    town = town_of(5)
-    height = town.node("alpha").context.chain.height
-    few, many = [town["alpha"], town["beta"]], [town["gamma"], town["delta"], town["epsilon"]]
-    town.world.partition(few, many)
-    town.world.run(10 * SECOND)
-    states = {name: refused(propose(town, name)).message for name in ("alpha", "gamma")}
+    sim = sim_of(5)
+    height = sim.node("alpha").context.chain.height
+    few, many = [sim["alpha"], sim["beta"]], [sim["gamma"], sim["delta"], sim["epsilon"]]
+    sim.world.partition(few, many)
+    sim.world.run(10 * SECOND)
+    states = {name: refused(propose(sim, name)).message for name in ("alpha", "gamma")}
     assert "MINORITY" in states["alpha"]
     assert "DEGRADED" in states["gamma"]
-    town.world.heal()
-    decided = result(propose_when_quorate(town, "alpha"))
+    sim.world.heal()
+    decided = result(propose_when_quorate(sim, "alpha"))
     assert (decided["status"], decided["height"]) == ("APPROVED", height + 1)
 
 
-def propose_when_quorate(town: Town, name: str) -> Outcome:
-    town.world.run(10 * SECOND)
-    return propose(town, name)
+def propose_when_quorate(sim: SimFederation, name: str) -> Outcome:
+    sim.world.run(10 * SECOND)
+    return propose(sim, name)
 
 
 def test_four_go_on_without_their_leader() -> None:
-    town = town_of(4)
-    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
-    gone = next(name for name in NAMES[:4] if swarm_hex(town, name) == leader.hex())
-    town.world.crash(town[gone])
+    sim = sim_of(4)
+    leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
+    gone = next(name for name in NAMES[:4] if swarm_hex(sim, name) == leader.hex())
+    sim.world.crash(sim[gone])
     proposer = next(name for name in NAMES[:4] if name != gone)
-    assert result(propose(town, proposer))["status"] == "APPROVED"
-    assert town.node(proposer).services.find(ReplicaDriver).replica.view > 0
-    town.world.start(town[gone])
-    town.world.run_until(lambda: everyone_at(town, town.node(proposer).context.chain.height))
+    assert result(propose(sim, proposer))["status"] == "APPROVED"
+    assert sim.node(proposer).services.find(ReplicaDriver).replica.view > 0
+    sim.world.start(sim[gone])
+    sim.world.run_until(lambda: everyone_at(sim, sim.node(proposer).context.chain.height))
 
 
 def test_a_member_is_expelled_and_reinstated() -> None:
-    town = town_of(4)
-    gone = swarm_hex(town, "delta")
-    assert result(propose(town, "alpha", "expel", swarm=gone, reason="it lies"))["status"] == "APPROVED"
-    chain = town.node("alpha").context.chain
+    sim = sim_of(4)
+    gone = swarm_hex(sim, "delta")
+    assert result(propose(sim, "alpha", "expel", swarm=gone, reason="it lies"))["status"] == "APPROVED"
+    chain = sim.node("alpha").context.chain
     assert chain.member_by_name("delta") is None
-    assert result(propose(town, "beta", "reinstate", swarm=gone, reason="mended"))["status"] == "APPROVED"
-    town.world.run_until(lambda: state_of(chain, "delta") is MemberState.ACTIVE)
+    assert result(propose(sim, "beta", "reinstate", swarm=gone, reason="mended"))["status"] == "APPROVED"
+    sim.world.run_until(lambda: state_of(chain, "delta") is MemberState.ACTIVE)
     assert chain.validators().rule.members == 4
 
 
 def test_who_is_to_be_expelled_neither_votes_on_that_nor_counts() -> None:
-    town = town_of(4, default=None)
-    details = {"swarm": swarm_hex(town, "delta"), "reason": "it lies"}
+    sim = sim_of(4, default=None)
+    details = {"swarm": swarm_hex(sim, "delta"), "reason": "it lies"}
     command = Propose(subject="FEDERATION_POLICY", action="expel", details=details)
-    asked = str(result(town.world.ask(town["alpha"], command))["proposal"])
-    town.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in town.nodes()))
-    failure = refused(town.world.ask(town["delta"], Vote(proposal=asked, choice="reject")))
+    asked = str(result(sim.world.ask(sim["alpha"], command))["proposal"])
+    sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
+    failure = refused(sim.world.ask(sim["delta"], Vote(proposal=asked, choice="reject")))
     assert (failure.kind, "cannot vote on its own expulsion" in failure.message) == (
         FailureKind.REJECTED,
         True,
     )
-    result(town.world.ask(town["beta"], Vote(proposal=asked, choice="approve")))
-    town.world.run_until(lambda: bool(opened(town)["ballots"]))
-    assert opened(town)["tally"] == {"approve": 1, "reject": 0, "abstain": 0, "total": 3}
+    result(sim.world.ask(sim["beta"], Vote(proposal=asked, choice="approve")))
+    sim.world.run_until(lambda: bool(opened(sim)["ballots"]))
+    assert opened(sim)["tally"] == {"approve": 1, "reject": 0, "abstain": 0, "total": 3}
 
 
-def opened(town: Town) -> Mapping[str, Any]:
+def opened(sim: SimFederation) -> Mapping[str, Any]:
     """The one open proposal, as alpha shows it."""
-    rows: Any = result(town.world.ask(town["alpha"], GetProposals()))["proposals"]
+    rows: Any = result(sim.world.ask(sim["alpha"], GetProposals()))["proposals"]
     (row,) = rows
     return dict(row)
 
@@ -201,16 +201,16 @@ def state_of(chain: Chain, name: str) -> MemberState | None:
 
 
 def test_a_member_leaves_and_the_rule_stays() -> None:
-    town = town_of(4)
-    assert isinstance(town.world.ask(town["delta"], Leave()), Success)
-    chain = town.node("alpha").context.chain
-    town.world.run_until(lambda: chain.member_by_name("delta") is None)
+    sim = sim_of(4)
+    assert isinstance(sim.world.ask(sim["delta"], Leave()), Success)
+    chain = sim.node("alpha").context.chain
+    sim.world.run_until(lambda: chain.member_by_name("delta") is None)
     assert (len(chain.members()), chain.validators().rule.members) == (3, 4)
 
 
 def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
-    town = town_of(3)
-    context, greeting = town.node("beta").context, town.node("beta").services.find(Handshake)
+    sim = sim_of(3)
+    context, greeting = sim.node("beta").context, sim.node("beta").services.find(Handshake)
     link = next(iter(context.links.members()))
     whole = context.chain
     *_, (block, certificate) = whole.all_blocks()
@@ -218,7 +218,7 @@ def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
     context.chain = Chain.from_genesis(whole.genesis.raw)
     for missing in (True, False):
         out = Outbox()
-        greeting.on_chain_blocks(link, news, town.world.now, out)
+        greeting.on_chain_blocks(link, news, sim.world.now, out)
         assert out.grew is not missing
         asked = [effect.message for effect in out.effects if isinstance(effect, Send)]
         request = pack(MessageType.CHAIN_REQUEST, ChainRequest(from_height=1, leaps=StateSyncMode.FAR))
@@ -228,32 +228,32 @@ def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
 
 
 def test_decisions_survive_that_all_crash() -> None:
-    town = town_of(4)
-    decided = result(propose(town, "gamma"))
+    sim = sim_of(4)
+    decided = result(propose(sim, "gamma"))
     for name in NAMES[:4]:
-        town.world.crash(town[name])
+        sim.world.crash(sim[name])
     for name in NAMES[:4]:
-        town.world.start(town[name])
-    town.world.run_until(lambda: len(town.nodes()) == 4 and everyone_at(town, decided["height"]))
-    town.world.run(10 * SECOND)
-    assert result(propose(town, "beta"))["height"] == decided["height"] + 1
+        sim.world.start(sim[name])
+    sim.world.run_until(lambda: len(sim.nodes()) == 4 and everyone_at(sim, decided["height"]))
+    sim.world.run(10 * SECOND)
+    assert result(propose(sim, "beta"))["height"] == decided["height"] + 1
 
 
 def test_a_federation_of_before_is_handed_over_once_all_are_ready() -> None:
-    town = Town(*NAMES[:3], config=CREATORS_RULE)
-    town.form()
-    chain = town.node("alpha").context.chain
+    sim = SimFederation(*NAMES[:3], config=CREATORS_RULE)
+    sim.form()
+    chain = sim.node("alpha").context.chain
     before = chain.federation_id, [member.name for member in chain.members()]
     assert not chain.governed
-    town.config = NodeConfig(voting=VotingPolicy(default=Choice.APPROVE))
+    sim.config = NodeConfig(voting=VotingPolicy(default=Choice.APPROVE))
     for name in NAMES[:3]:
-        town.world.stop(town[name])
-        town.world.start(town[name])
-    town.world.run_until(lambda: all(node.context.chain.governed for node in town.nodes()))
-    chain = town.node("beta").context.chain
+        sim.world.stop(sim[name])
+        sim.world.start(sim[name])
+    sim.world.run_until(lambda: all(node.context.chain.governed for node in sim.nodes()))
+    chain = sim.node("beta").context.chain
     assert (chain.federation_id, [member.name for member in chain.members()]) == before
-    town.world.run(10 * SECOND)
-    assert result(propose(town, "gamma"))["status"] == "APPROVED"
+    sim.world.run(10 * SECOND)
+    assert result(propose(sim, "gamma"))["status"] == "APPROVED"
 
 
 @pytest.mark.parametrize(
@@ -270,7 +270,7 @@ def test_a_federation_of_before_is_handed_over_once_all_are_ready() -> None:
 def test_what_breaks_its_schema_is_refused_with_the_field(
     subject: str, action: str, details: Mapping[str, object], why: str
 ) -> None:
-    town = town_of(1)
-    failure = refused(town.world.ask(town["alpha"], Propose(subject=subject, action=action, details=details)))
+    sim = sim_of(1)
+    failure = refused(sim.world.ask(sim["alpha"], Propose(subject=subject, action=action, details=details)))
     assert failure.kind is FailureKind.USAGE
     assert re.search(why, failure.message), failure.message

@@ -11,8 +11,8 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.governance.equivocation import MAX_BALLOTS, EquivocationDetector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
-from tests.support.governed import URGENT, propose, put_to_vote, result, town_of
-from tests.support.small_swarms import Town
+from tests.support.governed import URGENT, propose, put_to_vote, result, sim_of
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message
 from wire.ids import swarm_id_of
@@ -22,58 +22,58 @@ from wire.types import Channel, MessageType
 LIAR = "delta"
 
 
-def ballot(town: Town, proposal: bytes, choice: Choice, reason: str = "", signer: str = LIAR) -> bytes:
+def ballot(sim: SimFederation, proposal: bytes, choice: Choice, reason: str = "", signer: str = LIAR) -> bytes:
     """A ballot in the liar's name."""
-    context = town.node("alpha").context
+    context = sim.node("alpha").context
     entry = context.chain.standing.open.get(proposal)
     body = BallotBody(
         federation=context.federation,
         proposal=proposal,
         proposal_hash=entry.proposal.hash if entry else bytes(32),
-        voter=swarm_id_of(town.swarms[LIAR].root.public),
+        voter=swarm_id_of(sim.swarms[LIAR].root.public),
         term=1,
         choice=choice,
         weight=1,
         reasoning=reason,
     )
-    return encode_tx(BallotTx(seal_ballot(body, town.swarms[signer].queen())))
+    return encode_tx(BallotTx(seal_ballot(body, sim.swarms[signer].queen())))
 
 
-def say(town: Town, name: str, tx: bytes) -> None:
+def say(sim: SimFederation, name: str, tx: bytes) -> None:
     """The liar submits a transaction to one of the others."""
     message = pack_message(MessageType.TX_SUBMIT, tx)
-    town.world.deliver(town[name], MessageReceived(peer=town[LIAR].peer, channel=Channel.MESH, message=message))
+    sim.world.deliver(sim[name], MessageReceived(peer=sim[LIAR].peer, channel=Channel.MESH, message=message))
 
 
-def undecided() -> tuple[Town, bytes]:
-    town = town_of(4, default=None)
-    proposal = bytes.fromhex(put_to_vote(town, "beta"))
-    town.world.run_until(lambda: all(proposal in node.context.chain.standing.open for node in town.nodes()))
-    return town, proposal
+def undecided() -> tuple[SimFederation, bytes]:
+    sim = sim_of(4, default=None)
+    proposal = bytes.fromhex(put_to_vote(sim, "beta"))
+    sim.world.run_until(lambda: all(proposal in node.context.chain.standing.open for node in sim.nodes()))
+    return sim, proposal
 
 
-def quarantined(town: Town) -> bool:
-    liar = swarm_id_of(town.swarms[LIAR].root.public)
-    chains = [node.context.chain for node in town.nodes()]
+def quarantined(sim: SimFederation) -> bool:
+    liar = swarm_id_of(sim.swarms[LIAR].root.public)
+    chains = [node.context.chain for node in sim.nodes()]
     return all((member := chain.member(liar)) and member.state is MemberState.QUARANTINED for chain in chains)
 
 
 def test_who_hears_both_on_their_way_has_the_voter_convicted() -> None:
-    town, proposal = undecided()
+    sim, proposal = undecided()
     for choice in (Choice.APPROVE, Choice.REJECT, Choice.APPROVE):
-        say(town, "beta", ballot(town, proposal, choice))
-    town.world.run_until(lambda: quarantined(town))
-    assert town.node("beta").context.counters["equivocations"] == 1
+        say(sim, "beta", ballot(sim, proposal, choice))
+    sim.world.run_until(lambda: quarantined(sim))
+    assert sim.node("beta").context.counters["equivocations"] == 1
 
 
 def test_one_on_the_chain_and_one_on_its_way_are_two() -> None:
     """Each half of the federation hears another choice; who gets the first in a block holds both."""
-    town, proposal = undecided()
-    say(town, "alpha", ballot(town, proposal, Choice.APPROVE))
-    say(town, "beta", ballot(town, proposal, Choice.APPROVE))
-    town.world.run_until(lambda: all(n.context.chain.standing.open[proposal].ballots for n in town.nodes()))
-    say(town, "gamma", ballot(town, proposal, Choice.REJECT))
-    town.world.run_until(lambda: quarantined(town))
+    sim, proposal = undecided()
+    say(sim, "alpha", ballot(sim, proposal, Choice.APPROVE))
+    say(sim, "beta", ballot(sim, proposal, Choice.APPROVE))
+    sim.world.run_until(lambda: all(n.context.chain.standing.open[proposal].ballots for n in sim.nodes()))
+    say(sim, "gamma", ballot(sim, proposal, Choice.REJECT))
+    sim.world.run_until(lambda: quarantined(sim))
 
 
 @pytest.mark.parametrize(
@@ -86,23 +86,23 @@ def test_one_on_the_chain_and_one_on_its_way_are_two() -> None:
     ids=["the same choice", "forged behind it", "forged before it"],
 )
 def test_nobody_is_convicted_by_what_is_no_contradiction(one: dict[str, object], two: dict[str, object]) -> None:
-    town, proposal = undecided()
+    sim, proposal = undecided()
     for says in (one, two):
-        say(town, "beta", ballot(town, proposal, **says))  # type: ignore[arg-type]
-    town.world.run(5 * SECOND)
-    assert not quarantined(town)
-    assert sum(node.context.counters["equivocations"] for node in town.nodes()) == 0
+        say(sim, "beta", ballot(sim, proposal, **says))  # type: ignore[arg-type]
+    sim.world.run(5 * SECOND)
+    assert not quarantined(sim)
+    assert sum(node.context.counters["equivocations"] for node in sim.nodes()) == 0
 
 
-def two_with_one_id(town: Town) -> tuple[bytes, bytes]:
+def two_with_one_id(sim: SimFederation) -> tuple[bytes, bytes]:
     """Two proposals of the liar under one id, as transactions; the first is over before anybody hands it on."""
-    context, key = town.node("alpha").context, town.swarms[LIAR].queen()
-    wall_ms = context.wall_ms(town.world.now)
+    context, key = sim.node("alpha").context, sim.swarms[LIAR].queen()
+    wall_ms = context.wall_ms(sim.world.now)
     one, two = (
         ProposalBody(
             federation=context.federation,
             proposal=b"one id for both!",
-            proposer=swarm_id_of(town.swarms[LIAR].root.public),
+            proposer=swarm_id_of(sim.swarms[LIAR].root.public),
             term=1,
             subject=Subject.PRIORITY_CHANGE,
             action="set_priority",
@@ -116,56 +116,56 @@ def two_with_one_id(town: Town) -> tuple[bytes, bytes]:
 
 
 def test_who_answers_two_proposals_with_one_id_is_honest_and_their_proposer_gains_nothing() -> None:
-    town = town_of(4)
-    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
-    victim = next(n for n in ("alpha", "beta", "gamma") if town.node(n).context.me.swarm != leader)
-    first, second = two_with_one_id(town)
-    say(town, victim, first)
-    town.world.run(2 * SECOND)
-    result(propose(town, "gamma"))  # whose block is later than the deadline
+    sim = sim_of(4)
+    leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
+    victim = next(n for n in ("alpha", "beta", "gamma") if sim.node(n).context.me.swarm != leader)
+    first, second = two_with_one_id(sim)
+    say(sim, victim, first)
+    sim.world.run(2 * SECOND)
+    result(propose(sim, "gamma"))  # whose block is later than the deadline
     for name in ("alpha", "beta", "gamma"):
-        say(town, name, second)
-    town.world.run(10 * SECOND)
-    ballots = [body for kind, body in town[victim].records if kind == RecordKind.BALLOT]
+        say(sim, name, second)
+    sim.world.run(10 * SECOND)
+    ballots = [body for kind, body in sim[victim].records if kind == RecordKind.BALLOT]
     assert len([raw for raw in ballots if b"one id for both!" in raw]) == 2, "both were there to be answered"
-    assert {member.state for member in town.node("alpha").context.chain.members()} == {MemberState.ACTIVE}
-    assert sum(node.context.counters["equivocations"] for node in town.nodes()) == 0
+    assert {member.state for member in sim.node("alpha").context.chain.members()} == {MemberState.ACTIVE}
+    assert sum(node.context.counters["equivocations"] for node in sim.nodes()) == 0
 
 
 def test_nobody_votes_on_what_is_over_for_the_memory_of_its_own_ballot_may_be_gone() -> None:
-    town = town_of(4)
-    first, _ = two_with_one_id(town)
-    town.world.run(2 * SECOND)
+    sim = sim_of(4)
+    first, _ = two_with_one_id(sim)
+    sim.world.run(2 * SECOND)
     for name in ("alpha", "beta", "gamma"):
-        say(town, name, first)
-    town.world.run(SECOND)
-    assert all(kind != RecordKind.BALLOT for name in town.swarms for kind, _ in town[name].records)
+        say(sim, name, first)
+    sim.world.run(SECOND)
+    assert all(kind != RecordKind.BALLOT for name in sim.swarms for kind, _ in sim[name].records)
 
 
 def test_what_is_remembered_is_bounded() -> None:
-    town, proposal = undecided()
-    witness = EquivocationDetector(town.node("alpha").context)
-    assert witness.heard(ballot(town, proposal, Choice.APPROVE)) is None
+    sim, proposal = undecided()
+    witness = EquivocationDetector(sim.node("alpha").context)
+    assert witness.heard(ballot(sim, proposal, Choice.APPROVE)) is None
     for number in range(MAX_BALLOTS):
-        witness.heard(ballot(town, number.to_bytes(16, "big"), Choice.APPROVE))
-    assert witness.heard(ballot(town, proposal, Choice.REJECT)) is None
-    assert witness.heard(ballot(town, proposal, Choice.APPROVE)) is not None
+        witness.heard(ballot(sim, number.to_bytes(16, "big"), Choice.APPROVE))
+    assert witness.heard(ballot(sim, proposal, Choice.REJECT)) is None
+    assert witness.heard(ballot(sim, proposal, Choice.APPROVE)) is not None
 
 
 def test_who_hears_of_another_proposal_under_one_id_takes_no_ballot_for_an_offence() -> None:
     """The proposer is to blame, who made two; the voters answer what each of them was told."""
-    town, proposal = undecided()
-    context = town.node("alpha").context
+    sim, proposal = undecided()
+    context = sim.node("alpha").context
     for voter in ("beta", "gamma", "delta") * 3:
-        message = pack_message(MessageType.TX_SUBMIT, other_ballot(town, proposal, voter))
-        event = MessageReceived(peer=town[voter].peer, channel=Channel.MESH, message=message)
-        town.world.deliver(town["alpha"], event)
+        message = pack_message(MessageType.TX_SUBMIT, other_ballot(sim, proposal, voter))
+        event = MessageReceived(peer=sim[voter].peer, channel=Channel.MESH, message=message)
+        sim.world.deliver(sim["alpha"], event)
     assert not any(name.startswith("offence") for name in context.counters)
 
 
-def other_ballot(town: Town, proposal: bytes, voter: str) -> bytes:
+def other_ballot(sim: SimFederation, proposal: bytes, voter: str) -> bytes:
     """A ballot on what somebody else was shown as `proposal`."""
-    swarm = swarm_id_of(town.swarms[voter].root.public)
-    federation = town.node("alpha").context.federation
+    swarm = swarm_id_of(sim.swarms[voter].root.public)
+    federation = sim.node("alpha").context.federation
     body = BallotBody(federation, proposal, bytes(32), swarm, 1, Choice.APPROVE, 1, "")
-    return encode_tx(BallotTx(seal_ballot(body, town.swarms[voter].queen())))
+    return encode_tx(BallotTx(seal_ballot(body, sim.swarms[voter].queen())))

@@ -14,8 +14,8 @@ from mesh.protocol.events import MessageReceived, PeerDown, PeerUp
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.replication.own_log_check import FORGOTTEN, OwnLogCheck
-from tests.support.governed import put_to_vote, result, town_of
-from tests.support.small_swarms import Town
+from tests.support.governed import put_to_vote, result, sim_of
+from tests.support.small_swarms import SimFederation
 from wire import cbor, cose
 from wire.frame import pack_message, unpack_message
 from wire.ids import PeerId
@@ -24,20 +24,20 @@ from wire.types import Channel, ContentType, MessageType
 
 
 @pytest.fixture
-def town() -> tuple[Town, str, str]:
+def sim() -> tuple[SimFederation, str, str]:
     """Three queens without policy, a proposal that is open, and one who does not lead."""
-    town = town_of(3, default=None)
-    proposal = put_to_vote(town, "beta")
-    town.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in town.nodes()))
-    leader = town.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
-    return town, proposal, next(node.context.me.name for node in town.nodes() if node.context.me.swarm != leader)
+    sim = sim_of(3, default=None)
+    proposal = put_to_vote(sim, "beta")
+    sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
+    leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
+    return sim, proposal, next(node.context.me.name for node in sim.nodes() if node.context.me.swarm != leader)
 
 
-def greeted(town: Town, host: str, peer: PeerId) -> list[Send]:
+def greeted(sim: SimFederation, host: str, peer: PeerId) -> list[Send]:
     """What a node says first over a new link to a peer."""
-    node = town.node(host)
-    node.handle(PeerDown(peer=peer, reason="a test"), town.world.now)
-    effects = node.handle(PeerUp(peer=peer, address="", inbound=True), town.world.now)
+    node = sim.node(host)
+    node.handle(PeerDown(peer=peer, reason="a test"), sim.world.now)
+    effects = node.handle(PeerUp(peer=peer, address="", inbound=True), sim.world.now)
     return [effect for effect in effects if isinstance(effect, Send) and effect.channel is Channel.PRIORITY]
 
 
@@ -47,17 +47,17 @@ def shown(sent: list[Send]) -> list[bytes]:
     return list(cbor.decode_as(payload, Heard).statements) if code == MessageType.HEARD else []
 
 
-def hears(town: Town, host: str, *statements: bytes) -> list[Effect]:
+def hears(sim: SimFederation, host: str, *statements: bytes) -> list[Effect]:
     """Somebody shows statements to a node."""
     message = pack_message(MessageType.HEARD, cbor.encode_struct(Heard(statements)))
-    sender = next(node.context.me.peer for node in town.nodes() if node.context.me.name != host)
+    sender = next(node.context.me.peer for node in sim.nodes() if node.context.me.name != host)
     event = MessageReceived(peer=sender, channel=Channel.PRIORITY, message=message)
-    return town.node(host).handle(event, town.world.now)
+    return sim.node(host).handle(event, sim.world.now)
 
 
-def ballot(town: Town, host: str, proposal: str, choice: Choice, **changes: object) -> bytes:
+def ballot(sim: SimFederation, host: str, proposal: str, choice: Choice, **changes: object) -> bytes:
     """A ballot of the queen of a host."""
-    context = town.node(host).context
+    context = sim.node(host).context
     known = context.chain.standing.open[bytes.fromhex(proposal)].proposal
     says = {
         "federation": context.federation,
@@ -77,26 +77,26 @@ def kept(effects: list[Effect]) -> int:
     return sum(isinstance(effect, Persist) and effect.kind is RecordKind.BALLOT for effect in effects)
 
 
-def test_a_ballot_that_is_not_decided_is_shown_to_its_voter_before_hello(town: tuple[Town, str, str]) -> None:
-    towns, proposal, voter = town
-    assert shown(greeted(towns, "alpha", towns[voter].peer)) == []
-    result(towns.world.ask(towns[voter], Vote(proposal=proposal, choice="reject")))
-    towns.world.run(SECOND)
-    witness = next(node.context.me.name for node in towns.nodes() if node.context.me.name != voter)
-    sent = greeted(towns, witness, towns[voter].peer)
+def test_a_ballot_that_is_not_decided_is_shown_to_its_voter_before_hello(sim: tuple[SimFederation, str, str]) -> None:
+    sims, proposal, voter = sim
+    assert shown(greeted(sims, "alpha", sims[voter].peer)) == []
+    result(sims.world.ask(sims[voter], Vote(proposal=proposal, choice="reject")))
+    sims.world.run(SECOND)
+    witness = next(node.context.me.name for node in sims.nodes() if node.context.me.name != voter)
+    sent = greeted(sims, witness, sims[voter].peer)
     assert [cose.parse(one).content_type for one in shown(sent)] == [ContentType.BALLOT]
     assert [unpack_message(one.message)[0] for one in sent[:2]] == [MessageType.HEARD, MessageType.HELLO]
 
 
-def test_a_ballot_that_a_queen_is_shown_is_hers_and_she_casts_no_other(town: tuple[Town, str, str]) -> None:
-    towns, proposal, voter = town
-    said = ballot(towns, voter, proposal, Choice.REJECT)
-    assert kept(hears(towns, voter, said)) == 1
-    assert kept(hears(towns, voter, said)) == 0, "known by now"
-    assert not towns.node(voter).services.find(OwnLogCheck).forgetful, "it is no vote on a block"
-    outcome = towns.world.ask(towns[voter], Vote(proposal=proposal, choice="approve"))
+def test_a_ballot_that_a_queen_is_shown_is_hers_and_she_casts_no_other(sim: tuple[SimFederation, str, str]) -> None:
+    sims, proposal, voter = sim
+    said = ballot(sims, voter, proposal, Choice.REJECT)
+    assert kept(hears(sims, voter, said)) == 1
+    assert kept(hears(sims, voter, said)) == 0, "known by now"
+    assert not sims.node(voter).services.find(OwnLogCheck).forgetful, "it is no vote on a block"
+    outcome = sims.world.ask(sims[voter], Vote(proposal=proposal, choice="approve"))
     assert "has voted REJECT" in str(outcome)
-    assert len(towns.node(voter).services.find(Voting).records()) == 1
+    assert len(sims.node(voter).services.find(Voting).records()) == 1
 
 
 @pytest.mark.parametrize(
@@ -106,36 +106,40 @@ def test_a_ballot_that_a_queen_is_shown_is_hers_and_she_casts_no_other(town: tup
         pytest.param({"voter": bytes(16)}, id="of somebody else"),
     ],
 )
-def test_a_ballot_that_is_not_hers_is_left_alone(town: tuple[Town, str, str], changes: dict[str, object]) -> None:
-    towns, proposal, voter = town
-    assert kept(hears(towns, voter, ballot(towns, voter, proposal, Choice.REJECT, **changes))) == 0
+def test_a_ballot_that_is_not_hers_is_left_alone(
+    sim: tuple[SimFederation, str, str], changes: dict[str, object]
+) -> None:
+    sims, proposal, voter = sim
+    assert kept(hears(sims, voter, ballot(sims, voter, proposal, Choice.REJECT, **changes))) == 0
 
 
-def test_a_vote_that_a_queen_does_not_know_makes_her_abstain_and_is_said_once(town: tuple[Town, str, str]) -> None:
-    towns, _, voter = town
-    node = towns.node(voter)
+def test_a_vote_that_a_queen_does_not_know_makes_her_abstain_and_is_said_once(
+    sim: tuple[SimFederation, str, str],
+) -> None:
+    sims, _, voter = sim
+    node = sims.node(voter)
     context = node.context
     assert not node.services.find(ReplicaDriver).abstaining
     twin = SafetyRules(context.me.queen_key, context.federation, context.me.swarm)
     twin.begin_epoch(context.chain.epoch)
     signed = twin.view_change(7, context.chain.height, context.chain.head_hash)
     header = cbor.decode_as(signed.body, ViewChange).header
-    said = [str(effect) for _ in range(2) for effect in hears(towns, voter, header) if "FORGOT" in str(effect)]
+    said = [str(effect) for _ in range(2) for effect in hears(sims, voter, header) if "FORGOT" in str(effect)]
     assert (node.services.find(ReplicaDriver).abstaining, len(said)) == (True, 1)
-    status = result(towns.world.ask(towns[voter], GetStatus()))
+    status = result(sims.world.ask(sims[voter], GetStatus()))
     assert status["warnings"] == [FORGOTTEN]
     assert status["consensus"]["voting"] is False
 
 
 @pytest.mark.parametrize("raw", [b"x", b"\xd2\x84"])
-def test_what_is_no_statement_is_an_offence(town: tuple[Town, str, str], raw: bytes) -> None:
-    towns, _, voter = town
-    assert any("Penalty" in type(effect).__name__ or "decode" in str(effect) for effect in hears(towns, voter, raw))
+def test_what_is_no_statement_is_an_offence(sim: tuple[SimFederation, str, str], raw: bytes) -> None:
+    sims, _, voter = sim
+    assert any("Penalty" in type(effect).__name__ or "decode" in str(effect) for effect in hears(sims, voter, raw))
 
 
 def test_nothing_is_shown_while_the_creator_governs() -> None:
-    towns = Town("alpha", "beta", config=NodeConfig(govern=False))
-    towns.form()
-    assert towns.node("alpha").context.chain.governed is False
-    assert shown(greeted(towns, "alpha", towns["beta"].peer)) == []
-    assert hears(towns, "alpha", b"x") == []
+    sims = SimFederation("alpha", "beta", config=NodeConfig(govern=False))
+    sims.form()
+    assert sims.node("alpha").context.chain.governed is False
+    assert shown(greeted(sims, "alpha", sims["beta"].peer)) == []
+    assert hears(sims, "alpha", b"x") == []

@@ -28,81 +28,81 @@ from wire.types import Channel, ContentType, MessageType
 )
 def test_a_support_that_could_be_in_no_block_is_an_offence(says: dict[str, object] | None) -> None:
     """Else one member could stop the creator, or a takeover."""
-    town = of_before(*OTHERS)
-    start(town, "alpha", *OTHERS, config=CREATORS_RULE)
+    sim = of_before(*OTHERS)
+    start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
     for name in ("alpha", "gamma"):
-        context = town.node(name).context
-        beta, federation = town.swarms["beta"], context.federation
+        context = sim.node(name).context
+        beta, federation = sim.swarms["beta"], context.federation
         good = {"federation": federation, "swarm": swarm_id_of(beta.root.public), "term": 1}
         payload = b"x" if says is None else cbor.encode_struct(SupportStatement(**{**good, **says}))  # type: ignore[arg-type]
         raw = cose.seal(ContentType.SUPPORT, payload, beta.queen(), federation)
-        town.world.hear(town[name], town["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
-        assert town.node(name).services.find(Handover).supports() == {}
+        sim.world.hear(sim[name], sim["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
+        assert sim.node(name).services.find(Handover).supports() == {}
         assert sum(count for what, count in context.counters.items() if what.startswith("offence_")) == 1
 
 
 def test_a_support_in_another_queens_name_is_an_offence() -> None:
-    town = of_before(*OTHERS)
-    start(town, *OTHERS, config=CREATORS_RULE)
-    context = town.node("gamma").context
-    beta = swarm_id_of(town.swarms["beta"].root.public)
-    raw = support(context.federation, beta, 1, town.swarms["beta"].queen(2))
-    town.world.hear(town["gamma"], town["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
+    sim = of_before(*OTHERS)
+    start(sim, *OTHERS, config=CREATORS_RULE)
+    context = sim.node("gamma").context
+    beta = swarm_id_of(sim.swarms["beta"].root.public)
+    raw = support(context.federation, beta, 1, sim.swarms["beta"].queen(2))
+    sim.world.hear(sim["gamma"], sim["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
     assert context.counters["offence_signature"] == 1
 
 
 @pytest.mark.parametrize("term", [0, 2])
 def test_a_support_of_a_term_that_is_not_the_present_one_counts_for_nothing(term: int) -> None:
     """And is no offence: its sender may know of a block that we lack, or lack one that we know."""
-    town = of_before(*OTHERS)
-    start(town, *OTHERS, config=CREATORS_RULE)
-    context = town.node("gamma").context
-    beta = town.swarms["beta"]
+    sim = of_before(*OTHERS)
+    start(sim, *OTHERS, config=CREATORS_RULE)
+    context = sim.node("gamma").context
+    beta = sim.swarms["beta"]
     raw = support(context.federation, swarm_id_of(beta.root.public), term, beta.queen(2))
-    town.world.hear(town["gamma"], town["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
-    assert town.node("gamma").services.find(Handover).supports() == {}
+    sim.world.hear(sim["gamma"], sim["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
+    assert sim.node("gamma").services.find(Handover).supports() == {}
     assert not any("offence" in name for name in context.counters)
 
 
 def test_a_support_comes_before_the_block_that_makes_it_good() -> None:
     """The creator's new term for beta is on its way, and beta's word is quicker."""
-    town = of_before(*OTHERS)
-    start(town, "alpha", *OTHERS, config=CREATORS_RULE)
-    beta = town.swarms["beta"]
-    raw = support(town.node("gamma").context.federation, swarm_id_of(beta.root.public), 2, beta.queen(2))
-    town.world.hear(town["gamma"], town["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
-    town.world.stop(town["beta"])
+    sim = of_before(*OTHERS)
+    start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
+    beta = sim.swarms["beta"]
+    raw = support(sim.node("gamma").context.federation, swarm_id_of(beta.root.public), 2, beta.queen(2))
+    sim.world.hear(sim["gamma"], sim["beta"], Channel.MESH, pack(MessageType.SUPPORT, raw))
+    sim.world.stop(sim["beta"])
     beta.term = 2
-    beta.certify(town.node("gamma").context.federation)
-    start(town, "beta", config=CREATORS_RULE)
-    town.settle()
-    assert list(town.node("gamma").services.find(Handover).supports()) == [swarm_id_of(beta.root.public)]
+    beta.certify(sim.node("gamma").context.federation)
+    start(sim, "beta", config=CREATORS_RULE)
+    sim.settle()
+    assert list(sim.node("gamma").services.find(Handover).supports()) == [swarm_id_of(beta.root.public)]
 
 
 def test_what_the_queen_of_an_earlier_term_said_is_void() -> None:
     """The creator orders nothing that is not so; and is not stopped by it."""
-    town = of_before(*OTHERS)
-    start(town, *OTHERS)
-    start(town, "alpha", config=CREATORS_RULE)
-    beta = town.swarms["beta"]
-    town.world.stop(town["beta"])
+    sim = of_before(*OTHERS)
+    start(sim, *OTHERS)
+    start(sim, "alpha", config=CREATORS_RULE)
+    beta = sim.swarms["beta"]
+    sim.world.stop(sim["beta"])
     beta.term = 2
-    beta.certify(town.node("gamma").context.federation)
-    start(town, "beta", config=CREATORS_RULE)
-    town.settle()
-    town.world.stop(town["alpha"])
-    town.world.run(SECOND)
-    assert result(town.world.ask(town["gamma"], DraftTakeover()))["supporters"] == ["delta", "gamma"]
+    beta.certify(sim.node("gamma").context.federation)
+    start(sim, "beta", config=CREATORS_RULE)
+    sim.settle()
+    sim.world.stop(sim["alpha"])
+    sim.world.run(SECOND)
+    assert result(sim.world.ask(sim["gamma"], DraftTakeover()))["supporters"] == ["delta", "gamma"]
 
 
 @pytest.mark.parametrize("kind", [GovernTx, TakeoverTx])
 def test_no_member_has_the_creator_hand_over(kind: type[GovernTx | TakeoverTx]) -> None:
     """By a transaction of its own, among the queens that it likes."""
-    town = of_before(*OTHERS)
-    start(town, "alpha", *OTHERS, config=CREATORS_RULE)
-    context = town.node("alpha").context
-    beta = town.swarms["beta"]
+    sim = of_before(*OTHERS)
+    start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
+    context = sim.node("alpha").context
+    beta = sim.swarms["beta"]
     tx = encode_tx(kind((support(context.federation, swarm_id_of(beta.root.public), 1, beta.queen()),)))
-    town.world.hear(town["alpha"], town["beta"], Channel.MESH, pack(MessageType.TX_SUBMIT, tx))
+    sim.world.hear(sim["alpha"], sim["beta"], Channel.MESH, pack(MessageType.TX_SUBMIT, tx))
     assert not context.chain.governed
     assert sum(count for what, count in context.counters.items() if what.startswith("offence_")) == 1

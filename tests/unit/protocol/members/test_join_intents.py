@@ -8,10 +8,10 @@ from bootstrap.home.checksummed_file import parse, render
 from bootstrap.identity.identity import intent_fields
 from mesh.protocol.commands import Join
 from mesh.protocol.members.intent import parse_intent
-from tests.support.realm import Realm, peer
+from tests.support.chain_builder import ChainBuilder, peer
 from wire.errors import UsageError
 
-TICKET = Realm().ticket().text
+TICKET = ChainBuilder().ticket().text
 PEER = f"/ip4/10.0.0.1/tcp/4150/p2p/{peer('alpha')}"
 
 

@@ -21,7 +21,7 @@ def test_a_newcomer_is_in_step_as_soon_as_its_line_allows(killed: bool) -> None:
         arrival.step()
         assert arrival.ratio < 1.5
         if killed and arrival.ratio > 0.3:
-            arrival.world.crash(arrival.town["m2"])
+            arrival.world.crash(arrival.sim["m2"])
     assert arrival.shown == sorted(arrival.shown)
     assert len(set(arrival.shown)) > 3
     assert not arrival.blamed
@@ -38,7 +38,7 @@ def test_a_member_that_brings_nothing_keeps_nothing_from_the_others() -> None:
     arrival.start()
     while not arrival.in_step:
         arrival.step()
-        assert arrival.took < arrival.town.config.sync_deadline
+        assert arrival.took < arrival.sim.config.sync_deadline
 
 
 def test_who_brings_far_less_than_the_best_is_too_slow() -> None:

@@ -7,7 +7,7 @@ import pytest
 from mesh.protocol.effects import Disconnect, Effect, Send, Trace
 from mesh.protocol.events import MessageReceived, PeerUp
 from mesh.protocol.messages import PROTOCOL_VERSION, Hello, Refusal
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.ids import peer_id_of
@@ -19,15 +19,15 @@ HELLO = Hello(PROTOCOL_VERSION, b"f" * 32, bytes(16), 1, bytes(16), 0, 0, bytes(
 
 
 @pytest.fixture
-def town() -> Town:
-    town = Town("alpha", "beta")
-    town.form()
-    return town
+def sim() -> SimFederation:
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    return sim
 
 
-def said_to(town: Town, kind: MessageType, payload: bytes, times: int) -> list[Effect]:
+def said_to(sim: SimFederation, kind: MessageType, payload: bytes, times: int) -> list[Effect]:
     """What alpha does about a stranger that comes and says this so often."""
-    node, now = town.node("alpha"), town.world.now
+    node, now = sim.node("alpha"), sim.world.now
     effects = node.handle(PeerUp(peer=STRANGER, address="/ip4/10.0.9.9/tcp/1", inbound=True), now)
     message = MessageReceived(peer=STRANGER, channel=Channel.PRIORITY, message=pack_message(kind, payload))
     for _ in range(times):
@@ -35,16 +35,16 @@ def said_to(town: Town, kind: MessageType, payload: bytes, times: int) -> list[E
     return effects
 
 
-def test_one_refusal_is_heard_and_the_next_ones_are_offences(town: Town) -> None:
+def test_one_refusal_is_heard_and_the_next_ones_are_offences(sim: SimFederation) -> None:
     refusal = cbor.encode_struct(Refusal(code="no", reason="a line\nand what looks like another"))
-    effects = said_to(town, MessageType.REFUSAL, refusal, 2000)
+    effects = said_to(sim, MessageType.REFUSAL, refusal, 2000)
     lines = [effect for effect in effects if isinstance(effect, Trace)]
     assert len(lines) < 10
-    assert town.node("alpha").context.scores.banned(STRANGER, town.world.now)
+    assert sim.node("alpha").context.scores.banned(STRANGER, sim.world.now)
     assert any(isinstance(effect, Disconnect) and effect.peer == STRANGER for effect in effects)
 
 
-def test_one_refusal_is_said(town: Town) -> None:
-    effects = said_to(town, MessageType.HELLO, cbor.encode_struct(HELLO), 2000)
+def test_one_refusal_is_said(sim: SimFederation) -> None:
+    effects = said_to(sim, MessageType.HELLO, cbor.encode_struct(HELLO), 2000)
     said = [unpack_message(effect.message)[0] for effect in effects if isinstance(effect, Send)]
     assert said == [MessageType.REFUSAL]

@@ -9,8 +9,8 @@ from mesh.protocol.node.federation_status import PATIENCE, GetFederationStatus
 from mesh.protocol.node.report_cache import ReportCache
 from mesh.protocol.outbox import pack
 from tests.support import governed
-from tests.support.small_swarms import Town
-from tests.unit.protocol.work.test_tasks import ask, pool, submit, town_of
+from tests.support.small_swarms import SimFederation
+from tests.unit.protocol.work.test_tasks import ask, pool, sim_of, submit
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import Channel, MessageType
@@ -18,96 +18,96 @@ from wire.types import Channel, MessageType
 PARTS = ("status", "availability", "metrics")
 
 
-def rows(town: Town, name: str = "alpha", wait_s: float = 10) -> dict:
-    return {row["swarm"]: row for row in ask(town, name, GetFederationStatus(wait_s=wait_s))["members"]}
+def rows(sim: SimFederation, name: str = "alpha", wait_s: float = 10) -> dict:
+    return {row["swarm"]: row for row in ask(sim, name, GetFederationStatus(wait_s=wait_s))["members"]}
 
 
 @pytest.fixture
-def town() -> Town:
-    return town_of({"beta": (pool(count=2),)})[0]
+def sim() -> SimFederation:
+    return sim_of({"beta": (pool(count=2),)})[0]
 
 
 def test_a_third_member_follows_a_task_without_seeing_it() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
+    sim, agents = sim_of({"beta": (pool(count=2),)})
     agents.takes = 6 * SECOND
-    assert rows(town, "gamma")["beta"]["availability"]["pools"] == [{"type": "indexer", "total": 2, "free": 2}]
-    submit(town, input=b'"a secret"')
-    town.world.run(3 * SECOND)
-    seen = rows(town, "gamma")
+    assert rows(sim, "gamma")["beta"]["availability"]["pools"] == [{"type": "indexer", "total": 2, "free": 2}]
+    submit(sim, input=b'"a secret"')
+    sim.world.run(3 * SECOND)
+    seen = rows(sim, "gamma")
     assert (seen["beta"]["status"]["load"], seen["beta"]["status"]["lent"]) == (0.5, {"alpha": 1})
     assert seen["beta"]["availability"]["pools"][0]["free"] == 1
     assert seen["alpha"]["status"]["tasks_running"] == 1
     assert "secret" not in str(seen)
-    town.world.run(6 * SECOND)
-    totals = ask(town, "gamma", GetFederationStatus(wait_s=5))["totals"]
+    sim.world.run(6 * SECOND)
+    totals = ask(sim, "gamma", GetFederationStatus(wait_s=5))["totals"]
     assert (totals["tasks_done"], totals["tasks_running"], totals["agents"], totals["agents_busy"]) == (1, 0, 2, 0)
 
 
-def test_each_part_is_cached_for_its_lifetime(town: Town) -> None:
-    rows(town)
+def test_each_part_is_cached_for_its_lifetime(sim: SimFederation) -> None:
+    rows(sim)
     for later_s, ages in [(29, [29, 29, 29]), (2, [0, 31, 31]), (30, [0, 0, 61]), (238, [0, 0, 299]), (2, [2, 2, 0])]:
-        town.world.run(later_s * SECOND)
-        beta = rows(town)["beta"]
+        sim.world.run(later_s * SECOND)
+        beta = rows(sim)["beta"]
         assert [round(beta[part]["age_s"]) for part in PARTS] == ages
-    assert town.node("beta").context.counters["received_report_request"] == 5
+    assert sim.node("beta").context.counters["received_report_request"] == 5
 
 
-def test_without_waiting_the_answers_are_there_the_next_time(town: Town) -> None:
-    first = rows(town, wait_s=0)
+def test_without_waiting_the_answers_are_there_the_next_time(sim: SimFederation) -> None:
+    first = rows(sim, wait_s=0)
     assert (first["alpha"]["answer"], first["beta"]["answer"], first["beta"]["status"]) == ("ok", "asking", None)
-    town.world.run(SECOND)
-    assert rows(town, wait_s=0)["beta"]["status"]["agents"] == 2
+    sim.world.run(SECOND)
+    assert rows(sim, wait_s=0)["beta"]["status"]["agents"] == 2
 
 
-def test_the_report_of_a_lost_member_is_dropped(town: Town) -> None:
-    rows(town)
-    town.world.crash(town["beta"])
-    town.world.run(2 * SECOND)
-    seen = rows(town)
+def test_the_report_of_a_lost_member_is_dropped(sim: SimFederation) -> None:
+    rows(sim)
+    sim.world.crash(sim["beta"])
+    sim.world.run(2 * SECOND)
+    seen = rows(sim)
     assert (seen["beta"]["answer"], seen["beta"]["metrics"]) == ("unreachable", None)
     assert seen["gamma"]["status"]["unlinked"] == ["beta"]
 
 
-def test_a_member_that_does_not_answer_holds_nobody_up(town: Town) -> None:
+def test_a_member_that_does_not_answer_holds_nobody_up(sim: SimFederation) -> None:
     def lose(host, peer, sent):
         return None if host.name == "beta" and unpack_message(sent.message)[0] == MessageType.REPORT else sent.message
 
-    town.world.tamper, began = lose, town.world.now
-    assert [row["answer"] for row in rows(town, wait_s=1).values()] == ["ok", "asking", "ok"]
-    assert rows(town, wait_s=30)["beta"]["answer"] == "unreachable"
-    assert town.world.now == began + PATIENCE
+    sim.world.tamper, began = lose, sim.world.now
+    assert [row["answer"] for row in rows(sim, wait_s=1).values()] == ["ok", "asking", "ok"]
+    assert rows(sim, wait_s=30)["beta"]["answer"] == "unreachable"
+    assert sim.world.now == began + PATIENCE
 
 
-def test_an_old_node_is_not_asked(town: Town) -> None:
-    town.node("alpha").context.links.get(town["beta"].peer).features = ()
-    assert rows(town)["beta"]["answer"] == "unsupported"
-    assert not town.node("beta").context.counters["received_report_request"]
+def test_an_old_node_is_not_asked(sim: SimFederation) -> None:
+    sim.node("alpha").context.links.get(sim["beta"].peer).features = ()
+    assert rows(sim)["beta"]["answer"] == "unsupported"
+    assert not sim.node("beta").context.counters["received_report_request"]
 
 
-def test_floods_of_questions_and_unasked_reports_are_ignored(town: Town) -> None:
-    rows(town)
+def test_floods_of_questions_and_unasked_reports_are_ignored(sim: SimFederation) -> None:
+    rows(sim)
     report = pack(MessageType.REPORT, Report(False, metrics=ReportedMetrics(9, 9, 9, 9)))
-    town.world.hear(town["alpha"], town["beta"], Channel.MESH, report)
-    assert rows(town)["beta"]["metrics"]["tasks_done"] == 0
+    sim.world.hear(sim["alpha"], sim["beta"], Channel.MESH, report)
+    assert rows(sim)["beta"]["metrics"]["tasks_done"] == 0
     for _ in range(100):
         request = pack(MessageType.REPORT_REQUEST, ReportParts(("status", "refused", "unknown")))
-        town.world.hear(town["alpha"], town["beta"], Channel.MESH, request)
-    town.world.run(SECOND)
-    assert 0 < town.node("beta").context.counters["received_report"] < 20
+        sim.world.hear(sim["alpha"], sim["beta"], Channel.MESH, request)
+    sim.world.run(SECOND)
+    assert 0 < sim.node("beta").context.counters["received_report"] < 20
 
 
 def test_a_swarm_without_read_is_refused_until_it_gets_it_back() -> None:
-    town = governed.town_of(3)
-    rows(town)
+    sim = governed.sim_of(3)
+    rows(sim)
     for read, answer in [(False, "refused"), (True, "ok")]:
         governed.result(
-            governed.propose(town, "beta", "set_policy", swarm=governed.swarm_hex(town, "alpha"), read=read)
+            governed.propose(sim, "beta", "set_policy", swarm=governed.swarm_hex(sim, "alpha"), read=read)
         )
-        town.world.run(2 * SECOND)
-        seen = rows(town)
+        sim.world.run(2 * SECOND)
+        seen = rows(sim)
         assert [row["answer"] for row in seen.values()] == ["ok", answer, answer]
         assert [seen["beta"][part] is not None for part in PARTS] == [read] * 3
-        assert rows(town, "beta")["alpha"]["answer"] == "ok"
+        assert rows(sim, "beta")["alpha"]["answer"] == "ok"
 
 
 def test_both_levels_of_the_cache_keep_their_size_and_what_is_in_use() -> None:

@@ -17,7 +17,7 @@ from mesh.protocol.node.node import Node
 from mesh.protocol.peers.scores import PENALTY
 from mesh.protocol.topics import state_topic
 from mesh.protocol.work.transfers import PATIENCE
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.errors import BadSignature, Offence, RemoteError
 from wire.frame import pack_message
@@ -28,21 +28,21 @@ from wire.types import Channel, MessageType
 HOUR_MS = 3_600_000
 
 
-class Meadow:
+class ThreeSwarms:
     """alpha, beta and gamma; gamma is silent, and the tests speak in its place."""
 
     def __init__(self) -> None:
-        self.town = Town("alpha", "beta", "gamma")
-        self.town.form()
-        self.alpha: Node = self.town.node("alpha")
-        swarm = self.town.swarms["gamma"]
+        self.sim = SimFederation("alpha", "beta", "gamma")
+        self.sim.form()
+        self.alpha: Node = self.sim.node("alpha")
+        swarm = self.sim.swarms["gamma"]
         self.key = swarm.queen()
         self.author = next(
             Author(member.swarm, member.term)
             for member in self.alpha.context.chain.members()
             if member.name == "gamma"
         )
-        self.wall_ms = self.alpha.context.wall_ms(self.town.world.now)
+        self.wall_ms = self.alpha.context.wall_ms(self.sim.world.now)
 
     def batches(self, *values: str, ahead_ms: int = 0, key: SigningKey | None = None) -> list[bytes]:
         """gamma's log from its first batch on, one batch a value."""
@@ -57,134 +57,134 @@ class Meadow:
     def say(self, batches: Sequence[bytes], sender: str = "gamma") -> None:
         for raw in batches:
             message = pack_message(MessageType.BATCH, raw)
-            event = MessageReceived(peer=self.town[sender].peer, channel=Channel.MESH, message=message)
-            self.town.world.deliver(self.town["alpha"], event)
+            event = MessageReceived(peer=self.sim[sender].peer, channel=Channel.MESH, message=message)
+            self.sim.world.deliver(self.sim["alpha"], event)
 
     def charges(self, name: str = "gamma") -> float:
-        return self.alpha.context.scores.score(self.town[name].peer, self.town.world.now)
+        return self.alpha.context.scores.score(self.sim[name].peer, self.sim.world.now)
 
     def counted(self, offence: Offence) -> int:
         return self.alpha.context.counters[f"offence_{offence}"]
 
 
 @pytest.fixture
-def meadow() -> Meadow:
-    return Meadow()
+def swarms() -> ThreeSwarms:
+    return ThreeSwarms()
 
 
-def test_its_own_batches_in_order_are_no_offence(meadow: Meadow) -> None:
-    meadow.say(meadow.batches("a", "b", "c"))
-    assert meadow.charges() == 0
+def test_its_own_batches_in_order_are_no_offence(swarms: ThreeSwarms) -> None:
+    swarms.say(swarms.batches("a", "b", "c"))
+    assert swarms.charges() == 0
 
 
-def test_a_batch_that_gossip_brought_first_is_no_replay(meadow: Meadow) -> None:
-    [raw] = meadow.batches("a")
-    topic = state_topic(meadow.alpha.context.federation)
+def test_a_batch_that_gossip_brought_first_is_no_replay(swarms: ThreeSwarms) -> None:
+    [raw] = swarms.batches("a")
+    topic = state_topic(swarms.alpha.context.federation)
     message = pack_message(MessageType.BATCH, raw)
-    event = GossipReceived(forwarder=meadow.town["beta"].peer, topic=topic, message=message)
-    meadow.town.world.deliver(meadow.town["alpha"], event)
-    meadow.say([raw])
-    assert meadow.alpha.context.counters["batches_duplicate"] == 1
-    assert meadow.charges() == 0
+    event = GossipReceived(forwarder=swarms.sim["beta"].peer, topic=topic, message=message)
+    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+    swarms.say([raw])
+    assert swarms.alpha.context.counters["batches_duplicate"] == 1
+    assert swarms.charges() == 0
 
 
-def test_saying_a_batch_twice_is_a_replay(meadow: Meadow) -> None:
-    raws = meadow.batches("a", "b")
-    meadow.say([*raws, *raws])
-    assert meadow.counted(Offence.REPLAY) == 2
-    assert meadow.charges() == 2 * PENALTY[Offence.REPLAY]
+def test_saying_a_batch_twice_is_a_replay(swarms: ThreeSwarms) -> None:
+    raws = swarms.batches("a", "b")
+    swarms.say([*raws, *raws])
+    assert swarms.counted(Offence.REPLAY) == 2
+    assert swarms.charges() == 2 * PENALTY[Offence.REPLAY]
 
 
-def test_saying_what_another_member_said_is_a_replay(meadow: Meadow) -> None:
-    outcome = meadow.town.world.ask(meadow.town["beta"], MemoryPut(key="k", value=b"1"))
+def test_saying_what_another_member_said_is_a_replay(swarms: ThreeSwarms) -> None:
+    outcome = swarms.sim.world.ask(swarms.sim["beta"], MemoryPut(key="k", value=b"1"))
     assert isinstance(outcome, Success)
-    meadow.town.world.run(SECOND)
-    recorded = [body for kind, body in meadow.town["beta"].records if kind == RecordKind.BATCH]
-    meadow.say(recorded)
-    assert meadow.counted(Offence.REPLAY) == len(recorded) > 0
-    assert meadow.charges("beta") == 0
+    swarms.sim.world.run(SECOND)
+    recorded = [body for kind, body in swarms.sim["beta"].records if kind == RecordKind.BATCH]
+    swarms.say(recorded)
+    assert swarms.counted(Offence.REPLAY) == len(recorded) > 0
+    assert swarms.charges("beta") == 0
 
 
-def test_a_batch_from_the_future_is_taken_and_charged_once_a_link(meadow: Meadow) -> None:
-    meadow.say(meadow.batches("a", "b", "c", ahead_ms=HOUR_MS))
-    head = meadow.alpha.context.replica.head(meadow.author)
+def test_a_batch_from_the_future_is_taken_and_charged_once_a_link(swarms: ThreeSwarms) -> None:
+    swarms.say(swarms.batches("a", "b", "c", ahead_ms=HOUR_MS))
+    head = swarms.alpha.context.replica.head(swarms.author)
     assert (head and head.seq) == 3
-    assert meadow.alpha.context.counters["batches_early"] == 3
-    assert meadow.counted(Offence.FUTURE_CLOCK) == 1
+    assert swarms.alpha.context.counters["batches_early"] == 3
+    assert swarms.counted(Offence.FUTURE_CLOCK) == 1
 
 
-def test_a_fork_bans_its_author_and_not_the_messenger(meadow: Meadow) -> None:
-    one, other = (meadow.batches(value)[0] for value in ("a", "b"))
+def test_a_fork_bans_its_author_and_not_the_messenger(swarms: ThreeSwarms) -> None:
+    one, other = (swarms.batches(value)[0] for value in ("a", "b"))
     proof = fork.build(*(batch.parse(raw).signed.envelope.raw for raw in (one, other)))
     message = pack_message(MessageType.FORK, proof)
-    event = MessageReceived(peer=meadow.town["beta"].peer, channel=Channel.MESH, message=message)
-    meadow.town.world.deliver(meadow.town["alpha"], event)
-    assert meadow.counted(Offence.FORK) == 1
-    assert meadow.alpha.context.scores.banned(meadow.town["gamma"].peer, meadow.town.world.now)
-    assert meadow.charges("beta") == 0
+    event = MessageReceived(peer=swarms.sim["beta"].peer, channel=Channel.MESH, message=message)
+    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+    assert swarms.counted(Offence.FORK) == 1
+    assert swarms.alpha.context.scores.banned(swarms.sim["gamma"].peer, swarms.sim.world.now)
+    assert swarms.charges("beta") == 0
 
 
-def test_a_new_term_ends_the_ban_of_the_one_that_forked(meadow: Meadow) -> None:
-    town, gamma = meadow.town, meadow.town["gamma"]
-    meadow.say([meadow.batches(value)[0] for value in ("a", "b")])
-    assert meadow.alpha.context.scores.banned(gamma.peer, town.world.now)
-    town.world.run(SECOND)  # gamma gets the proof too. Without it, gamma is out of sync until its ban ends.
-    town.begin_term("gamma")
-    town.world.run_until(lambda: not meadow.alpha.context.scores.banned(gamma.peer, town.world.now), 60 * SECOND)
-    assert meadow.alpha.context.author_of(meadow.author.swarm).term == 2
+def test_a_new_term_ends_the_ban_of_the_one_that_forked(swarms: ThreeSwarms) -> None:
+    sim, gamma = swarms.sim, swarms.sim["gamma"]
+    swarms.say([swarms.batches(value)[0] for value in ("a", "b")])
+    assert swarms.alpha.context.scores.banned(gamma.peer, sim.world.now)
+    sim.world.run(SECOND)  # gamma gets the proof too. Without it, gamma is out of sync until its ban ends.
+    sim.begin_term("gamma")
+    sim.world.run_until(lambda: not swarms.alpha.context.scores.banned(gamma.peer, sim.world.now), 60 * SECOND)
+    assert swarms.alpha.context.author_of(swarms.author.swarm).term == 2
 
 
-def test_a_chunk_that_nobody_asked_for_is_an_offence_but_on_a_young_link(meadow: Meadow) -> None:
+def test_a_chunk_that_nobody_asked_for_is_an_offence_but_on_a_young_link(swarms: ThreeSwarms) -> None:
     """The process before this one may have asked for it."""
     chunk = pack_message(MessageType.CHUNK, Chunk(bytes(32), bytes(32), b"data").encoded())
-    event = MessageReceived(peer=meadow.town["gamma"].peer, channel=Channel.BULK, message=chunk)
-    meadow.town.world.deliver(meadow.town["alpha"], event)
-    assert meadow.charges() == 0
-    meadow.town.world.run(PATIENCE)
-    meadow.town.world.deliver(meadow.town["alpha"], event)
-    assert meadow.counted(Offence.PROTOCOL) == 1
+    event = MessageReceived(peer=swarms.sim["gamma"].peer, channel=Channel.BULK, message=chunk)
+    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+    assert swarms.charges() == 0
+    swarms.sim.world.run(PATIENCE)
+    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+    assert swarms.counted(Offence.PROTOCOL) == 1
 
 
-def test_forged_gossip_is_charged_to_whoever_handed_it_on(meadow: Meadow) -> None:
-    [forged] = meadow.batches("a", key=SigningKey(b"f" * 32))
-    topic = state_topic(meadow.alpha.context.federation)
+def test_forged_gossip_is_charged_to_whoever_handed_it_on(swarms: ThreeSwarms) -> None:
+    [forged] = swarms.batches("a", key=SigningKey(b"f" * 32))
+    topic = state_topic(swarms.alpha.context.federation)
     message = pack_message(MessageType.BATCH, forged)
     with pytest.raises(BadSignature):
-        meadow.alpha.check_gossip(meadow.town["beta"].peer, topic, message)
+        swarms.alpha.check_gossip(swarms.sim["beta"].peer, topic, message)
 
 
-def test_gossip_of_a_banned_member_is_not_even_looked_at(meadow: Meadow) -> None:
-    one, other = (meadow.batches(value)[0] for value in ("a", "b"))
-    meadow.say([one, other])
-    topic = state_topic(meadow.alpha.context.federation)
+def test_gossip_of_a_banned_member_is_not_even_looked_at(swarms: ThreeSwarms) -> None:
+    one, other = (swarms.batches(value)[0] for value in ("a", "b"))
+    swarms.say([one, other])
+    topic = state_topic(swarms.alpha.context.federation)
     try:
-        relayed = meadow.alpha.check_gossip(meadow.town["gamma"].peer, topic, b"\xff")
+        relayed = swarms.alpha.check_gossip(swarms.sim["gamma"].peer, topic, b"\xff")
     except RemoteError:
         pytest.fail("it was looked at")
     assert not relayed
-    assert meadow.alpha.context.counters["gossip_of_banned"] == 1
+    assert swarms.alpha.context.counters["gossip_of_banned"] == 1
 
 
-def test_what_a_session_brought_is_acknowledged_once(meadow: Meadow) -> None:
-    town = meadow.town
-    town.world.partition([town["beta"]], [town["alpha"], town["gamma"]])
+def test_what_a_session_brought_is_acknowledged_once(swarms: ThreeSwarms) -> None:
+    sim = swarms.sim
+    sim.world.partition([sim["beta"]], [sim["alpha"], sim["gamma"]])
     for number in range(20):
-        assert isinstance(town.world.ask(town["beta"], MemoryPut(key="k", value=b"%d" % number)), Success)
-        town.world.run(SECOND)
-    beta = town.node("beta")
+        assert isinstance(sim.world.ask(sim["beta"], MemoryPut(key="k", value=b"%d" % number)), Success)
+        sim.world.run(SECOND)
+    beta = sim.node("beta")
     before = beta.context.counters["received_held"]
-    town.world.heal()
-    town.settle()
+    sim.world.heal()
+    sim.settle()
     assert 0 < beta.context.counters["received_held"] - before < 20
 
 
 def test_nobody_but_the_creator_answers_for_it() -> None:
-    meadow = Meadow()
+    swarms = ThreeSwarms()
     answer = cbor.encode_struct(JoinOutcome(correlation=bytes(16), response=b""))
     event = MessageReceived(
-        peer=meadow.town["gamma"].peer,
+        peer=swarms.sim["gamma"].peer,
         channel=Channel.MESH,
         message=pack_message(MessageType.JOIN_OUTCOME, answer),
     )
-    meadow.town.world.deliver(meadow.town["alpha"], event)
-    assert meadow.charges() == PENALTY[Offence.PROTOCOL]
+    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+    assert swarms.charges() == PENALTY[Offence.PROTOCOL]

@@ -10,7 +10,7 @@ from mesh.protocol.config import PROFILES, NodeConfig, ProfileName
 from mesh.protocol.events import Command
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.outbox import Outbox
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
@@ -26,12 +26,12 @@ def only_pings(host, peer, send):
     [("renew", "the new certificate is not ordered yet"), ("leave", "leaving is not decided yet")],
 )
 def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    world, beta, node = town.world, town["beta"], town.node("beta")
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    world, beta, node = sim.world, sim["beta"], sim.node("beta")
     world.tamper = only_pings
     world.deliver(
-        beta, Command(request_id=7, operation=Leave() if what == "leave" else town.renewal("beta", 2 * YEAR_MS))
+        beta, Command(request_id=7, operation=Leave() if what == "leave" else sim.renewal("beta", 2 * YEAR_MS))
     )
     world.run(SECOND // 10)  # for the roll call
     node.services.find(Terms).chain_grew(world.now, Outbox())
@@ -51,10 +51,10 @@ def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     ],
 )
 def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_s, why) -> None:
-    town = Town("alpha", "beta", config=NodeConfig(profile=PROFILES[profile]))
-    town.form()
-    town.world.tamper = lambda host, peer, send: None
-    outcome = town.world.ask(town["beta"], town.renewal("beta", 2 * YEAR_MS), limit=within_s * SECOND)
+    sim = SimFederation("alpha", "beta", config=NodeConfig(profile=PROFILES[profile]))
+    sim.form()
+    sim.world.tamper = lambda host, peer, send: None
+    outcome = sim.world.ask(sim["beta"], sim.renewal("beta", 2 * YEAR_MS), limit=within_s * SECOND)
     assert isinstance(outcome, Failure)
     assert outcome.kind is FailureKind.NO_QUORUM
     assert why in outcome.message

@@ -13,14 +13,14 @@ from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Compact
 from mesh.protocol.events import DamageFound, WallClock
 from mesh.protocol.node.node import MAX_TIMERS, Node
-from tests.support.governed import town_of
+from tests.support.governed import sim_of
 from wire import cbor
 from wire.types import REGISTRY, Channel, MessageType
 
 
 @pytest.fixture
 def node() -> Node:
-    return town_of(1).node("alpha")
+    return sim_of(1).node("alpha")
 
 
 def test_every_message_and_every_operation_has_a_service(node: Node) -> None:

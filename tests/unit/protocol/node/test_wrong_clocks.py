@@ -11,93 +11,93 @@ from mesh.protocol.events import AddressesChanged
 from mesh.protocol.governance.decisions import open_proposals
 from mesh.protocol.replication.shared import SharedGet, SharedPut
 from mesh.protocol.work.borrower.tasks import Task
-from tests.support.governed import propose, put_to_vote, result, town_of
-from tests.support.small_swarms import Town
+from tests.support.governed import propose, put_to_vote, result, sim_of
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
 
 
-def shared(town: Town, name: str) -> object:
-    return msgspec.json.decode(result(town.world.ask(town[name], SharedGet(key="phase")))["value"])
+def shared(sim: SimFederation, name: str) -> object:
+    return msgspec.json.decode(result(sim.world.ask(sim[name], SharedGet(key="phase")))["value"])
 
 
-def share(town: Town, name: str, text: bytes) -> None:
-    result(town.world.ask(town[name], SharedPut(key="phase", value=text)))
-    town.world.run(2 * SECOND)
+def share(sim: SimFederation, name: str, text: bytes) -> None:
+    result(sim.world.ask(sim[name], SharedPut(key="phase", value=text)))
+    sim.world.run(2 * SECOND)
 
 
 @pytest.mark.parametrize("skew_ms", [2 * HOUR_MS, YEAR_MS, -20 * YEAR_MS])
 def test_what_is_written_during_and_after_reaches_the_others(skew_ms: int) -> None:
-    town = town_of(2)
-    town["beta"].clock_skew_ms = skew_ms
-    town.world.run(10 * SECOND)
-    result(town.world.ask(town["beta"], MemoryPut(key="during", value=b"1")))
-    share(town, "beta", b'"during"')
-    town["beta"].clock_skew_ms = 0
-    town.world.run(10 * SECOND)
-    result(town.world.ask(town["beta"], MemoryPut(key="after", value=b"2")))
-    town.settle()
+    sim = sim_of(2)
+    sim["beta"].clock_skew_ms = skew_ms
+    sim.world.run(10 * SECOND)
+    result(sim.world.ask(sim["beta"], MemoryPut(key="during", value=b"1")))
+    share(sim, "beta", b'"during"')
+    sim["beta"].clock_skew_ms = 0
+    sim.world.run(10 * SECOND)
+    result(sim.world.ask(sim["beta"], MemoryPut(key="after", value=b"2")))
+    sim.settle()
     for key, value in (("during", 1), ("after", 2)):
-        assert result(town.world.ask(town["alpha"], MemoryGet(key=key)))["values"] == {"beta": value}
+        assert result(sim.world.ask(sim["alpha"], MemoryGet(key=key)))["values"] == {"beta": value}
     for name in ("alpha", "beta", "alpha"):
-        share(town, name, f'"{name}"'.encode())
-        assert [shared(town, one) for one in ("alpha", "beta")] == [name, name], "the last writer wins"
-    assert result(propose(town, "beta"))["status"] == "APPROVED"
+        share(sim, name, f'"{name}"'.encode())
+        assert [shared(sim, one) for one in ("alpha", "beta")] == [name, name], "the last writer wins"
+    assert result(propose(sim, "beta"))["status"] == "APPROVED"
 
 
 def test_a_clock_that_is_behind_sees_and_replaces_what_others_share() -> None:
-    town = town_of(3)
-    share(town, "alpha", b'"now"')
-    town["beta"].clock_skew_ms = -YEAR_MS
-    town.world.run(10 * SECOND)
-    assert shared(town, "beta") == "now"
-    share(town, "beta", b'"then"')
-    assert shared(town, "alpha") == "then"
+    sim = sim_of(3)
+    share(sim, "alpha", b'"now"')
+    sim["beta"].clock_skew_ms = -YEAR_MS
+    sim.world.run(10 * SECOND)
+    assert shared(sim, "beta") == "now"
+    share(sim, "beta", b'"then"')
+    assert shared(sim, "alpha") == "then"
 
 
 def test_a_federation_of_next_year_goes_on() -> None:
     """All clocks were a year ahead as it was founded, and are right by now."""
-    town = Town("alpha", "beta", "gamma", config=town_of(1).config)
-    for host in town.hosts.values():
+    sim = SimFederation("alpha", "beta", "gamma", config=sim_of(1).config)
+    for host in sim.hosts.values():
         host.clock_skew_ms = YEAR_MS - HOUR_MS
-    town.form(["alpha", "beta"])
-    for host in town.hosts.values():
+    sim.form(["alpha", "beta"])
+    for host in sim.hosts.values():
         host.clock_skew_ms = 0
-    town.world.run(10 * SECOND)
-    assert result(propose(town, "alpha"))["status"] == "APPROVED"
-    ticket = result(town.world.ask(town["alpha"], Invite()))
-    assert ticket["expires_ms"] > town.node("alpha").context.chain.time_ms
+    sim.world.run(10 * SECOND)
+    assert result(propose(sim, "alpha"))["status"] == "APPROVED"
+    ticket = result(sim.world.ask(sim["alpha"], Invite()))
+    assert ticket["expires_ms"] > sim.node("alpha").context.chain.time_ms
 
 
 def test_the_time_left_of_a_vote_is_that_of_the_chain() -> None:
-    town = Town("alpha", "beta")
-    for host in town.hosts.values():
+    sim = SimFederation("alpha", "beta")
+    for host in sim.hosts.values():
         host.clock_skew_ms = YEAR_MS - HOUR_MS
-    town.form()
-    for host in town.hosts.values():
+    sim.form()
+    for host in sim.hosts.values():
         host.clock_skew_ms = 0
-    put_to_vote(town, "alpha")
-    context = town.node("alpha").context
-    town.world.run_until(lambda: bool(context.chain.standing.open))
-    [row] = open_proposals(context, town.world.now)
+    put_to_vote(sim, "alpha")
+    context = sim.node("alpha").context
+    sim.world.run_until(lambda: bool(context.chain.standing.open))
+    [row] = open_proposals(context, sim.world.now)
     assert 50 < row["left_s"] < 65
 
 
 def test_new_addresses_are_heard_of_after_clocks_were_ahead() -> None:
-    town = town_of(2)
-    for host in town.hosts.values():
+    sim = sim_of(2)
+    for host in sim.hosts.values():
         host.clock_skew_ms = YEAR_MS
-    town.world.run(3 * SECOND)
-    town.world.deliver(town["beta"], AddressesChanged(addresses=("/ip4/10.0.0.7/tcp/1",)))
-    town.world.run(3 * SECOND)
-    for host in town.hosts.values():
+    sim.world.run(3 * SECOND)
+    sim.world.deliver(sim["beta"], AddressesChanged(addresses=("/ip4/10.0.0.7/tcp/1",)))
+    sim.world.run(3 * SECOND)
+    for host in sim.hosts.values():
         host.clock_skew_ms = 0
-    town.world.run(3 * SECOND)
-    town.world.deliver(town["beta"], AddressesChanged(addresses=("/ip4/10.0.0.8/tcp/1",)))
-    town.world.run(10 * SECOND)
-    heard = town.node("alpha").services.find(Announcing).announcements[town.node("beta").context.me.swarm]
+    sim.world.run(3 * SECOND)
+    sim.world.deliver(sim["beta"], AddressesChanged(addresses=("/ip4/10.0.0.8/tcp/1",)))
+    sim.world.run(10 * SECOND)
+    heard = sim.node("alpha").services.find(Announcing).announcements[sim.node("beta").context.me.swarm]
     assert heard.body.addresses[0].startswith("/ip4/10.0.0.8/")
 
 

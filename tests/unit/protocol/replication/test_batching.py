@@ -13,7 +13,7 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 
 KEY = "k%05d"  # 6 bytes
 
@@ -30,19 +30,19 @@ KEY = "k%05d"  # 6 bytes
     ],
 )
 def test_writes_that_wait_are_written_in_batches(sizes: list[int], config: NodeConfig, batches: int) -> None:
-    town = Town("alpha", config=config)
-    town.form()
+    sim = SimFederation("alpha", config=config)
+    sim.form()
     writer, out = (
         Writer(
-            town.node("alpha").context,
-            town.node("alpha").services.find(QuorumContact),
-            town.node("alpha").services.find(Signing),
+            sim.node("alpha").context,
+            sim.node("alpha").services.find(QuorumContact),
+            sim.node("alpha").services.find(Signing),
         ),
         Outbox(),
     )
     for number, size in enumerate(sizes):
         op = Op(collection=COLLECTION, key=KEY % number, kind=OpKind.PUT, value=b"v" * size, observed=())
         writer.submit(Write(request_id=number, op=op, replicated=False), out)
-    writer.flush_all(town.world.now, out)
+    writer.flush_all(sim.world.now, out)
     assert [type(effect.outcome) for effect in out.effects if isinstance(effect, Reply)] == [Success] * len(sizes)
     assert sum(isinstance(effect, Persist) for effect in out.effects) == batches

@@ -6,7 +6,7 @@ import pytest
 
 from mesh.protocol.commands import MemoryList, MemoryPut
 from mesh.protocol.replication.shared import SharedList, SharedPut
-from tests.support.governed import result, town_of
+from tests.support.governed import result, sim_of
 from wire.time import SECOND
 
 
@@ -18,12 +18,12 @@ from wire.time import SECOND
     ],
 )
 def test_the_second_page_begins_behind_the_first(put: type, listing: type, pages: list) -> None:
-    town = town_of(2)
+    sim = sim_of(2)
     for name, keys in {"alpha": ("a", "k4", "k2", "k1"), "beta": ("k2", "k3", "z")}.items():
         for key in keys:
-            result(town.world.ask(town[name], put(key=key, value=b"1")))
-    town.world.run(SECOND)
-    first = result(town.world.ask(town["alpha"], listing(prefix="k", limit=2)))
-    second = result(town.world.ask(town["alpha"], listing(prefix="k", limit=2, after=first["next"])))
+            result(sim.world.ask(sim[name], put(key=key, value=b"1")))
+    sim.world.run(SECOND)
+    first = result(sim.world.ask(sim["alpha"], listing(prefix="k", limit=2)))
+    second = result(sim.world.ask(sim["alpha"], listing(prefix="k", limit=2, after=first["next"])))
     assert [first["keys"], second["keys"]] == pages
     assert "next" not in second

@@ -15,19 +15,19 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 CONFIG = NodeConfig()
 PAUSE, PATIENCE = CONFIG.gossip_interval, CONFIG.replicated_deadline
 
 
-def writer_of(town: Town) -> Writer:
-    town.form()
+def writer_of(sim: SimFederation) -> Writer:
+    sim.form()
     return Writer(
-        town.node("alpha").context,
-        town.node("alpha").services.find(QuorumContact),
-        town.node("alpha").services.find(Signing),
+        sim.node("alpha").context,
+        sim.node("alpha").services.find(QuorumContact),
+        sim.node("alpha").services.find(Signing),
     )
 
 
@@ -45,28 +45,28 @@ def write(writer: Writer, now: int, *, replicated: bool = False) -> Outbox:
 
 @pytest.mark.parametrize(("size", "later", "waiting"), [(399, 0, 1), (400, 0, 0), (1, 99, 1), (1, 100, 0)])
 def test_after_a_batch_a_write_waits_until_the_next_is_full_or_due(size: int, later: int, waiting: int) -> None:
-    town = Town("alpha", config=NodeConfig(flush_bytes=400, flush_interval=100))
-    writer, out = writer_of(town), Outbox()
+    sim = SimFederation("alpha", config=NodeConfig(flush_bytes=400, flush_interval=100))
+    writer, out = writer_of(sim), Outbox()
     submit(writer, out)
-    writer.flush(town.world.now, out)
+    writer.flush(sim.world.now, out)
     assert writer.pending == 0, "the first leaves at once"
     submit(writer, out, size=size)
-    writer.flush(town.world.now + later, out)
+    writer.flush(sim.world.now + later, out)
     assert writer.pending == waiting
 
 
 @pytest.mark.parametrize(("writers", "batches"), [(1, range(90, 101)), (3, range(28, 36))])
 def test_members_who_write_at_the_same_time_share_what_one_alone_may(writers: int, batches: range) -> None:
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    context = town.node("alpha").context
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    context = sim.node("alpha").context
     counts = []
     for second in range(4):
         for number in range(500):
-            for name in list(town.swarms)[:writers]:
+            for name in list(sim.swarms)[:writers]:
                 put = MemoryPut(key=f"k{number}", value=b"%d" % second)
-                town.world.deliver(town[name], Command(request_id=number, operation=put))
-            town.world.run(SECOND // 500)
+                sim.world.deliver(sim[name], Command(request_id=number, operation=put))
+            sim.world.run(SECOND // 500)
         counts.append(context.replica.row(context.me.author).seq)
     assert counts[3] - counts[2] in batches
 
@@ -81,16 +81,16 @@ def test_members_who_write_at_the_same_time_share_what_one_alone_may(writers: in
     ],
 )
 def test_gossip_pauses(after: list[int], published: list[int]) -> None:
-    town = Town("alpha", config=NodeConfig(direct_members=0))
-    writer = writer_of(town)
-    sent = [write(writer, town.world.now + later).effects for later in after]
+    sim = SimFederation("alpha", config=NodeConfig(direct_members=0))
+    writer = writer_of(sim)
+    sent = [write(writer, sim.world.now + later).effects for later in after]
     assert [sum(isinstance(effect, Publish) for effect in effects) for effects in sent] == published
 
 
 def test_a_replicated_write_waits_to_the_end_of_its_time() -> None:
-    town = Town("alpha", "beta")
-    writer, now = writer_of(town), town.world.now
-    timers = town.node("alpha").context.timers = Timers()
+    sim = SimFederation("alpha", "beta")
+    writer, now = writer_of(sim), sim.world.now
+    timers = sim.node("alpha").context.timers = Timers()
     assert not any(isinstance(effect, Reply) for effect in write(writer, now, replicated=True).effects)
     out = Outbox()
     for later in (0, PATIENCE // 2, PATIENCE - 1):

@@ -22,7 +22,7 @@ from mesh.protocol.replication.shared import (
 )
 from mesh.protocol.replication.writer import TIDY_PAUSE
 from tests.support.governed import refused, result
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.rng import Rng
 from wire.time import MILLISECOND
 
@@ -30,16 +30,16 @@ NAMES = ("alpha", "beta", "gamma", "delta")
 TOTAL = 1000
 
 
-def tell(town: Town, name: str, operation: Operation) -> dict[str, object]:
+def tell(sim: SimFederation, name: str, operation: Operation) -> dict[str, object]:
     """A write that everyone has heard of when this returns."""
-    done = result(town.world.ask(town[name], operation))
-    town.settle()
+    done = result(sim.world.ask(sim[name], operation))
+    sim.settle()
     return done
 
 
-def shown(town: Town, key: str) -> object:
+def shown(sim: SimFederation, key: str) -> object:
     """What every node shows; they agree."""
-    found = [town.world.ask(town[name], SharedGet(key=key)) for name in town.swarms]
+    found = [sim.world.ask(sim[name], SharedGet(key=key)) for name in sim.swarms]
     values = [msgspec.json.encode(one.result["value"]) if isinstance(one, Success) else b"null" for one in found]
     assert len(set(values)) == 1, values
     return msgspec.json.decode(values[0])
@@ -48,15 +48,15 @@ def shown(town: Town, key: str) -> object:
 class Counters:
     """Agents that count, each addition under a name of its own, and repeat it until it is acknowledged."""
 
-    def __init__(self, town: Town, names: Sequence[str]) -> None:
-        self._town = town
+    def __init__(self, sim: SimFederation, names: Sequence[str]) -> None:
+        self._sim = sim
         self._numbers = count(10_000)
         self._left = {name: [f"{name}-{n}" for n in range(TOTAL // len(names))] for name in names}
         self._asked: dict[str, dict[int, str]] = {name: {} for name in names}
 
     def step(self, name: str, most: int) -> None:
         """Ask for up to `most` additions, and read the answers so far."""
-        host = self._town[name]
+        host = self._sim[name]
         for number, id_ in list(self._asked[name].items()):
             outcome = host.replies.pop(number, None)
             if outcome is not None:
@@ -66,7 +66,7 @@ class Counters:
         for _ in range(min(most, len(self._left[name]))):
             number, id_ = next(self._numbers), self._left[name].pop()
             self._asked[name][number] = id_
-            self._town.world.deliver(host, Command(request_id=number, operation=SharedIncrement(key="done", id=id_)))
+            self._sim.world.deliver(host, Command(request_id=number, operation=SharedIncrement(key="done", id=id_)))
 
     def crashed(self, name: str) -> None:
         """Nobody answers any more: whether it was counted is not known, so it is asked for again."""
@@ -80,105 +80,105 @@ class Counters:
 @pytest.mark.parametrize("seed", range(4))
 def test_a_thousand_additions_by_four_swarms_make_a_thousand(seed: int) -> None:
     """With a partition and nodes that are killed while they count."""
-    town = Town(*NAMES, seed=seed)
-    town.form()
-    world, rng, counters = town.world, Rng(seed), Counters(town, NAMES)
+    sim = SimFederation(*NAMES, seed=seed)
+    sim.form()
+    world, rng, counters = sim.world, Rng(seed), Counters(sim, NAMES)
     for turn in count():
         assert turn < 5_000, "the additions do not come to an end"
         for name in NAMES:
             counters.step(name, rng.randbelow(8))
         world.run(rng.randbelow(120) * MILLISECOND)
         if turn == 10:
-            world.partition([town["alpha"], town["beta"]], [town["gamma"], town["delta"]])
+            world.partition([sim["alpha"], sim["beta"]], [sim["gamma"], sim["delta"]])
         if turn in (15, 30, 45):
             victim = NAMES[rng.randbelow(4)]
-            world.crash(town[victim])
+            world.crash(sim[victim])
             counters.crashed(victim)
-            world.start(town[victim])
+            world.start(sim[victim])
         if turn == 60:
             world.heal()
         if turn > 60 and counters.finished():
             break
-    town.settle()
-    assert shown(town, "done") == TOTAL
+    sim.settle()
+    assert shown(sim, "done") == TOTAL
 
 
 def test_the_last_writer_wins_though_its_clock_is_behind() -> None:
-    town = Town("alpha", "beta", "gamma")
-    town["beta"].clock_skew_ms = -3_000
-    town.form()
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim["beta"].clock_skew_ms = -3_000
+    sim.form()
     for number, name in enumerate(["alpha", "beta", "gamma", "beta", "alpha", "beta"]):
-        tell(town, name, SharedPut(key="plan", value=b'{"step": %d}' % number))
-        assert shown(town, "plan") == {"step": number}
-    tell(town, "beta", SharedRemove(key="plan"))
-    assert shown(town, "plan") is None
-    tell(town, "gamma", SharedPut(key="plan", value=b"1.50"))
-    assert shown(town, "plan") == 1.5
+        tell(sim, name, SharedPut(key="plan", value=b'{"step": %d}' % number))
+        assert shown(sim, "plan") == {"step": number}
+    tell(sim, "beta", SharedRemove(key="plan"))
+    assert shown(sim, "plan") is None
+    tell(sim, "gamma", SharedPut(key="plan", value=b"1.50"))
+    assert shown(sim, "plan") == 1.5
 
 
 def test_a_set_has_each_element_once_however_it_is_spelled() -> None:
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    tell(town, "alpha", SharedAdd(key="found", element=b'{"a": 1, "b": "\xc3\xbc"}'))
-    tell(town, "beta", SharedAdd(key="found", element=b'{"b":"\\u00fc","a":1}'))
-    tell(town, "gamma", SharedAdd(key="found", element=b'"x"'))
-    assert shown(town, "found") == ["x", {"a": 1, "b": "ü"}]
-    tell(town, "gamma", SharedDiscard(key="found", element=b'{"a":1,"b":"\xc3\xbc"}'))
-    assert shown(town, "found") == ["x"]
-    tell(town, "alpha", SharedAdd(key="found", element=b'{"a":1,"b":"\xc3\xbc"}'))
-    tell(town, "beta", SharedDiscard(key="found", element=b'"never there"'))
-    assert shown(town, "found") == ["x", {"a": 1, "b": "ü"}]
-    tell(town, "beta", SharedRemove(key="found"))
-    assert shown(town, "found") is None
-    tell(town, "alpha", SharedAdd(key="found", element=b'"x"'))
-    assert shown(town, "found") == ["x"]
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    tell(sim, "alpha", SharedAdd(key="found", element=b'{"a": 1, "b": "\xc3\xbc"}'))
+    tell(sim, "beta", SharedAdd(key="found", element=b'{"b":"\\u00fc","a":1}'))
+    tell(sim, "gamma", SharedAdd(key="found", element=b'"x"'))
+    assert shown(sim, "found") == ["x", {"a": 1, "b": "ü"}]
+    tell(sim, "gamma", SharedDiscard(key="found", element=b'{"a":1,"b":"\xc3\xbc"}'))
+    assert shown(sim, "found") == ["x"]
+    tell(sim, "alpha", SharedAdd(key="found", element=b'{"a":1,"b":"\xc3\xbc"}'))
+    tell(sim, "beta", SharedDiscard(key="found", element=b'"never there"'))
+    assert shown(sim, "found") == ["x", {"a": 1, "b": "ü"}]
+    tell(sim, "beta", SharedRemove(key="found"))
+    assert shown(sim, "found") is None
+    tell(sim, "alpha", SharedAdd(key="found", element=b'"x"'))
+    assert shown(sim, "found") == ["x"]
 
 
 def test_what_a_removal_had_not_seen_stays() -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    tell(town, "alpha", SharedAdd(key="found", element=b'"old"'))
-    tell(town, "alpha", SharedIncrement(key="done", by=5))
-    town.world.partition([town["alpha"]], [town["beta"]])
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    tell(sim, "alpha", SharedAdd(key="found", element=b'"old"'))
+    tell(sim, "alpha", SharedIncrement(key="done", by=5))
+    sim.world.partition([sim["alpha"]], [sim["beta"]])
     for operation in (SharedAdd(key="found", element=b'"new"'), SharedIncrement(key="done", by=2)):
-        result(town.world.ask(town["alpha"], operation))
+        result(sim.world.ask(sim["alpha"], operation))
     for key in ("found", "done"):
-        result(town.world.ask(town["beta"], SharedRemove(key=key)))
-    town.world.heal()
-    town.settle()
-    assert (shown(town, "found"), shown(town, "done")) == (["new"], 2)
+        result(sim.world.ask(sim["beta"], SharedRemove(key=key)))
+    sim.world.heal()
+    sim.settle()
+    assert (shown(sim, "found"), shown(sim, "done")) == (["new"], 2)
 
 
 def test_a_count_goes_on_from_nothing_once_it_was_removed() -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    assert tell(town, "alpha", SharedIncrement(key="done", by=5))["value"] == 5
-    assert tell(town, "beta", SharedIncrement(key="done", by=-7))["value"] == -2
-    tell(town, "beta", SharedRemove(key="done"))
-    assert shown(town, "done") is None
-    assert tell(town, "alpha", SharedIncrement(key="done"))["value"] == 1
-    assert tell(town, "beta", SharedIncrement(key="done", by=0))["value"] == 1
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    assert tell(sim, "alpha", SharedIncrement(key="done", by=5))["value"] == 5
+    assert tell(sim, "beta", SharedIncrement(key="done", by=-7))["value"] == -2
+    tell(sim, "beta", SharedRemove(key="done"))
+    assert shown(sim, "done") is None
+    assert tell(sim, "alpha", SharedIncrement(key="done"))["value"] == 1
+    assert tell(sim, "beta", SharedIncrement(key="done", by=0))["value"] == 1
 
 
 def test_a_key_is_one_thing_at_a_time() -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    tell(town, "alpha", SharedIncrement(key="n"))
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    tell(sim, "alpha", SharedIncrement(key="n"))
     for operation in (SharedPut(key="n", value=b"1"), SharedAdd(key="n", element=b"1")):
-        told = refused(town.world.ask(town["beta"], operation))
+        told = refused(sim.world.ask(sim["beta"], operation))
         assert told.kind is FailureKind.USAGE
         assert told.message.startswith(
             "nothing was written: 'n' is a count, which `memory incr` changes; remove that"
         )
-    town.world.partition([town["alpha"]], [town["beta"]])
-    result(town.world.ask(town["alpha"], SharedPut(key="x", value=b"1")))
-    result(town.world.ask(town["beta"], SharedAdd(key="x", element=b"2")))
-    town.world.heal()
-    town.settle()
-    assert result(town.world.ask(town["alpha"], SharedList()))["keys"] == {"count": ["n"], "set": ["x"], "value": []}
-    assert shown(town, "x") == [2]
-    tell(town, "alpha", SharedRemove(key="x"))
-    assert shown(town, "x") == 1, "what stood behind the set shows once that is removed"
+    sim.world.partition([sim["alpha"]], [sim["beta"]])
+    result(sim.world.ask(sim["alpha"], SharedPut(key="x", value=b"1")))
+    result(sim.world.ask(sim["beta"], SharedAdd(key="x", element=b"2")))
+    sim.world.heal()
+    sim.settle()
+    assert result(sim.world.ask(sim["alpha"], SharedList()))["keys"] == {"count": ["n"], "set": ["x"], "value": []}
+    assert shown(sim, "x") == [2]
+    tell(sim, "alpha", SharedRemove(key="x"))
+    assert shown(sim, "x") == 1, "what stood behind the set shows once that is removed"
 
 
 @pytest.mark.parametrize(
@@ -194,38 +194,38 @@ def test_a_key_is_one_thing_at_a_time() -> None:
     ids=lambda value: type(value).__name__,
 )
 def test_what_cannot_be_is_refused_at_once(operation: Operation, why: str) -> None:
-    town = Town("alpha")
-    town.form()
-    assert refused(town.world.ask(town["alpha"], operation, limit=0)).message.startswith(why)
+    sim = SimFederation("alpha")
+    sim.form()
+    assert refused(sim.world.ask(sim["alpha"], operation, limit=0)).message.startswith(why)
 
 
 def test_who_leaves_takes_nothing_with_it() -> None:
-    town = Town("alpha", "beta", "gamma")
-    town.form()
-    tell(town, "gamma", SharedIncrement(key="done", by=5))
-    tell(town, "gamma", SharedAdd(key="found", element=b"1"))
-    tell(town, "gamma", SharedPut(key="plan", value=b"1"))
-    result(town.world.ask(town["gamma"], Leave()))
-    town.world.crash(town["gamma"])
+    sim = SimFederation("alpha", "beta", "gamma")
+    sim.form()
+    tell(sim, "gamma", SharedIncrement(key="done", by=5))
+    tell(sim, "gamma", SharedAdd(key="found", element=b"1"))
+    tell(sim, "gamma", SharedPut(key="plan", value=b"1"))
+    result(sim.world.ask(sim["gamma"], Leave()))
+    sim.world.crash(sim["gamma"])
     for key, value in (("done", 5), ("found", [1]), ("plan", 1)):
-        found = result(town.world.ask(town["alpha"], SharedGet(key=key)))["value"]
+        found = result(sim.world.ask(sim["alpha"], SharedGet(key=key)))["value"]
         assert msgspec.json.decode(msgspec.json.encode(found)) == value
-        result(town.world.ask(town["alpha"], SharedRemove(key=key)))
-        assert isinstance(town.world.ask(town["alpha"], SharedGet(key=key)), Failure)
+        result(sim.world.ask(sim["alpha"], SharedRemove(key=key)))
+        assert isinstance(sim.world.ask(sim["alpha"], SharedGet(key=key)), Failure)
 
 
 def test_a_full_log_drops_what_shows_nothing_any_more() -> None:
     """One swarm adds work, another takes it away: neither may run into its quota by and by."""
-    town = Town("alpha", "beta")
-    town.limits = Limits(entries_per_owner=20)
-    town.form()
+    sim = SimFederation("alpha", "beta")
+    sim.limits = Limits(entries_per_owner=20)
+    sim.form()
     for number in range(60):
         element = b"%d" % number
-        tell(town, "alpha", SharedAdd(key="open", element=element))
-        tell(town, "beta", SharedDiscard(key="open", element=element))
-        town.world.run(TIDY_PAUSE)
-    assert shown(town, "open") is None
+        tell(sim, "alpha", SharedAdd(key="open", element=element))
+        tell(sim, "beta", SharedDiscard(key="open", element=element))
+        sim.world.run(TIDY_PAUSE)
+    assert shown(sim, "open") is None
     for number in range(20):
-        town.world.ask(town["alpha"], SharedAdd(key="open", element=b"%d" % number))
-    over = refused(town.world.ask(town["alpha"], SharedAdd(key="open", element=b'"one too many"')))
+        sim.world.ask(sim["alpha"], SharedAdd(key="open", element=b"%d" % number))
+    over = refused(sim.world.ask(sim["alpha"], SharedAdd(key="open", element=b'"one too many"')))
     assert (over.kind, over.message[:17]) == (FailureKind.REJECTED, "quota: 21 entries")

@@ -6,7 +6,7 @@ import pytest
 
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.messages import Ping
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message
 from wire.time import SECOND
@@ -23,16 +23,16 @@ from wire.types import Channel, MessageType
     ],
 )
 def test_a_session_is_opened_after_two_probes_in_a_row_with_another_root(probes: str, sessions: int) -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    alpha, context = town["alpha"], town.node("alpha").context
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    alpha, context = sim["alpha"], sim.node("alpha").context
     before = context.counters["sync_sessions"]
     for number, letter in enumerate(probes):
         root = bytes([number]) * 32 if letter == "o" else context.replica.root()
         if number == len(probes) - 1:
-            town.world.run(SECOND // 2)
-        ping = Ping(nonce=1, wall_ms=context.wall_ms(town.world.now), height=context.chain.height, state_root=root)
+            sim.world.run(SECOND // 2)
+        ping = Ping(nonce=1, wall_ms=context.wall_ms(sim.world.now), height=context.chain.height, state_root=root)
         message = pack_message(MessageType.PING, cbor.encode_struct(ping))
-        town.world.deliver(alpha, MessageReceived(peer=town["beta"].peer, channel=Channel.PRIORITY, message=message))
-    town.world.run(SECOND)
+        sim.world.deliver(alpha, MessageReceived(peer=sim["beta"].peer, channel=Channel.PRIORITY, message=message))
+    sim.world.run(SECOND)
     assert context.counters["sync_sessions"] - before == sessions

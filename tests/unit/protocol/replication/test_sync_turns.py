@@ -11,24 +11,24 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import TIMER, AntiEntropy
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.trace import TraceKind
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from wire.types import Channel
 
 
 @pytest.mark.parametrize("bound", [1, 2, 3])
 def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
-    town = Town("alpha", "beta", "gamma", "delta", config=NodeConfig(sync_sessions=bound))
-    town.form()
-    node = town.node("alpha")
-    town.world.run_until(lambda: len(node.context.links.members()) == 3)
+    sim = SimFederation("alpha", "beta", "gamma", "delta", config=NodeConfig(sync_sessions=bound))
+    sim.form()
+    node = sim.node("alpha")
+    sim.world.run_until(lambda: len(node.context.links.members()) == 3)
     begun = 0
     for link in node.context.links.members():
         node.services.find(AntiEntropy).peer_down(link.peer)  # nothing is under way, and nobody has to be waited for
         node.services.find(AntiEntropy).want(link.peer)
     for _ in range(3):
         out = Outbox()
-        node.services.find(AntiEntropy).tick(town.world.now, out)
+        node.services.find(AntiEntropy).tick(sim.world.now, out)
         begun += sum(
             isinstance(effect, Trace) and effect.record.kind is TraceKind.SYNC_STARTED for effect in out.effects
         )
@@ -36,12 +36,12 @@ def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
 
 
 def test_a_round_comes_every_period_and_asks_some() -> None:
-    town = Town("alpha", "beta", "gamma", config=NodeConfig(sync_fanout=1))
-    town.form()
-    context = town.node("alpha").context
-    town.world.run_until(lambda: len(context.links.members()) == 2)
+    sim = SimFederation("alpha", "beta", "gamma", config=NodeConfig(sync_fanout=1))
+    sim.form()
+    context = sim.node("alpha").context
+    sim.world.run_until(lambda: len(context.links.members()) == 2)
     syncing, period = (
-        AntiEntropy(context, town.node("alpha").services.find(OwnLogCheck)),
+        AntiEntropy(context, sim.node("alpha").services.find(OwnLogCheck)),
         context.config.profile.sync_round,
     )
     for number in (1, 2, 3):
@@ -60,12 +60,12 @@ def test_a_round_comes_every_period_and_asks_some() -> None:
 
 
 def test_a_doubt_that_waited_long_is_asked_before_it_is_compared() -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    context = town.node("alpha").context
-    town.world.run_until(lambda: len(context.links.members()) == 1)
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    context = sim.node("alpha").context
+    sim.world.run_until(lambda: len(context.links.members()) == 1)
     (link,) = context.links.members()
-    syncing, now = AntiEntropy(context, town.node("alpha").services.find(OwnLogCheck)), town.world.now
+    syncing, now = AntiEntropy(context, sim.node("alpha").services.find(OwnLogCheck)), sim.world.now
     link.ping_sent, link.next_ping = None, now + context.config.profile.probe
     syncing.scheduler.differs(link.peer, b"another", now)
     out = Outbox()
@@ -75,17 +75,17 @@ def test_a_doubt_that_waited_long_is_asked_before_it_is_compared() -> None:
 
 
 def test_a_peer_that_was_given_much_gets_the_rest_at_a_bounded_pace(monkeypatch: pytest.MonkeyPatch) -> None:
-    town = Town("alpha", "beta")
-    town.form()
-    world = town.world
-    world.run_until(lambda: len(town.node("alpha").context.links.members()) == 1)
+    sim = SimFederation("alpha", "beta")
+    sim.form()
+    world = sim.world
+    world.run_until(lambda: len(sim.node("alpha").context.links.members()) == 1)
     world.tamper = lambda host, peer, effect: None if effect.channel is Channel.MESH else effect.message
     monkeypatch.setattr(world.gossip, "publish", lambda *_: None)  # a session alone can bring it
     world.run(5 * SECOND)
-    link = town.node("alpha").context.links.get(town["beta"].peer)
+    link = sim.node("alpha").context.links.get(sim["beta"].peer)
     assert link is not None
     link.served.burst, link.served.rate = 1_000, 2_000
     began = world.now
-    assert isinstance(world.ask(town["alpha"], MemoryPut(key="k", value=b'"' + b"x" * 9_000 + b'"')), Success)
-    world.run_until(lambda: isinstance(world.ask(town["beta"], MemoryGet(key="k")), Success))
+    assert isinstance(world.ask(sim["alpha"], MemoryPut(key="k", value=b'"' + b"x" * 9_000 + b'"')), Success)
+    world.run_until(lambda: isinstance(world.ask(sim["beta"], MemoryGet(key="k")), Success))
     assert world.now - began > SECOND

@@ -21,7 +21,7 @@ from mesh.protocol.work.transfers import Transfers
 from tests.support.borrower import batch, name_of, refused
 from tests.support.lenders import Row, Tap, ask, ended, forge, lenders, pool, restart, shown, start_at, submit, tell
 from tests.support.simulated_agents import NOWHERE, SimulatedAgents
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from wire.types import MIB, MessageType
 
@@ -35,13 +35,13 @@ def coder(**terms: Any) -> Pool:
 
 def in_a_turn(
     beta: Pool | None = None, gamma: Pool | None = None, **fields: Any
-) -> tuple[Town, SimulatedAgents, Row]:
+) -> tuple[SimFederation, SimulatedAgents, Row]:
     """Beta's agent has made three steps of ten. Later runs take two seconds."""
-    town, agents = lenders(beta=beta or coder(), **({"gamma": gamma} if gamma else {}))
-    task = start_at(town, "beta", want_files=True, **fields)
-    town.world.run(2 * SECOND)
+    sim, agents = lenders(beta=beta or coder(), **({"gamma": gamma} if gamma else {}))
+    task = start_at(sim, "beta", want_files=True, **fields)
+    sim.world.run(2 * SECOND)
     agents.takes = 2 * SECOND
-    return town, agents, task
+    return sim, agents, task
 
 
 def work_of(run: Run) -> Lines:
@@ -62,12 +62,12 @@ def assert_goes_on(agents: SimulatedAgents) -> None:
     assert start_of(agents, agents.runs[-1]) == (work, work)
 
 
-def checkpoint_of(town: Town, task: Row) -> Checkpoint:
-    return town.node("alpha").services.find(TaskStore).get(task["id"]).checkpoint
+def checkpoint_of(sim: SimFederation, task: Row) -> Checkpoint:
+    return sim.node("alpha").services.find(TaskStore).get(task["id"]).checkpoint
 
 
-def forget_feature(town: Town, lender: str, feature: Feature) -> None:
-    link = town.node("alpha").context.links.get(town[lender].peer)
+def forget_feature(sim: SimFederation, lender: str, feature: Feature) -> None:
+    link = sim.node("alpha").context.links.get(sim[lender].peer)
     link.features = tuple(one for one in link.features if one != feature)
 
 
@@ -75,87 +75,87 @@ def forget_feature(town: Town, lender: str, feature: Feature) -> None:
 
 
 def test_a_cancelled_turn_delivers_its_work() -> None:
-    town, agents, task = in_a_turn()
+    sim, agents, task = in_a_turn()
     agents.last_step = lambda: 3 * SECOND
-    assert ask(town, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
-    town.world.run(2 * SECOND)
-    assert shown(town, task)["checkpoint_due"]
-    town.world.run(2 * SECOND)
-    row = shown(town, task)
+    assert ask(sim, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
+    sim.world.run(2 * SECOND)
+    assert shown(sim, task)["checkpoint_due"]
+    sim.world.run(2 * SECOND)
+    row = shown(sim, task)
     assert (row["state"], row["checkpoint_due"]) == ("CANCELLED", False)
     assert agents.workspaces["beta"].packed[bytes.fromhex(row["files"])] == work_of(agents.runs[0])
-    assert ended(town, submit(town, continues=task["id"]))["state"] == "DONE"
+    assert ended(sim, submit(sim, continues=task["id"]))["state"] == "DONE"
     assert_goes_on(agents)
-    town.world.run(SECOND)
-    clients = [client for node in town.nodes() for client in node.services.find(Transfers)._clients.values()]
+    sim.world.run(SECOND)
+    clients = [client for node in sim.nodes() for client in node.services.find(Transfers)._clients.values()]
     assert [client.offered for client in clients if client.offered] == []
 
 
 def test_the_last_request_of_a_cancelled_turn_is_counted() -> None:
-    town, agents, task = in_a_turn()
+    sim, agents, task = in_a_turn()
     agents.last_step = lambda: SECOND
-    ask(town, "alpha", TaskStop(task=task["id"]))
-    town.world.run(SECOND // 4)
-    tell(town, "beta", RunUsage(run=agents.runs[0].order.run, input_tokens=7, output_tokens=3))
-    town.world.run(SECOND)
-    assert shown(town, task)["usage"] == {"input_tokens": 7, "output_tokens": 3}
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.run(SECOND // 4)
+    tell(sim, "beta", RunUsage(run=agents.runs[0].order.run, input_tokens=7, output_tokens=3))
+    sim.world.run(SECOND)
+    assert shown(sim, task)["usage"] == {"input_tokens": 7, "output_tokens": 3}
 
 
 def test_a_turn_that_moves_as_it_is_cancelled_delivers_its_work() -> None:
-    town, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    moves = town.node("beta").services.find(Moves)
-    town.world.run_until(lambda: moves.all()[0].handoff is not None)
-    town.world.links.conditions(town["alpha"], town["gamma"]).delay = SECOND // 100  # the agent has the work by then
-    assert ask(town, "alpha", TaskStop(task=task["id"]))["swarm"] == "beta"
-    turn = ended(town, submit(town, continues=task["id"]))
+    sim, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    moves = sim.node("beta").services.find(Moves)
+    sim.world.run_until(lambda: moves.all()[0].handoff is not None)
+    sim.world.links.conditions(sim["alpha"], sim["gamma"]).delay = SECOND // 100  # the agent has the work by then
+    assert ask(sim, "alpha", TaskStop(task=task["id"]))["swarm"] == "beta"
+    turn = ended(sim, submit(sim, continues=task["id"]))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
     assert_goes_on(agents)
 
 
 def test_a_task_of_a_batch_goes_on_from_its_checkpoint_and_has_no_conversation() -> None:
-    town, agents = lenders(beta=coder())
-    (task,) = ask(town, "alpha", batch(1))["tasks"]
-    town.world.run(3 * SECOND)
-    restart(town, "beta")
-    assert (ended(town, task)["conversation"], kept_at(town, "beta")) == (None, [])
+    sim, agents = lenders(beta=coder())
+    (task,) = ask(sim, "alpha", batch(1))["tasks"]
+    sim.world.run(3 * SECOND)
+    restart(sim, "beta")
+    assert (ended(sim, task)["conversation"], kept_at(sim, "beta")) == (None, [])
     assert_goes_on(agents)
 
 
 def test_no_checkpoint_is_due_of_a_plain_program() -> None:
-    town, _, task = in_a_turn(pool())
-    assert not ask(town, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
+    sim, _, task = in_a_turn(pool())
+    assert not ask(sim, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
 
 
 @pytest.mark.parametrize("terms", [{}, PRIVATE[0]], ids=["public", "private"])
 @pytest.mark.parametrize("between", ["nothing", "a restart", "a turn that never ran"])
 def test_a_turn_waits_for_the_work_of_the_cancelled_one(terms: Row, between: str) -> None:
-    town, agents, last = in_a_turn(coder(count=2, **terms))
+    sim, agents, last = in_a_turn(coder(count=2, **terms))
     agents.last_step = lambda: 6 * SECOND
-    town.world.run(SECOND // 2)
-    ask(town, "alpha", TaskStop(task=last["id"]))
+    sim.world.run(SECOND // 2)
+    ask(sim, "alpha", TaskStop(task=last["id"]))
     agents.runs[0].work.add("its last step")
-    turn = submit(town, continues=last["id"])
+    turn = submit(sim, continues=last["id"])
     assert turn["reason"] == "the turn before still saves its work"
     if between == "a restart":
-        restart(town, "alpha")
+        restart(sim, "alpha")
     elif between == "a turn that never ran":
-        ask(town, "alpha", TaskStop(task=turn["id"]))
-        turn = submit(town, continues=turn["id"])
-    turn = ended(town, turn)
+        ask(sim, "alpha", TaskStop(task=turn["id"]))
+        turn = submit(sim, continues=turn["id"])
+    turn = ended(sim, turn)
     assert (turn["state"], turn["warnings"]) == ("DONE", [])
     assert_goes_on(agents)
 
 
 def test_a_turn_that_was_cancelled_while_its_lender_was_cut_off_delivers_its_work_later() -> None:
-    town, agents, task = in_a_turn()
-    town.world.partition([town["alpha"]], [town["beta"], town["gamma"]])
-    town.world.run(SECOND // 10)
-    assert not ask(town, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
-    town.world.run(2 * SECOND)
-    town.world.heal()
-    town.world.run(10 * SECOND)
-    ended(town, submit(town, continues=task["id"]))
+    sim, agents, task = in_a_turn()
+    sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
+    sim.world.run(SECOND // 10)
+    assert not ask(sim, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
+    sim.world.run(2 * SECOND)
+    sim.world.heal()
+    sim.world.run(10 * SECOND)
+    ended(sim, submit(sim, continues=task["id"]))
     assert_goes_on(agents)
 
 
@@ -165,20 +165,20 @@ def test_a_turn_that_was_cancelled_while_its_lender_was_cut_off_delivers_its_wor
     ids=["429", "quota", "its agent dies"],
 )
 def test_the_next_attempt_starts_from_the_lost_one(end: Row) -> None:
-    town, agents, task = in_a_turn(gamma=coder())
+    sim, agents, task = in_a_turn(gamma=coder())
     agents.ends = lambda run: {"value": None, "error": "no", "lost": True, **end} if run.host == "beta" else {}
-    task = ended(town, task)
+    task = ended(sim, task)
     assert (task["state"], task["swarm"]) == ("DONE", "gamma")
     assert "goes on from its checkpoint elsewhere" in task["warnings"][0]
     assert_goes_on(agents)
 
 
 def test_a_turn_that_used_up_its_tokens_can_be_continued() -> None:
-    town, agents, task = in_a_turn(max_tokens=10)
+    sim, agents, task = in_a_turn(max_tokens=10)
     agents.ends = lambda run: {"value": None, "error": "no", "out_of_tokens": True} if run is agents.runs[0] else {}
-    tell(town, "beta", RunUsage(run=agents.runs[0].order.run, input_tokens=10, output_tokens=0))
-    assert "--max-tokens" in ended(town, task)["error"]
-    ended(town, submit(town, continues=task["id"]))
+    tell(sim, "beta", RunUsage(run=agents.runs[0].order.run, input_tokens=10, output_tokens=0))
+    assert "--max-tokens" in ended(sim, task)["error"]
+    ended(sim, submit(sim, continues=task["id"]))
     assert_goes_on(agents)
 
 
@@ -186,61 +186,61 @@ def test_a_turn_that_used_up_its_tokens_can_be_continued() -> None:
     ("terms", "fields"), [({"max_duration_s": 4}, {}), ({}, {"deadline_s": 4})], ids=["lender", "borrower"]
 )
 def test_a_turn_whose_time_is_over_fails_once_and_can_be_continued(terms: Row, fields: Row) -> None:
-    town, agents, task = in_a_turn(coder(**terms), **fields)
-    task = ended(town, task)
+    sim, agents, task = in_a_turn(coder(**terms), **fields)
+    task = ended(sim, task)
     assert (task["state"], task["attempt"]) == ("FAILED", 1)
-    assert ended(town, submit(town, continues=task["id"]))["state"] == "DONE"
+    assert ended(sim, submit(sim, continues=task["id"]))["state"] == "DONE"
     assert_goes_on(agents)
 
 
 @pytest.mark.parametrize("terms", [{}, PRIVATE[0]], ids=["public", "private"])
 def test_a_lender_that_was_killed_recovers_the_work(terms: Row) -> None:
-    town, agents, task = in_a_turn(coder(count=2, **terms))
+    sim, agents, task = in_a_turn(coder(count=2, **terms))
     agents.runs[0].work.add("not saved yet")
-    restart(town, "beta")
-    assert ended(town, task)["attempt"] == 2
+    restart(sim, "beta")
+    assert ended(sim, task)["attempt"] == 2
     assert_goes_on(agents)
 
 
 def test_a_run_that_moved_here_is_recovered_and_does_not_start_from_its_old_copy() -> None:
-    town, agents, task = in_a_turn(gamma=coder(count=2))
-    assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
-    town.world.run(2 * SECOND)
+    sim, agents, task = in_a_turn(gamma=coder(count=2))
+    assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    sim.world.run(2 * SECOND)
     moved = agents.runs[-1]
     moved.work.add("not saved yet")
-    town.world.crash(town["gamma"])
-    town.world.start(town["gamma"])
-    town.world.run(SECOND // 10)
-    lease = town.node("alpha").services.find(TaskStore).get(task["id"]).on
-    town.world.run_until(lambda: town.node("gamma").context.links.stands(town["alpha"].peer))
-    forge(town, "alpha", "gamma", MessageType.LEASE_RENEW, LeaseRenew(lease, name_of(moved)))
-    assert ended(town, task)["attempt"] == 2
+    sim.world.crash(sim["gamma"])
+    sim.world.start(sim["gamma"])
+    sim.world.run(SECOND // 10)
+    lease = sim.node("alpha").services.find(TaskStore).get(task["id"]).on
+    sim.world.run_until(lambda: sim.node("gamma").context.links.stands(sim["alpha"].peer))
+    forge(sim, "alpha", "gamma", MessageType.LEASE_RENEW, LeaseRenew(lease, name_of(moved)))
+    assert ended(sim, task)["attempt"] == 2
     assert agents.runs[-2] is moved
     assert_goes_on(agents)
 
 
 def test_a_part_that_could_not_be_saved_does_not_undo_the_checkpoint_before() -> None:
-    town, agents, task = in_a_turn(coder(count=2))
-    before = checkpoint_of(town, task)
-    tell(town, "beta", RunEnded(run=agents.runs[0].order.run, error="no", lost=True, files=b"c" * 32))
-    assert checkpoint_of(town, task).roots == [b"c" * 32, before.state]
+    sim, agents, task = in_a_turn(coder(count=2))
+    before = checkpoint_of(sim, task)
+    tell(sim, "beta", RunEnded(run=agents.runs[0].order.run, error="no", lost=True, files=b"c" * 32))
+    assert checkpoint_of(sim, task).roots == [b"c" * 32, before.state]
 
 
 def test_an_answer_whose_history_does_not_come_keeps_its_changes() -> None:
-    town, agents, task = in_a_turn()
+    sim, agents, task = in_a_turn()
     agents.ends = lambda run: {"state": NOWHERE}
-    task = town.world.ask(town["alpha"], TaskWait(task=task["id"], wait_s=240), 300 * SECOND).result
-    assert (task["state"], checkpoint_of(town, task).roots) == ("DONE", [bytes.fromhex(task["files"])])
+    task = sim.world.ask(sim["alpha"], TaskWait(task=task["id"], wait_s=240), 300 * SECOND).result
+    assert (task["state"], checkpoint_of(sim, task).roots) == ("DONE", [bytes.fromhex(task["files"])])
 
 
 def test_a_held_lease_that_ends_in_a_turn_costs_one_attempt() -> None:
-    town, agents = lenders(beta=coder())
-    ask(town, "alpha", RequestAgents(type="indexer"))
-    task = submit(town)
-    town.world.run(2 * SECOND)
+    sim, agents = lenders(beta=coder())
+    ask(sim, "alpha", RequestAgents(type="indexer"))
+    task = submit(sim)
+    sim.world.run(2 * SECOND)
     agents.takes = SECOND
-    restart(town, "beta")
-    assert (ended(town, task)["attempt"], ask(town, "alpha", GetLeases())["leases"]) == (2, [])
+    restart(sim, "beta")
+    assert (ended(sim, task)["attempt"], ask(sim, "alpha", GetLeases())["leases"]) == (2, [])
     assert_goes_on(agents)
 
 
@@ -248,85 +248,85 @@ def test_a_held_lease_that_ends_in_a_turn_costs_one_attempt() -> None:
 
 
 def test_the_next_turn_runs_elsewhere_when_its_lender_is_off() -> None:
-    town, agents, first = in_a_turn(gamma=coder())
-    ended(town, first)
-    town.world.crash(town["beta"])
-    turn = ended(town, submit(town, continues=first["id"]))
+    sim, agents, first = in_a_turn(gamma=coder())
+    ended(sim, first)
+    sim.world.crash(sim["beta"])
+    turn = ended(sim, submit(sim, continues=first["id"]))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
     assert turn["warnings"] == ["beta is not reachable, so the conversation goes on from its checkpoint elsewhere"]
     assert_goes_on(agents)
 
 
 def test_the_next_turn_follows_a_held_lease() -> None:
-    town, agents, first = in_a_turn(gamma=coder())
-    ended(town, first)
-    (lease,) = ask(town, "alpha", RequestAgents(type="indexer", swarm="gamma"))["leases"]
-    assert ended(town, submit(town, continues=first["id"], lease=lease["lease"]))["swarm"] == "gamma"
+    sim, agents, first = in_a_turn(gamma=coder())
+    ended(sim, first)
+    (lease,) = ask(sim, "alpha", RequestAgents(type="indexer", swarm="gamma"))["leases"]
+    assert ended(sim, submit(sim, continues=first["id"], lease=lease["lease"]))["swarm"] == "gamma"
     assert_goes_on(agents)
 
 
 @pytest.mark.parametrize("unfit", ["another preset", "an old node", "a plain program"])
 def test_only_the_same_coding_agent_goes_on(unfit: str) -> None:
     gamma = {"another preset": coder(preset="codex"), "an old node": coder(), "a plain program": pool()}[unfit]
-    town, agents, task = in_a_turn(gamma=gamma)
+    sim, agents, task = in_a_turn(gamma=gamma)
     if unfit == "an old node":
-        forget_feature(town, "gamma", Feature.CHECKPOINTS)
-    town.world.crash(town["beta"])
-    town.world.run(20 * SECOND)
-    assert (shown(town, task)["state"], len(agents.runs)) == ("QUEUED", 1)
-    town.world.start(town["beta"])
-    assert ended(town, task)["swarm"] == "beta"
+        forget_feature(sim, "gamma", Feature.CHECKPOINTS)
+    sim.world.crash(sim["beta"])
+    sim.world.run(20 * SECOND)
+    assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
+    sim.world.start(sim["beta"])
+    assert ended(sim, task)["swarm"] == "beta"
     assert_goes_on(agents)
 
 
 def test_a_checkpoint_that_no_agent_can_read_ends_its_task() -> None:
-    town, agents, task = in_a_turn()
+    sim, agents, task = in_a_turn()
     lie = Checkpoint("unheard-of", state=b"s" * 32)
     lost = TaskResult(name_of(agents.runs[0]), None, "no", lost=True, trouble=True, checkpoint=lie)
-    forge(town, "beta", "alpha", MessageType.TASK_RESULT, lost)
-    town.world.run(125 * SECOND)
-    assert "its work so far is that of unheard-of" in shown(town, task)["error"]
+    forge(sim, "beta", "alpha", MessageType.TASK_RESULT, lost)
+    sim.world.run(125 * SECOND)
+    assert "its work so far is that of unheard-of" in shown(sim, task)["error"]
 
 
 def test_a_late_checkpoint_never_replaces_a_newer_one() -> None:
-    town, agents, task = in_a_turn(gamma=coder())
+    sim, agents, task = in_a_turn(gamma=coder())
     agents.takes, saved = 60 * SECOND, work_of(agents.runs[0])
-    town.world.crash(town["beta"])
-    town.world.run(15 * SECOND)
+    sim.world.crash(sim["beta"])
+    sim.world.run(15 * SECOND)
     assert start_of(agents, agents.runs[1]) == (saved, saved)
     agents.runs[1].order = replace(agents.runs[1].order, saves_meanwhile=False)
-    town.world.run(2 * SECOND)
-    newest = checkpoint_of(town, task)
-    town.world.start(town["beta"])
-    town.world.run(5 * SECOND)
+    sim.world.run(2 * SECOND)
+    newest = checkpoint_of(sim, task)
+    sim.world.start(sim["beta"])
+    sim.world.run(5 * SECOND)
     for sender, run, number in (("beta", 0, 999), ("beta", 1, 999), ("gamma", 1, 1)):
         old = TaskProgress(
             name_of(agents.runs[run]), 0, checkpoint=Checkpoint("claude", b"c" * 32, b"s" * 32, number)
         )
-        forge(town, sender, "alpha", MessageType.TASK_PROGRESS, old)
-    assert checkpoint_of(town, task).roots == newest.roots
+        forge(sim, sender, "alpha", MessageType.TASK_PROGRESS, old)
+    assert checkpoint_of(sim, task).roots == newest.roots
 
 
 def test_a_lender_runs_one_attempt_of_a_conversation_at_a_time() -> None:
-    town, agents = lenders(beta=coder(count=2))
-    tap = Tap(town)
-    (lease,) = ask(town, "alpha", RequestAgents(type="indexer"))["leases"]
-    ask(town, "alpha", RequestAgents(type="indexer"))
-    task = submit(town, lease=lease["lease"])
-    (other,) = [row["lease"] for row in ask(town, "alpha", GetLeases())["leases"] if row["lease"] != lease["lease"]]
+    sim, agents = lenders(beta=coder(count=2))
+    tap = Tap(sim)
+    (lease,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
+    ask(sim, "alpha", RequestAgents(type="indexer"))
+    task = submit(sim, lease=lease["lease"])
+    (other,) = [row["lease"] for row in ask(sim, "alpha", GetLeases())["leases"] if row["lease"] != lease["lease"]]
     again = TaskOrder(bytes.fromhex(other), "again", task["id"], "key", b"null", 60, conversation=task["id"])
-    forge(town, "alpha", "beta", MessageType.TASK, again)
+    forge(sim, "alpha", "beta", MessageType.TASK, again)
     (result,) = tap.to("alpha", MessageType.TASK_RESULT, TaskResult)
     assert (result.error, len(agents.runs)) == ("another turn of the conversation is running", 1)
 
 
 def test_a_plain_program_takes_no_state_from_a_borrower() -> None:
-    town, agents = lenders(beta=pool())
-    (lease,) = ask(town, "alpha", RequestAgents(type="indexer"))["leases"]
+    sim, agents = lenders(beta=pool())
+    (lease,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
     for name in ("", "claude"):
         start = Checkpoint(name, state=b"s" * 32)
         order = TaskOrder(bytes.fromhex(lease["lease"]), "run", "task", "key", b"null", 60, checkpoint=start)
-        forge(town, "alpha", "beta", MessageType.TASK, order)
+        forge(sim, "alpha", "beta", MessageType.TASK, order)
     assert agents.runs == []
 
 
@@ -335,65 +335,65 @@ def test_a_plain_program_takes_no_state_from_a_borrower() -> None:
 
 @pytest.mark.parametrize("terms", PRIVATE, ids=["knows", "move_to"])
 def test_a_private_history_stays_with_its_lender(terms: Row) -> None:
-    town, agents, task = in_a_turn(coder(**terms), coder())
-    ask(town, "alpha", TaskStop(task=task["id"]))
-    town.world.run(SECOND)
-    assert (checkpoint_of(town, task).state, shown(town, task)["files"] is None) == (None, False)
-    town.world.crash(town["beta"])
-    turn = submit(town, continues=task["id"])
-    town.world.run(20 * SECOND)
-    assert shown(town, turn)["reason"] == "its conversation is at beta, which is not reachable"
-    town.world.start(town["beta"])
-    assert (ended(town, turn)["swarm"], checkpoint_of(town, turn).state) == ("beta", None)
+    sim, agents, task = in_a_turn(coder(**terms), coder())
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.run(SECOND)
+    assert (checkpoint_of(sim, task).state, shown(sim, task)["files"] is None) == (None, False)
+    sim.world.crash(sim["beta"])
+    turn = submit(sim, continues=task["id"])
+    sim.world.run(20 * SECOND)
+    assert shown(sim, turn)["reason"] == "its conversation is at beta, which is not reachable"
+    sim.world.start(sim["beta"])
+    assert (ended(sim, turn)["swarm"], checkpoint_of(sim, turn).state) == ("beta", None)
     assert_goes_on(agents)
 
 
 @pytest.mark.parametrize("when", ["in a turn", "between turns"])
 def test_a_history_that_knows_a_project_stays_private_after_a_move(when: str) -> None:
-    town, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
+    sim, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
     if when == "between turns":
-        ended(town, task)
-    assert [move["state"] for move in ask(town, "beta", Drain(wait=True))["migrations"]] == ["DONE"]
-    ended(town, task)
-    turn = ended(town, submit(town, continues=task["id"]))
-    assert (turn["swarm"], checkpoint_of(town, task).state, checkpoint_of(town, turn).state) == ("gamma", None, None)
+        ended(sim, task)
+    assert [move["state"] for move in ask(sim, "beta", Drain(wait=True))["migrations"]] == ["DONE"]
+    ended(sim, task)
+    turn = ended(sim, submit(sim, continues=task["id"]))
+    assert (turn["swarm"], checkpoint_of(sim, task).state, checkpoint_of(sim, turn).state) == ("gamma", None, None)
     assert host_of(work_of(agents.runs[-1])[0]) == "beta"
 
 
 def test_a_turn_that_never_starts_leaves_a_moved_history_private() -> None:
-    town, _, task = in_a_turn(coder(**PRIVATE[0]), coder())
-    ask(town, "beta", Drain(wait=True))
-    ended(town, task)
-    unstarted = submit(town, continues=task["id"], files=NOWHERE.hex())
-    town.world.run(SECOND // 2)
-    ask(town, "alpha", TaskStop(task=unstarted["id"]))
-    turn = ended(town, submit(town, continues=task["id"]))
-    assert (turn["state"], checkpoint_of(town, turn).state) == ("DONE", None)
+    sim, _, task = in_a_turn(coder(**PRIVATE[0]), coder())
+    ask(sim, "beta", Drain(wait=True))
+    ended(sim, task)
+    unstarted = submit(sim, continues=task["id"], files=NOWHERE.hex())
+    sim.world.run(SECOND // 2)
+    ask(sim, "alpha", TaskStop(task=unstarted["id"]))
+    turn = ended(sim, submit(sim, continues=task["id"]))
+    assert (turn["state"], checkpoint_of(sim, turn).state) == ("DONE", None)
 
 
-def kept_at(town: Town, lender: str) -> list[str]:
-    return [one.id for one in town.node(lender).services.find(Conversations).between_turns()]
+def kept_at(sim: SimFederation, lender: str) -> list[str]:
+    return [one.id for one in sim.node(lender).services.find(Conversations).between_turns()]
 
 
-def three_conversations(beta: Pool, gamma: Pool) -> tuple[Town, SimulatedAgents, list[str]]:
+def three_conversations(beta: Pool, gamma: Pool) -> tuple[SimFederation, SimulatedAgents, list[str]]:
     """They are at beta, and each history has one MiB."""
-    town, agents = lenders(beta=beta, gamma=gamma)
+    sim, agents = lenders(beta=beta, gamma=gamma)
     agents.takes, agents.shelf.size, agents.ends = 2 * SECOND, MIB, lambda run: {"state_size": MIB}
-    return town, agents, [ended(town, start_at(town, "beta"))["id"] for _ in range(3)]
+    return sim, agents, [ended(sim, start_at(sim, "beta"))["id"] for _ in range(3)]
 
 
 def test_the_oldest_history_goes_when_the_quota_is_full_and_its_borrower_brings_it_back() -> None:
-    town, agents, talks = three_conversations(coder(keep_mib=2 * HISTORY_SHARE), coder())
-    assert kept_at(town, "beta") == talks[1:]
-    turn = ended(town, submit(town, continues=talks[0]))
+    sim, agents, talks = three_conversations(coder(keep_mib=2 * HISTORY_SHARE), coder())
+    assert kept_at(sim, "beta") == talks[1:]
+    turn = ended(sim, submit(sim, continues=talks[0]))
     assert "beta no longer has it" in turn["warnings"][0]
     assert start_of(agents, agents.runs[-1])[0] == work_of(agents.runs[0])
 
 
 def test_conversations_that_move_here_count_for_the_quota() -> None:
-    town, _, _ = three_conversations(coder(), coder(keep_mib=2 * HISTORY_SHARE))
-    assert [move["state"] for move in ask(town, "beta", Drain(wait=True))["migrations"]] == ["DONE"] * 3
-    assert len(kept_at(town, "gamma")) == 2
+    sim, _, _ = three_conversations(coder(), coder(keep_mib=2 * HISTORY_SHARE))
+    assert [move["state"] for move in ask(sim, "beta", Drain(wait=True))["migrations"]] == ["DONE"] * 3
+    assert len(kept_at(sim, "gamma")) == 2
 
 
 # the project's commands
@@ -410,17 +410,17 @@ def test_conversations_that_move_here_count_for_the_quota() -> None:
     ids=["coding agent", "closed shell", "open shell", "closed program"],
 )
 def test_only_pools_that_run_any_command_run_those_of_a_project(make: Callable[[], Pool], runs: bool) -> None:
-    town, agents = lenders(beta=make())
+    sim, agents = lenders(beta=make())
     agents.takes = SECOND
-    task = ended(town, submit(town, setup="make deps", check="make test", **REPO))
+    task = ended(sim, submit(sim, setup="make deps", check="make test", **REPO))
     assert [run.order.project for run in agents.runs] == [Project(setup="make deps", check="make test")] * runs
     assert ("run no commands of a project" in (task["error"] or "")) != runs
 
 
 def test_commands_go_only_to_nodes_that_know_them() -> None:
-    town, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
-    forget_feature(town, "beta", Feature.PROJECT_COMMANDS)
-    assert submit(town, check="make test", **REPO)["swarm"] == "gamma"
+    sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
+    forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
+    assert submit(sim, check="make test", **REPO)["swarm"] == "gamma"
     only_beta = TaskSubmit(type="indexer", check="make test", swarm="beta", **REPO)
-    assert "needs a newer zenmesh at beta" in refused(town, "alpha", only_beta).message
+    assert "needs a newer zenmesh at beta" in refused(sim, "alpha", only_beta).message
     assert [run.host for run in agents.runs] == ["gamma"]

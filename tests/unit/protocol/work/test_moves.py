@@ -27,8 +27,8 @@ from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.transfers import Transfers
 from tests.support.lenders import start_at
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Town
-from tests.unit.protocol.work.test_tasks import ask, refused, submit, town_of
+from tests.support.small_swarms import SimFederation
+from tests.unit.protocol.work.test_tasks import ask, refused, sim_of, submit
 from wire.ids import PeerId
 from wire.time import SECOND
 from wire.types import MessageType
@@ -36,90 +36,90 @@ from wire.types import MessageType
 POOL = Pool(type="indexer", command=("work",), mode=Mode.LINES)
 
 
-def busy_town(*lenders: str, pool: Pool = POOL) -> tuple[Town, SimulatedAgents, dict[str, object]]:
+def busy_sim(*lenders: str, pool: Pool = POOL) -> tuple[SimFederation, SimulatedAgents, dict[str, object]]:
     """Alpha's task has run for three seconds of ten on the agent of beta."""
     names = dict.fromkeys(("alpha", "beta", "gamma", *lenders))
-    town, agents = town_of(dict.fromkeys(lenders or ("beta", "gamma"), (pool,)), *names)
+    sim, agents = sim_of(dict.fromkeys(lenders or ("beta", "gamma"), (pool,)), *names)
     agents.takes = 10 * SECOND
-    task = start_at(town, "beta")
-    town.world.run(3 * SECOND)
-    assert ask(town, "alpha", TaskShow(task=task["id"]))["state"] == "RUNNING"
-    return town, agents, task
+    task = start_at(sim, "beta")
+    sim.world.run(3 * SECOND)
+    assert ask(sim, "alpha", TaskShow(task=task["id"]))["state"] == "RUNNING"
+    return sim, agents, task
 
 
-def finished(town: Town, task: dict[str, object]) -> dict[str, object]:
-    return ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))
+def finished(sim: SimFederation, task: dict[str, object]) -> dict[str, object]:
+    return ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
 
 
 def test_an_agent_goes_on_where_it_stopped() -> None:
-    town, agents, task = busy_town()
-    move = ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
+    sim, agents, task = busy_sim()
+    move = ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     assert (move["state"], move["step"], move["from"], move["to"]) == ("DONE", "ACTIVE", "beta", "gamma")
     assert 0 < move["pause_ms"] < 300
-    done = finished(town, task)
+    done = finished(sim, task)
     assert (done["state"], done["swarm"], done["attempt"], done["result"]) == ("DONE", "gamma", 1, {"by": "gamma"})
     assert [run.host for run in agents.runs] == ["beta", "gamma"]
     assert agents.runs[1].done > 2 * SECOND
-    town.world.run(5 * SECOND)
-    assert submit(town, swarm="beta", wait_s=30)["state"] == "DONE"
+    sim.world.run(5 * SECOND)
+    assert submit(sim, swarm="beta", wait_s=30)["state"] == "DONE"
 
 
 def test_what_cannot_move_says_why() -> None:
-    town, agents, _ = busy_town("beta")
-    assert "no other node" in ask(town, "beta", MoveAgent(agent="indexer-1"))["cause"]
+    sim, agents, _ = busy_sim("beta")
+    assert "no other node" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
     for swarm, why in {
         "beta": "is at beta already",
         "dave": "no member of the federation is called 'dave'",
         "alpha": "alpha offers no agents of type 'indexer'",
     }.items():
-        assert why in refused(town, "beta", MoveAgent(agent="indexer-1", swarm=swarm)).message
-    assert "there is no such agent here" in refused(town, "beta", MoveAgent(agent="a7")).message
-    town.world.run(10 * SECOND)
-    assert "it has no task" in refused(town, "beta", MoveAgent(agent="indexer-1")).message
+        assert why in refused(sim, "beta", MoveAgent(agent="indexer-1", swarm=swarm)).message
+    assert "there is no such agent here" in refused(sim, "beta", MoveAgent(agent="a7")).message
+    sim.world.run(10 * SECOND)
+    assert "it has no task" in refused(sim, "beta", MoveAgent(agent="indexer-1")).message
     assert len(agents.runs) == 1
 
 
 def test_a_node_whose_link_is_not_up_yet_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody would answer: the move waited for two minutes."""
-    town, _, _ = busy_town("beta", "gamma")
+    sim, _, _ = busy_sim("beta", "gamma")
     monkeypatch.setattr(Direct, "reaches", lambda self, peer: False)
-    assert "no other node that can be reached" in ask(town, "beta", MoveAgent(agent="indexer-1"))["cause"]
+    assert "no other node that can be reached" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
 
 
 def test_a_cancelled_move_costs_nothing() -> None:
-    town, agents, task = busy_town()
-    move = ask(town, "beta", MoveAgent(agent="indexer-1"))
-    assert ask(town, "beta", CancelMove(move=move["id"]))["state"] == "ABORTED"
-    assert finished(town, task)["result"] == {"by": "beta"}
+    sim, agents, task = busy_sim()
+    move = ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    assert ask(sim, "beta", CancelMove(move=move["id"]))["state"] == "ABORTED"
+    assert finished(sim, task)["result"] == {"by": "beta"}
     assert len(agents.runs) == 1
 
 
 def test_a_move_that_its_task_did_not_wait_for_says_so() -> None:
-    town, agents, _ = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: step_of(town) is Step.PREPARE)
+    sim, agents, _ = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is Step.PREPARE)
     run = agents.runs[0].order.run
-    town.world.deliver(town["beta"], Notice(body=RunEnded(run=run, value=b"1")))
-    town.world.deliver(town["beta"], Notice(body=RunCopied(run=run, error="the run has ended")))
-    (move,) = ask(town, "beta", GetMoves())["migrations"]
+    sim.world.deliver(sim["beta"], Notice(body=RunEnded(run=run, value=b"1")))
+    sim.world.deliver(sim["beta"], Notice(body=RunCopied(run=run, error="the run has ended")))
+    (move,) = ask(sim, "beta", GetMoves())["migrations"]
     assert (move["state"], move["cause"]) == ("ABORTED", "its task has ended meanwhile")
 
 
 def test_a_stalled_move_of_an_ended_task_ends_when_its_destination_asks(monkeypatch: pytest.MonkeyPatch) -> None:
-    town, _, _ = busy_town()
+    sim, _, _ = busy_sim()
     monkeypatch.setattr(Moves, "_send_copy", lambda *_, **__: None)
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run(PATIENCE + SECOND)
-    (move,) = ask(town, "beta", GetMoves())["migrations"]
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run(PATIENCE + SECOND)
+    (move,) = ask(sim, "beta", GetMoves())["migrations"]
     assert (move["state"], move["cause"]) == ("ABORTED", "its task has ended meanwhile")
 
 
 def test_another_node_is_asked_when_the_first_one_is_lost() -> None:
-    town, agents, task = busy_town("beta", "gamma", "delta")
-    first = str(ask(town, "beta", MoveAgent(agent="indexer-1"))["to"])
-    town.world.unlink(town["beta"], town[first])
+    sim, agents, task = busy_sim("beta", "gamma", "delta")
+    first = str(ask(sim, "beta", MoveAgent(agent="indexer-1"))["to"])
+    sim.world.unlink(sim["beta"], sim[first])
     (other,) = {"gamma", "delta"} - {first}
-    assert finished(town, task)["swarm"] == other
+    assert finished(sim, task)["swarm"] == other
     assert [run.host for run in agents.runs] == ["beta", other]
 
 
@@ -136,36 +136,36 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
 
     monkeypatch.setattr(Direct, "send", loses_the_first)
     monkeypatch.setattr("mesh.protocol.work.migration.source.ANSWER", SECOND)
-    town, _, task = busy_town("beta", "gamma", "delta")
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    assert town[str(finished(town, task)["swarm"])].peer == asked[1]
+    sim, _, task = busy_sim("beta", "gamma", "delta")
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    assert sim[str(finished(sim, task)["swarm"])].peer == asked[1]
 
 
 def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """The link stays up, and the source has nothing more to say."""
-    town, _, task = busy_town()
-    move = ask(town, "beta", MoveAgent(agent="indexer-1"))
+    sim, _, task = busy_sim()
+    move = ask(sim, "beta", MoveAgent(agent="indexer-1"))
     with monkeypatch.context() as patch:
         patch.setattr(Direct, "send", lambda *_: True)
-        ask(town, "beta", CancelMove(move=move["id"]))
-    assert finished(town, task)["swarm"] == "beta"
-    arrivals = town.node("gamma").services.find(Arrivals)
+        ask(sim, "beta", CancelMove(move=move["id"]))
+    assert finished(sim, task)["swarm"] == "beta"
+    arrivals = sim.node("gamma").services.find(Arrivals)
     assert list(arrivals.under_way())
-    town.world.run(PATIENCE)
+    sim.world.run(PATIENCE)
     assert not list(arrivals.under_way())
-    assert submit(town, swarm="gamma", wait_s=30)["state"] == "DONE"
+    assert submit(sim, swarm="gamma", wait_s=30)["state"] == "DONE"
 
 
 def test_a_slow_move_outlives_the_questions_of_its_destination(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.migration.target.PATIENCE", SECOND // 1000)
-    town, _, task = busy_town()
-    assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
-    assert finished(town, task)["swarm"] == "gamma"
+    sim, _, task = busy_sim()
+    assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    assert finished(sim, task)["swarm"] == "gamma"
 
 
-def step_of(town: Town) -> Step | None:
-    machine = town["beta"].machine
-    moves = [] if machine is None else list(town.node("beta").services.find(Moves)._moves.values())
+def step_of(sim: SimFederation) -> Step | None:
+    machine = sim["beta"].machine
+    moves = [] if machine is None else list(sim.node("beta").services.find(Moves)._moves.values())
     return moves[-1].step if moves else None
 
 
@@ -173,37 +173,37 @@ def step_of(town: Town) -> Step | None:
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.CHECKPOINT, Step.TRANSFER, Step.RELEASE])
 def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -> None:
     """Source, destination, borrower or the link between the first two."""
-    town, agents, task = busy_town()
+    sim, agents, task = busy_sim()
     agents.effects = ("mail",)
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: step_of(town) is step)
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is step)
     if victim == "link":
-        town.world.unlink(town["beta"], town["gamma"])
+        sim.world.unlink(sim["beta"], sim["gamma"])
     else:
-        town.world.crash(town[victim])
-        town.world.run(SECOND)
-        town.world.start(town[victim])
-    done = finished(town, task)
+        sim.world.crash(sim[victim])
+        sim.world.run(SECOND)
+        sim.world.start(sim[victim])
+    done = finished(sim, task)
     assert done["state"] == "DONE", done
     assert sum(yes for run in agents.runs for _, yes, _ in run.granted) <= 1
-    town.world.run(200 * SECOND)
-    assert {move["state"] for move in ask(town, "beta", GetMoves())["migrations"]} <= {"DONE", "ABORTED"}
+    sim.world.run(200 * SECOND)
+    assert {move["state"] for move in ask(sim, "beta", GetMoves())["migrations"]} <= {"DONE", "ABORTED"}
     for name in ("beta", "gamma"):
-        assert submit(town, swarm=name, wait_s=60)["state"] == "DONE"
+        assert submit(sim, swarm=name, wait_s=60)["state"] == "DONE"
 
 
 @pytest.mark.parametrize("travels", [True, False])
 def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two gigabytes took more than two minutes, and could never move."""
-    town, agents, _ = busy_town()
+    sim, agents, _ = busy_sim()
     agents.runs[0].life += 1  # it does not end
-    town.world.instruct = lambda host, order: town.world.later(
+    sim.world.instruct = lambda host, order: sim.world.later(
         300 * SECOND if isinstance(order, FindMissing) else 0, lambda: agents.take(host, order)
     )
-    monkeypatch.setattr(Transfers, "served", lambda self, root, peer: town.world.now if travels else 7)
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run(200 * SECOND)
-    (move,) = ask(town, "beta", GetMoves())["migrations"]
+    monkeypatch.setattr(Transfers, "served", lambda self, root, peer: sim.world.now if travels else 7)
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run(200 * SECOND)
+    (move,) = ask(sim, "beta", GetMoves())["migrations"]
     assert (move["state"], move["cause"]) == (
         ("MOVING", None) if travels else ("ABORTED", "gamma: PREPARE took too long")
     )
@@ -211,124 +211,124 @@ def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pyte
 
 
 def test_what_was_handed_over_is_said_on_the_next_link() -> None:
-    town, _, _ = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: step_of(town) is Step.RELEASE)
-    town.world.unlink(town["beta"], town["gamma"])
-    begun = town.world.now
-    town.world.run_until(lambda: step_of(town) is Step.ACTIVE)
-    assert town.world.now - begun < SECOND
+    sim, _, _ = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
+    sim.world.unlink(sim["beta"], sim["gamma"])
+    begun = sim.world.now
+    sim.world.run_until(lambda: step_of(sim) is Step.ACTIVE)
+    assert sim.world.now - begun < SECOND
 
 
 @pytest.mark.parametrize("away_s", [2, 30])
 def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
     """HANDOFF comes after the destination was away: perhaps for so long that the task has begun anew."""
-    town, agents, task = busy_town(pool=replace(POOL, count=2))
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: step_of(town) is Step.RELEASE)
-    town.world.crash(town["gamma"])
-    town.world.run(away_s * SECOND)
-    town.world.start(town["gamma"])
-    while ask(town, "alpha", TaskShow(task=task["id"]))["state"] != "DONE":
-        town.world.run(SECOND // 10)
+    sim, agents, task = busy_sim(pool=replace(POOL, count=2))
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
+    sim.world.crash(sim["gamma"])
+    sim.world.run(away_s * SECOND)
+    sim.world.start(sim["gamma"])
+    while ask(sim, "alpha", TaskShow(task=task["id"]))["state"] != "DONE":
+        sim.world.run(SECOND // 10)
         runs = {(run.host, run.order.run) for run in agents.runs}
-        assert sum(agents.of(town[host]).at_work(run) for host, run in runs) <= 1
+        assert sum(agents.of(sim[host]).at_work(run) for host, run in runs) <= 1
     assert agents.runs[-1].order.checkpoint is not None or away_s == 30
 
 
 def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
     """The borrower hears of the move after its link to the destination has broken: it waited for the whole lease."""
-    town, agents, _ = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: step_of(town) is Step.TRANSFER)
-    town.world.unlink(town["alpha"], town["gamma"])
-    town.world.run_until(lambda: step_of(town) is Step.RELEASE)
-    town.world.crash(town["gamma"])
-    left = town.world.now
-    town.world.run_until(lambda: len(agents.runs) == 2)
+    sim, agents, _ = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is Step.TRANSFER)
+    sim.world.unlink(sim["alpha"], sim["gamma"])
+    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
+    sim.world.crash(sim["gamma"])
+    left = sim.world.now
+    sim.world.run_until(lambda: len(agents.runs) == 2)
     assert agents.runs[1].host == "beta", "the agent that left has made room"
-    assert town.world.now - left < 6 * SECOND
+    assert sim.world.now - left < 6 * SECOND
 
 
 def test_a_destination_that_is_lost_for_good_is_given_up_by_hand() -> None:
-    town, _, task = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: step_of(town) is Step.RELEASE)
-    town.world.crash(town["gamma"])
-    town.world.run(100 * SECOND)
-    (move,) = ask(town, "beta", GetMoves())["migrations"]
+    sim, _, task = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
+    sim.world.crash(sim["gamma"])
+    sim.world.run(100 * SECOND)
+    (move,) = ask(sim, "beta", GetMoves())["migrations"]
     assert move["state"] == "UNCERTAIN"
-    assert ask(town, "beta", ReclaimMove(move=move["id"]))["state"] == "ABORTED"
-    assert finished(town, task)["result"] == {"by": "beta"}
+    assert ask(sim, "beta", ReclaimMove(move=move["id"]))["state"] == "ABORTED"
+    assert finished(sim, task)["result"] == {"by": "beta"}
 
 
 @pytest.mark.parametrize("restored", [False, True])
 def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
     """It went from beta to gamma and back; gamma is started anew, perhaps on a disk from before it gave it back."""
-    town, agents, task = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
-    town.world.run(SECOND)
-    before = list(town["gamma"].records)
-    ask(town, "gamma", MoveAgent(agent="indexer-1", wait=True))
-    town.world.run(SECOND)
-    town.world.crash(town["gamma"])
+    sim, agents, task = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
+    sim.world.run(SECOND)
+    before = list(sim["gamma"].records)
+    ask(sim, "gamma", MoveAgent(agent="indexer-1", wait=True))
+    sim.world.run(SECOND)
+    sim.world.crash(sim["gamma"])
     if restored:
-        town["gamma"].records = before
-    town.world.start(town["gamma"])
-    assert finished(town, task)["swarm"] == "beta"
+        sim["gamma"].records = before
+    sim.world.start(sim["gamma"])
+    assert finished(sim, task)["swarm"] == "beta"
     assert [run.host for run in agents.runs] == ["beta", "gamma", "beta"]
 
 
 def test_a_destination_whose_disk_lost_the_handoff_stops_waiting_for_it() -> None:
-    town, _, task = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
-    finished(town, task)
-    town.world.crash(town["gamma"])
-    _staged, *later = (record for record in town["gamma"].records if record[0] == RecordKind.ARRIVAL)
-    town["gamma"].lose(*later)
-    town.world.start(town["gamma"])
-    arrivals = town.node("gamma").services.find(Arrivals)
+    sim, _, task = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
+    finished(sim, task)
+    sim.world.crash(sim["gamma"])
+    _staged, *later = (record for record in sim["gamma"].records if record[0] == RecordKind.ARRIVAL)
+    sim["gamma"].lose(*later)
+    sim.world.start(sim["gamma"])
+    arrivals = sim.node("gamma").services.find(Arrivals)
     assert len(list(arrivals.under_way())) == 1
-    town.world.run(5 * SECOND)
+    sim.world.run(5 * SECOND)
     assert list(arrivals.under_way()) == []
 
 
 def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
-    town, agents, task = busy_town()
+    sim, agents, task = busy_sim()
     agents.runs[0].takes = 100 * SECOND
-    assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
-    town.world.run(SECOND)
-    town.world.crash(town["alpha"])
-    town.world.run(60 * SECOND)
+    assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    sim.world.run(SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.run(60 * SECOND)
     agents.takes = 10 * SECOND
-    town.world.start(town["alpha"])
-    assert (finished(town, task)["state"], len(agents.runs)) == ("DONE", 2)
+    sim.world.start(sim["alpha"])
+    assert (finished(sim, task)["state"], len(agents.runs)) == ("DONE", 2)
 
 
 def test_a_place_is_not_kept_for_ever_for_an_agent_whose_node_is_lost() -> None:
-    town, _, _ = busy_town()
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(
-        lambda: any(one.staged for one in town.node("gamma").services.find(Arrivals)._arrivals.values())
+    sim, _, _ = busy_sim()
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(
+        lambda: any(one.staged for one in sim.node("gamma").services.find(Arrivals)._arrivals.values())
     )
-    town.world.crash(town["beta"])
-    assert submit(town, swarm="gamma", wait_s=60)["state"] == "QUEUED"
-    town.world.run(120 * SECOND)
-    assert submit(town, swarm="gamma", wait_s=30)["state"] == "DONE"
+    sim.world.crash(sim["beta"])
+    assert submit(sim, swarm="gamma", wait_s=60)["state"] == "QUEUED"
+    sim.world.run(120 * SECOND)
+    assert submit(sim, swarm="gamma", wait_s=30)["state"] == "DONE"
 
 
 def test_a_node_is_drained() -> None:
-    town, _, task = busy_town()
-    drained = ask(town, "beta", Drain(wait=True))
+    sim, _, task = busy_sim()
+    drained = ask(sim, "beta", Drain(wait=True))
     assert (drained["working"], drained["migrations"][0]["to"]) == (0, "gamma")
-    assert finished(town, task)["swarm"] == "gamma"
-    waits = submit(town, swarm="beta", wait_s=5)
+    assert finished(sim, task)["swarm"] == "gamma"
+    waits = submit(sim, swarm="beta", wait_s=5)
     assert (waits["state"], waits["reason"]) == (
         "QUEUED",
         "every swarm with indexer agents drains, and takes no new work: beta",
     )
-    assert ask(town, "beta", GetAgents())["draining"]
-    offers = {row["swarm"]: row["total"] for row in ask(town, "alpha", GetAgents())["offers"]}
+    assert ask(sim, "beta", GetAgents())["draining"]
+    offers = {row["swarm"]: row["total"] for row in ask(sim, "alpha", GetAgents())["offers"]}
     assert offers == {"beta": 0, "gamma": 1}
-    ask(town, "beta", Drain(undo=True))
-    assert submit(town, swarm="beta", wait_s=30)["state"] == "DONE"
+    ask(sim, "beta", Drain(undo=True))
+    assert submit(sim, swarm="beta", wait_s=30)["state"] == "DONE"

@@ -28,7 +28,7 @@ from mesh.protocol.task_events import (
 )
 from mesh.protocol.work.commands import TaskEvents, TaskLogs
 from mesh.protocol.work.messages import OutputLine, TaskOutput, TaskProgress
-from tests.support.borrower import ask, pool, restart, running, says, town_of, wait
+from tests.support.borrower import ask, pool, restart, running, says, sim_of, wait
 from tests.support.lenders import Tap, tell
 from wire.time import SECOND
 from wire.types import MessageType
@@ -40,82 +40,82 @@ TURN = (("text", "Let me see."), START, encode(Wait(what="model")), END)
 AS_LINES = [("text", "Let me see."), ("tool", "pytest"), ("tool", "failed: pytest")]
 
 
-def events(town, task, **fields):
-    return ask(town, "alpha", TaskEvents(task=task["id"], **fields))["events"]
+def events(sim, task, **fields):
+    return ask(sim, "alpha", TaskEvents(task=task["id"], **fields))["events"]
 
 
-def sends(town, run, *pairs, stream=1):
-    says(town, "beta", MessageType.TASK_OUTPUT, TaskOutput(run, stream, 0, tuple(OutputLine(*one) for one in pairs)))
+def sends(sim, run, *pairs, stream=1):
+    says(sim, "beta", MessageType.TASK_OUTPUT, TaskOutput(run, stream, 0, tuple(OutputLine(*one) for one in pairs)))
 
 
 def test_new_clients_get_events_and_old_ones_lines_also_after_the_end():
-    town, agents = town_of({"beta": (pool(),)})
-    task, _ = running(town, agents, 10)
-    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
-    town.world.run(SECOND)
-    assert ask(town, "alpha", TaskLogs(task=task["id"]))["log"] == "Let me see.\npytest\nfailed: pytest\n"
-    for happens in (restart, lambda town: wait(town, task)):
-        happens(town)
-        typed = events(town, task, typed=True)
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, _ = running(sim, agents, 10)
+    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    sim.world.run(SECOND)
+    assert ask(sim, "alpha", TaskLogs(task=task["id"]))["log"] == "Let me see.\npytest\nfailed: pytest\n"
+    for happens in (restart, lambda sim: wait(sim, task)):
+        happens(sim)
+        typed = events(sim, task, typed=True)
         assert [event["kind"] for event in typed] == [kind for kind, _ in TURN]
         assert typed[3] == {"seq": 4, "kind": "tool_end", **json.loads(END[1])}
-        assert [(event["kind"], event["text"]) for event in events(town, task)] == AS_LINES
+        assert [(event["kind"], event["text"]) for event in events(sim, task)] == AS_LINES
 
 
 def test_an_old_borrower_gets_lines_also_of_the_time_when_it_was_away(monkeypatch):
     monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"events"}))
-    town, agents = town_of({"beta": (pool(),)})
-    task, _ = running(town, agents, 20)
-    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
-    town.world.run(SECOND)
-    town.world.crash(town["alpha"])
-    town.world.run(SECOND)
-    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
-    town.world.start(town["alpha"])
-    wait(town, task)
-    assert [(event["kind"], event["text"]) for event in events(town, task, typed=True)] == 2 * AS_LINES
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, _ = running(sim, agents, 20)
+    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    sim.world.run(SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.run(SECOND)
+    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    sim.world.start(sim["alpha"])
+    wait(sim, task)
+    assert [(event["kind"], event["text"]) for event in events(sim, task, typed=True)] == 2 * AS_LINES
 
 
 def test_the_output_of_a_long_command_pushes_out_no_words():
-    town, agents = town_of({"beta": (pool(),)})
-    task, _ = running(town, agents)
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, _ = running(sim, agents)
     outputs = [encode(ToolOutput(call="1", output="." * 5000, lines=number)) for number in range(200)]
-    tap, run = Tap(town), agents.runs[0].order.run
-    tell(town, "beta", RunOutput(run=run, lines=(("text", "first"), START, *outputs)))
+    tap, run = Tap(sim), agents.runs[0].order.run
+    tell(sim, "beta", RunOutput(run=run, lines=(("text", "first"), START, *outputs)))
     for output in outputs[:70]:
-        town.world.run(SECOND // 5)
-        tell(town, "beta", RunOutput(run=run, lines=(output,)))
-    town.world.run(SECOND)
+        sim.world.run(SECOND // 5)
+        tell(sim, "beta", RunOutput(run=run, lines=(output,)))
+    sim.world.run(SECOND)
     assert len(tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)[0].lines) == 3
-    restart(town)
-    kept = [(event["kind"], event.get("lines")) for event in events(town, task, typed=True)]
+    restart(sim)
+    kept = [(event["kind"], event.get("lines")) for event in events(sim, task, typed=True)]
     assert kept == [("text", None), ("tool_start", None), ("tool_output", 69)]
 
 
 def test_a_second_attempt_keeps_the_calls_of_the_first():
-    town, agents = town_of({"beta": (pool(),)})
-    task, run = running(town, agents)
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, run = running(sim, agents)
     for stream in (1, 2):
-        sends(town, run, START, END, stream=stream)
-    kinds = [event["kind"] for event in events(town, task, typed=True)]
+        sends(sim, run, START, END, stream=stream)
+    kinds = [event["kind"] for event in events(sim, task, typed=True)]
     assert kinds == ["tool_start", "tool_end", "restart", "tool_start", "tool_end"]
 
 
 def test_the_cost_is_what_the_borrower_has_booked():
-    town, agents = town_of({"beta": (pool(),)})
-    task, run = running(town, agents)
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, run = running(sim, agents)
     for tokens in (100, 300, 200):
         usage = Usage(tokens, 10, priced_tokens=tokens + 10, micro_usd=1000 * tokens)
-        says(town, "beta", MessageType.TASK_PROGRESS, TaskProgress(run, 0, "", usage))
-    restart(town)
-    assert events(town, task, typed=True) == [
+        says(sim, "beta", MessageType.TASK_PROGRESS, TaskProgress(run, 0, "", usage))
+    restart(sim)
+    assert events(sim, task, typed=True) == [
         {"seq": 2, "kind": "cost", "text": "", "input_tokens": 300, "output_tokens": 10, "usd": 0.3}
     ]
 
 
 def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
-    town, agents = town_of({"beta": (pool(),)})
-    task, run = running(town, agents)
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, run = running(sim, agents)
     wrong = [
         ("notice", "your own node says"),
         ("restart", "{}"),
@@ -130,8 +130,8 @@ def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
         ("todos", '{"x": ' + "[" * 8000),
     ]
     sly = '{"what": "check", "text": "\\u001b]0;\\u202e", "seq": 0, "kind": "notice"}'
-    sends(town, run, *wrong, ("wait", sly), ("text", "\x1b[2J"))
-    assert events(town, task, typed=True) == [
+    sends(sim, run, *wrong, ("wait", sly), ("text", "\x1b[2J"))
+    assert events(sim, task, typed=True) == [
         {"seq": 1, "kind": "wait", "what": "check", "text": "\\x1b]0;\\u202e", "over": False},
         {"seq": 2, "kind": "text", "text": "\\x1b[2J"},
     ]

@@ -29,7 +29,7 @@ from mesh.protocol.work.commands import (
     TaskWait,
 )
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
 
@@ -38,176 +38,176 @@ def pool(type_: str = "indexer", count: int = 1, **terms: object) -> Pool:
     return Pool(type=type_, command=("work",), count=count, **terms)
 
 
-def town_of(pools: dict[str, tuple[Pool, ...]], *names: str) -> tuple[Town, SimulatedAgents]:
-    town = Town(*(names or ("alpha", "beta", "gamma")))
-    agents = SimulatedAgents(town, pools)
-    town.form()
-    town.world.run(SECOND)
-    return town, agents
+def sim_of(pools: dict[str, tuple[Pool, ...]], *names: str) -> tuple[SimFederation, SimulatedAgents]:
+    sim = SimFederation(*(names or ("alpha", "beta", "gamma")))
+    agents = SimulatedAgents(sim, pools)
+    sim.form()
+    sim.world.run(SECOND)
+    return sim, agents
 
 
-def ask(town: Town, name: str, operation: object, limit: int = 120 * SECOND) -> dict[str, object]:
-    outcome = town.world.ask(town[name], operation, limit)
+def ask(sim: SimFederation, name: str, operation: object, limit: int = 120 * SECOND) -> dict[str, object]:
+    outcome = sim.world.ask(sim[name], operation, limit)
     assert isinstance(outcome, Success), outcome
     return json.loads(msgspec.json.encode(dict(outcome.result)))
 
 
-def refused(town: Town, name: str, operation: object) -> Failure:
-    outcome = town.world.ask(town[name], operation)
+def refused(sim: SimFederation, name: str, operation: object) -> Failure:
+    outcome = sim.world.ask(sim[name], operation)
     assert isinstance(outcome, Failure), outcome
     return outcome
 
 
-def submit(town: Town, name: str = "alpha", **fields: object) -> dict[str, object]:
-    return ask(town, name, TaskSubmit(**{"type": "indexer", **fields}))
+def submit(sim: SimFederation, name: str = "alpha", **fields: object) -> dict[str, object]:
+    return ask(sim, name, TaskSubmit(**{"type": "indexer", **fields}))
 
 
 def test_an_idle_agent_of_another_swarm_does_the_work() -> None:
-    town, agents = town_of({"beta": (pool(),)})
-    task = submit(town, input=b'{"lang": "de"}', wait_s=30)
+    sim, agents = sim_of({"beta": (pool(),)})
+    task = submit(sim, input=b'{"lang": "de"}', wait_s=30)
     assert (task["state"], task["swarm"], task["agent"]) == ("DONE", "beta", "indexer-1")
     assert task["result"] == {"by": "beta"}
     assert task["progress"] == 1.0
     (run,) = agents.runs
     assert run.order.input == b'{"lang": "de"}'
-    assert ask(town, "alpha", TaskLogs(task=task["id"][:6]))["log"] == "done\n"
+    assert ask(sim, "alpha", TaskLogs(task=task["id"][:6]))["log"] == "done\n"
 
 
 def test_the_own_agents_come_first() -> None:
-    town, _ = town_of({"alpha": (pool(),), "beta": (pool(),)})
-    assert submit(town, wait_s=30)["swarm"] == "alpha"
+    sim, _ = sim_of({"alpha": (pool(),), "beta": (pool(),)})
+    assert submit(sim, wait_s=30)["swarm"] == "alpha"
 
 
 def test_more_work_than_agents_waits_by_priority() -> None:
-    town, agents = town_of({"beta": (pool(),)})
-    first = [submit(town)["id"], submit(town, priority="low")["id"], submit(town, priority="critical")["id"]]
-    last = ask(town, "alpha", TaskWait(task=first[1], wait_s=30))
+    sim, agents = sim_of({"beta": (pool(),)})
+    first = [submit(sim)["id"], submit(sim, priority="low")["id"], submit(sim, priority="critical")["id"]]
+    last = ask(sim, "alpha", TaskWait(task=first[1], wait_s=30))
     assert last["state"] == "DONE"
     assert [run.order.task for run in agents.runs] == [first[0], first[2], first[1]]
 
 
 def test_two_borrowers_never_have_one_agent() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
-    ids = {name: [submit(town, name)["id"] for _ in range(10)] for name in ("alpha", "gamma")}
+    sim, agents = sim_of({"beta": (pool(count=2),)})
+    ids = {name: [submit(sim, name)["id"] for _ in range(10)] for name in ("alpha", "gamma")}
     for name, tasks in ids.items():
         for task in tasks:
-            assert ask(town, name, TaskWait(task=task, wait_s=60))["state"] == "DONE"
+            assert ask(sim, name, TaskWait(task=task, wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 20
-    town.world.run(5 * SECOND)
-    assert [row["state"] for row in ask(town, "beta", GetAgents())["agents"]] == ["free", "free"]
+    sim.world.run(5 * SECOND)
+    assert [row["state"] for row in ask(sim, "beta", GetAgents())["agents"]] == ["free", "free"]
 
 
 def test_a_thousand_requests_at_once_share_ten_agents() -> None:
     """The simulated agents refuse a second run beside the first."""
-    town, agents = town_of({"beta": (pool(count=10),)})
+    sim, agents = sim_of({"beta": (pool(count=10),)})
     agents.takes = 30 * SECOND
-    ids = [(name, submit(town, name)["id"]) for _ in range(500) for name in ("alpha", "gamma")]
-    town.world.run(5 * SECOND)
+    ids = [(name, submit(sim, name)["id"]) for _ in range(500) for name in ("alpha", "gamma")]
+    sim.world.run(5 * SECOND)
     assert len(agents.runs) == 10, "all that can work do, and the others wait"
     agents.takes = SECOND // 10
     for name, task in ids:
-        assert ask(town, name, TaskWait(task=task, wait_s=60))["state"] == "DONE"
+        assert ask(sim, name, TaskWait(task=task, wait_s=60))["state"] == "DONE"
     assert len({run.order.run for run in agents.runs}) == 1_000
 
 
 def test_a_type_that_nobody_offers_is_said_at_once() -> None:
-    town, _ = town_of({"beta": (pool(),)})
-    town.world.run(5 * SECOND)
-    failure = refused(town, "alpha", TaskSubmit(type="painter"))
+    sim, _ = sim_of({"beta": (pool(),)})
+    sim.world.run(5 * SECOND)
+    failure = refused(sim, "alpha", TaskSubmit(type="painter"))
     assert failure.kind is FailureKind.REJECTED
     assert "painter" in failure.message
     assert "there are: indexer" in failure.message
 
 
 def test_a_lender_that_dies_in_the_middle_is_replaced() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.takes = 10 * SECOND
-    task = submit(town)
-    town.world.run_until(lambda: bool(agents.runs))
-    town.world.run(3 * SECOND)
+    task = submit(sim)
+    sim.world.run_until(lambda: bool(agents.runs))
+    sim.world.run(3 * SECOND)
     killed = agents.runs[0].host
-    town.world.crash(town[killed])
-    done = ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))
+    sim.world.crash(sim[killed])
+    done = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
     assert done["state"] == "DONE"
     assert done["swarm"] == ({"beta", "gamma"} - {killed}).pop()
     assert [run.host for run in agents.runs] == [killed, done["swarm"]]
 
 
 def test_a_lender_that_comes_back_at_once_is_asked_again() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
-    task = submit(town)
-    town.world.run(3 * SECOND)
-    town.world.crash(town["beta"])
-    town.world.start(town["beta"])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    task = submit(sim)
+    sim.world.run(3 * SECOND)
+    sim.world.crash(sim["beta"])
+    sim.world.start(sim["beta"])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 2
 
 
 def test_a_link_that_breaks_for_a_moment_costs_nothing() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
-    task = submit(town)
-    town.world.run(3 * SECOND)
-    town.world.unlink(town["alpha"], town["beta"])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    task = submit(sim)
+    sim.world.run(3 * SECOND)
+    sim.world.unlink(sim["alpha"], sim["beta"])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 1
 
 
 def test_the_borrower_may_be_killed_and_finds_its_task_again() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
-    task = submit(town)
-    town.world.run(3 * SECOND)
-    town.world.crash(town["alpha"])
-    town.world.run(SECOND)
-    town.world.start(town["alpha"])
-    done = ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))
+    task = submit(sim)
+    sim.world.run(3 * SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.run(SECOND)
+    sim.world.start(sim["alpha"])
+    done = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
     assert (done["state"], done["result"]) == ("DONE", {"by": "beta"})
     assert len(agents.runs) == 1
 
 
 def test_a_task_on_an_own_agent_begins_anew_after_a_restart() -> None:
-    town, agents = town_of({"alpha": (pool(),)})
+    sim, agents = sim_of({"alpha": (pool(),)})
     agents.takes = 10 * SECOND
-    task = submit(town)
-    town.world.run(3 * SECOND)
-    town.world.crash(town["alpha"])
-    town.world.start(town["alpha"])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    task = submit(sim)
+    sim.world.run(3 * SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim["alpha"])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 2
 
 
 def test_a_result_waits_for_a_borrower_that_is_away() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 2 * SECOND
-    task = submit(town)
-    town.world.run(SECOND)
-    town.world.crash(town["alpha"])
-    town.world.run(10 * SECOND)
-    town.world.start(town["alpha"])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["result"] == {"by": "beta"}
+    task = submit(sim)
+    sim.world.run(SECOND)
+    sim.world.crash(sim["alpha"])
+    sim.world.run(10 * SECOND)
+    sim.world.start(sim["alpha"])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["result"] == {"by": "beta"}
     assert len(agents.runs) == 1
 
 
 def test_an_effect_is_granted_once_over_all_attempts() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.takes, agents.effects = 4 * SECOND, ("mail-17",)
-    task = submit(town)
-    town.world.run_until(lambda: bool(agents.runs) and bool(agents.runs[0].granted))
-    town.world.run(SECOND)
-    town.world.crash(town[agents.runs[0].host])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    task = submit(sim)
+    sim.world.run_until(lambda: bool(agents.runs) and bool(agents.runs[0].granted))
+    sim.world.run(SECOND)
+    sim.world.crash(sim[agents.runs[0].host])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert [run.granted for run in agents.runs] == [[("mail-17", True, "")], [("mail-17", False, "done")]]
 
 
 def test_an_effect_that_was_granted_and_not_told_done_is_unknown() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.takes, agents.effects = 4 * SECOND, ("mail-17",)
-    task = submit(town)
-    town.world.run_until(lambda: bool(agents.runs) and bool(agents.runs[0].granted))
-    town.world.crash(town[agents.runs[0].host])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    task = submit(sim)
+    sim.world.run_until(lambda: bool(agents.runs) and bool(agents.runs[0].granted))
+    sim.world.crash(sim[agents.runs[0].host])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert agents.runs[1].granted == [("mail-17", False, "unknown")]
 
 
@@ -218,294 +218,294 @@ def test_a_task_is_given_up_when_its_nodes_die_and_nothing_new_is_done(
     losses: int, gets_on: bool, state: str
 ) -> None:
     """Nodes restart for reasons of their own. But a task may be what ends them."""
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes, agents.effects = 4 * SECOND, ("step-0",)
-    task = submit(town)
+    task = submit(sim)
     for number in range(1, losses + 1):
-        town.world.run_until(lambda number=number: len(agents.runs) == number and bool(agents.runs[-1].granted))
+        sim.world.run_until(lambda number=number: len(agents.runs) == number and bool(agents.runs[-1].granted))
         agents.effects = (f"step-{number if gets_on else 0}",)
-        town.world.crash(town["beta"])
-        town.world.start(town["beta"])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == state
+        sim.world.crash(sim["beta"])
+        sim.world.start(sim["beta"])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == state
 
 
 def test_a_task_that_ends_five_agents_is_given_up() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.fails, agents.dies = lambda run: "killed by signal 9", True
-    task = submit(town, wait_s=60)
+    task = submit(sim, wait_s=60)
     assert (task["state"], len(agents.runs)) == ("FAILED", 5)
     assert task["error"].endswith("the last one: indexer-1 of beta: killed by signal 9")
 
 
 def test_a_late_error_of_an_earlier_attempt_queues_a_task_once() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes, agents.fails = 25 * SECOND, lambda run: "no such file"
-    task = submit(town, retries=1)
-    town.world.run_until(lambda: bool(agents.runs))
-    town.world.partition([town["alpha"]], [town["beta"], town["gamma"]])
-    town.world.run_until(lambda: ask(town, "alpha", TaskShow(task=task["id"]))["state"] == "QUEUED")
-    town.world.run_until(lambda: agents.runs[0].ended is not None)
+    task = submit(sim, retries=1)
+    sim.world.run_until(lambda: bool(agents.runs))
+    sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
+    sim.world.run_until(lambda: ask(sim, "alpha", TaskShow(task=task["id"]))["state"] == "QUEUED")
+    sim.world.run_until(lambda: agents.runs[0].ended is not None)
     agents.takes, agents.fails = SECOND // 10, lambda run: ""
-    town.world.heal()
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    sim.world.heal()
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
     assert len(agents.runs) == 2
-    assert not town.node("alpha").services.find(Tasks).queue
+    assert not sim.node("alpha").services.find(Tasks).queue
 
 
 def test_an_error_of_the_agent_fails_the_task_and_retries_are_counted() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.fails = lambda run: "no such file"
-    task = submit(town, wait_s=30)
+    task = submit(sim, wait_s=30)
     assert (task["state"], task["error"], task["result"]) == ("FAILED", "no such file", None)
-    assert submit(town, retries=2, wait_s=30)["attempt"] == 3
+    assert submit(sim, retries=2, wait_s=30)["attempt"] == 3
 
 
 def test_the_same_key_is_one_task() -> None:
-    town, agents = town_of({"beta": (pool(),)})
-    first = submit(town, key="nightly", wait_s=30)
-    again = submit(town, key="nightly", wait_s=30)
+    sim, agents = sim_of({"beta": (pool(),)})
+    first = submit(sim, key="nightly", wait_s=30)
+    again = submit(sim, key="nightly", wait_s=30)
     assert again["id"] == first["id"]
     assert len(agents.runs) == 1
 
 
 def test_a_cancelled_task_stops_and_frees_its_agent() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 100 * SECOND
-    task = submit(town)
-    town.world.run(SECOND)
-    assert ask(town, "alpha", TaskStop(task=task["id"]))["state"] == "CANCELLED"
-    town.world.run(SECOND)
+    task = submit(sim)
+    sim.world.run(SECOND)
+    assert ask(sim, "alpha", TaskStop(task=task["id"]))["state"] == "CANCELLED"
+    sim.world.run(SECOND)
     assert agents.runs[0].ended is not None
     agents.takes = SECOND
-    assert submit(town, wait_s=30)["state"] == "DONE"
+    assert submit(sim, wait_s=30)["state"] == "DONE"
 
 
 def test_a_deadline_ends_a_task() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 100 * SECOND
-    task = submit(town, deadline_s=5)
-    town.world.run(SECOND)
+    task = submit(sim, deadline_s=5)
+    sim.world.run(SECOND)
     assert agents.runs[0].order.duration_s == 5, "the agent is not ended before"
-    waited = submit(town, deadline_s=2, wait_s=30)
+    waited = submit(sim, deadline_s=2, wait_s=30)
     assert waited["error"] == (
         "its deadline has passed: no agent of type indexer is free: each is busy, or has not started (in all: 1)"
     )
-    ended = ask(town, "alpha", TaskWait(task=task["id"], wait_s=30))
+    ended = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=30))
     assert (ended["state"], ended["error"]) == ("FAILED", "its deadline has passed")
 
 
 def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
     """Its agent was mended; what it had done once is not done again."""
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.effects, agents.fails = ("mail",), lambda run: "no paper" if len(agents.runs) == 1 else ""
-    failed = submit(town, key="nightly", wait_s=30)
+    failed = submit(sim, key="nightly", wait_s=30)
     assert failed["state"] == "FAILED"
-    again = submit(town, key="nightly", wait_s=30)
+    again = submit(sim, key="nightly", wait_s=30)
     assert (again["state"], again["id"] != failed["id"]) == ("DONE", True)
     assert [run.granted for run in agents.runs] == [[("mail", True, "")], [("mail", False, "done")]]
-    town.world.crash(town["alpha"])
-    town.world.start(town["alpha"])
-    assert submit(town, key="nightly")["id"] == again["id"]
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim["alpha"])
+    assert submit(sim, key="nightly")["id"] == again["id"]
 
 
 def test_a_task_that_failed_is_retried_elsewhere() -> None:
     """One broken agent, which is always idle, got all attempts."""
-    town, agents = town_of({"beta": (pool(count=4),), "gamma": (pool(cost_milli=1),)})
+    sim, agents = sim_of({"beta": (pool(count=4),), "gamma": (pool(cost_milli=1),)})
     agents.fails = lambda run: "no such module" if run.host == "beta" else ""
-    assert [submit(town, retries=1, wait_s=30)["state"] for _ in range(3)] == ["DONE"] * 3
+    assert [submit(sim, retries=1, wait_s=30)["state"] for _ in range(3)] == ["DONE"] * 3
 
 
 def test_a_directory_on_its_way_is_no_work_yet() -> None:
     """Two gigabytes travelled for minutes, and the task was "running" at 0 %."""
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
-    town.world.instruct = lambda host, order: town.world.later(
+    sim.world.instruct = lambda host, order: sim.world.later(
         3 * SECOND if isinstance(order, FindMissing) else 0, lambda: agents.take(host, order)
     )
-    task = submit(town, files="ab" * 32)
-    town.world.run(2 * SECOND)
-    assert ask(town, "alpha", TaskShow(task=task["id"]))["note"] == "its directory is on the way"
-    town.world.run(3 * SECOND)
-    assert (ask(town, "alpha", TaskShow(task=task["id"]))["note"], len(agents.runs)) == ("", 1)
+    task = submit(sim, files="ab" * 32)
+    sim.world.run(2 * SECOND)
+    assert ask(sim, "alpha", TaskShow(task=task["id"]))["note"] == "its directory is on the way"
+    sim.world.run(3 * SECOND)
+    assert (ask(sim, "alpha", TaskShow(task=task["id"]))["note"], len(agents.runs)) == ("", 1)
 
 
 def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """They stayed as long as the task was listed: for 2,000 tasks."""
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"files": b"r" * 32}
-    task = submit(town, want_files=True, wait_s=30)
+    task = submit(sim, want_files=True, wait_s=30)
     assert task["files"] == (b"r" * 32).hex()
-    kept = town.node("alpha").services.find(TaskStore).roots
-    assert kept(town.world.now) == [b"r" * 32]
-    town.world.run(5 * SECOND)
-    assert kept(town.world.now) == [b"r" * 32], "in the archive too"
+    kept = sim.node("alpha").services.find(TaskStore).roots
+    assert kept(sim.world.now) == [b"r" * 32]
+    sim.world.run(5 * SECOND)
+    assert kept(sim.world.now) == [b"r" * 32], "in the archive too"
     monkeypatch.setattr("mesh.protocol.work.borrower.store.KEEP_FILES_MS", 1000)
-    town.world.run(61 * SECOND)
-    assert (kept(town.world.now), ask(town, "alpha", TaskShow(task=task["id"]))["files"]) == ([], None)
+    sim.world.run(61 * SECOND)
+    assert (kept(sim.world.now), ask(sim, "alpha", TaskShow(task=task["id"]))["files"]) == ([], None)
 
 
 def test_every_task_that_waits_says_why() -> None:
     """Not the first of them alone; and an agent that is denied is not busy."""
-    town, agents = town_of({"beta": (pool(count=8),)})
+    sim, agents = sim_of({"beta": (pool(count=8),)})
     agents.takes = 100 * SECOND
-    tasks = [submit(town) for _ in range(8)]
-    town.world.run(3 * SECOND)
-    reasons = {ask(town, "alpha", TaskShow(task=task["id"]))["reason"] for task in tasks}
+    tasks = [submit(sim) for _ in range(8)]
+    sim.world.run(3 * SECOND)
+    reasons = {ask(sim, "alpha", TaskShow(task=task["id"]))["reason"] for task in tasks}
     assert len(reasons - {None}) == 1
     assert "beta: you have as many agents" in str(*(reasons - {None}))
 
 
 def test_a_task_that_begins_again_says_why() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.dies, agents.fails = True, lambda run: "it broke" if len(agents.runs) == 1 else ""
-    task = submit(town)
-    town.world.run_until(lambda: len(agents.runs) == 2)
-    row = ask(town, "alpha", TaskShow(task=task["id"]))
+    task = submit(sim)
+    sim.world.run_until(lambda: len(agents.runs) == 2)
+    row = ask(sim, "alpha", TaskShow(task=task["id"]))
     assert (row["state"], row["reason"]) == ("RUNNING", f"again, since indexer-1 of {agents.runs[0].host}: it broke")
 
 
 def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
     """It was refused, as if nobody had ever lent such agents."""
-    town, _ = town_of({"beta": (pool(),)})
-    town.world.run(5 * SECOND)
-    town.world.crash(town["beta"])
-    town.world.run(SECOND)
-    town.world.start(town["beta"])
-    town.world.run_until(lambda: town.node("alpha").context.links.stands(town["beta"].peer))
-    town.world.crash(town["beta"])  # before it said what it offers
-    town.world.run(SECOND)
-    task = submit(town, wait_s=1)
+    sim, _ = sim_of({"beta": (pool(),)})
+    sim.world.run(5 * SECOND)
+    sim.world.crash(sim["beta"])
+    sim.world.run(SECOND)
+    sim.world.start(sim["beta"])
+    sim.world.run_until(lambda: sim.node("alpha").context.links.stands(sim["beta"].peer))
+    sim.world.crash(sim["beta"])  # before it said what it offers
+    sim.world.run(SECOND)
+    task = submit(sim, wait_s=1)
     assert task["reason"] == "no swarm with indexer agents is reachable: beta"
     assert "beta offers no agents of type 'x' to this swarm; its node cannot be reached" in (
-        refused(town, "alpha", TaskSubmit(type="x", swarm="beta")).message
+        refused(sim, "alpha", TaskSubmit(type="x", swarm="beta")).message
     )
-    town.world.start(town["beta"])
-    assert ask(town, "alpha", TaskWait(task=task["id"], wait_s=30))["state"] == "DONE"
-    assert "gamma offers no agents" in refused(town, "alpha", TaskSubmit(type="indexer", swarm="gamma")).message
+    sim.world.start(sim["beta"])
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=30))["state"] == "DONE"
+    assert "gamma offers no agents" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="gamma")).message
 
 
 def test_a_pool_that_stays_at_home_is_not_lent() -> None:
-    town, _ = town_of({"beta": (pool(lend_to=("gamma",)),)})
-    town.world.run(5 * SECOND)
-    assert submit(town, "gamma", wait_s=30)["state"] == "DONE"
-    assert "no agents are offered at all" in refused(town, "alpha", TaskSubmit(type="indexer")).message
+    sim, _ = sim_of({"beta": (pool(lend_to=("gamma",)),)})
+    sim.world.run(5 * SECOND)
+    assert submit(sim, "gamma", wait_s=30)["state"] == "DONE"
+    assert "no agents are offered at all" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
 
 
 def test_a_budget_is_kept() -> None:
-    town, _ = town_of({"beta": (pool(cost_milli=900),), "gamma": (pool(cost_milli=400),)})
-    assert {submit(town, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
-    task = submit(town, budget=0.1, wait_s=5)
+    sim, _ = sim_of({"beta": (pool(cost_milli=900),), "gamma": (pool(cost_milli=400),)})
+    assert {submit(sim, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
+    task = submit(sim, budget=0.1, wait_s=5)
     assert task["state"] == "QUEUED"
     assert task["reason"] == "the agents of type indexer cost more than its budget: from 0.4 an hour"
 
 
 def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:
     """It did so until the lease ended, for a borrower whose name nobody knew."""
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 100 * SECOND
-    submit(town, "gamma")
-    town.world.run(SECOND)
-    leave(town, "gamma")
-    town.world.run(3 * SECOND)
-    assert ask(town, "beta", GetAgents())["agents"][0]["state"] == "free"
+    submit(sim, "gamma")
+    sim.world.run(SECOND)
+    leave(sim, "gamma")
+    sim.world.run(3 * SECOND)
+    assert ask(sim, "beta", GetAgents())["agents"][0]["state"] == "free"
 
 
 def test_agents_are_held_for_longer_work() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
-    held = ask(town, "alpha", RequestAgents(type="indexer", count=3, duration_s=600))["leases"]
+    sim, agents = sim_of({"beta": (pool(count=2),)})
+    held = ask(sim, "alpha", RequestAgents(type="indexer", count=3, duration_s=600))["leases"]
     assert [row["swarm"] for row in held] == ["beta", "beta"]
     agents.takes = SECOND
-    waiting = submit(town, "gamma")
-    town.world.run(60 * SECOND)
-    assert ask(town, "gamma", TaskShow(task=waiting["id"]))["state"] == "QUEUED"
-    assert submit(town, lease=held[1]["lease"], wait_s=30)["agent"] == held[1]["agent"]
-    assert len(ask(town, "beta", GetLeases())["lent"]) == 2
-    ask(town, "alpha", ReleaseAgent(lease=held[0]["lease"]))
-    assert ask(town, "gamma", TaskWait(task=waiting["id"], wait_s=30))["state"] == "DONE"
-    town.world.run(600 * SECOND)
-    assert ask(town, "beta", GetLeases())["lent"] == []
-    assert ask(town, "alpha", GetLeases())["leases"] == []
+    waiting = submit(sim, "gamma")
+    sim.world.run(60 * SECOND)
+    assert ask(sim, "gamma", TaskShow(task=waiting["id"]))["state"] == "QUEUED"
+    assert submit(sim, lease=held[1]["lease"], wait_s=30)["agent"] == held[1]["agent"]
+    assert len(ask(sim, "beta", GetLeases())["lent"]) == 2
+    ask(sim, "alpha", ReleaseAgent(lease=held[0]["lease"]))
+    assert ask(sim, "gamma", TaskWait(task=waiting["id"], wait_s=30))["state"] == "DONE"
+    sim.world.run(600 * SECOND)
+    assert ask(sim, "beta", GetLeases())["lent"] == []
+    assert ask(sim, "alpha", GetLeases())["leases"] == []
 
 
 def test_a_held_agent_outlives_a_restart_of_its_borrower() -> None:
-    town, _ = town_of({"beta": (pool(),)})
-    (held,) = ask(town, "alpha", RequestAgents(type="indexer", duration_s=600))["leases"]
-    town.world.crash(town["alpha"])
-    town.world.start(town["alpha"])
-    town.world.run(60 * SECOND)
-    assert [row["lease"] for row in ask(town, "alpha", GetLeases())["leases"]] == [held["lease"]]
-    assert submit(town, lease=held["lease"], wait_s=30)["state"] == "DONE"
+    sim, _ = sim_of({"beta": (pool(),)})
+    (held,) = ask(sim, "alpha", RequestAgents(type="indexer", duration_s=600))["leases"]
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim["alpha"])
+    sim.world.run(60 * SECOND)
+    assert [row["lease"] for row in ask(sim, "alpha", GetLeases())["leases"]] == [held["lease"]]
+    assert submit(sim, lease=held["lease"], wait_s=30)["state"] == "DONE"
 
 
-def decide(town: Town, name: str, subject: str, action: str, **details: object) -> None:
+def decide(sim: SimFederation, name: str, subject: str, action: str, **details: object) -> None:
     """On default settings of an operator: agents and priorities need nobody's vote."""
     proposal = Propose(subject=subject, action=action, details=details, wait=True)
-    assert ask(town, name, proposal)["status"] == "APPROVED"
+    assert ask(sim, name, proposal)["status"] == "APPROVED"
 
 
-def governed_town(pools: dict[str, tuple[Pool, ...]]) -> tuple[Town, SimulatedAgents]:
-    town = Town("alpha", "beta", "gamma", config=NodeConfig(voting=VotingPolicy(routine=True)))
-    agents = SimulatedAgents(town, pools)
-    town.form()
-    town.world.run_until(lambda: all(node.services.find(ReplicaDriver).replica.voting for node in town.nodes()))
-    return town, agents
+def governed_sim(pools: dict[str, tuple[Pool, ...]]) -> tuple[SimFederation, SimulatedAgents]:
+    sim = SimFederation("alpha", "beta", "gamma", config=NodeConfig(voting=VotingPolicy(routine=True)))
+    agents = SimulatedAgents(sim, pools)
+    sim.form()
+    sim.world.run_until(lambda: all(node.services.find(ReplicaDriver).replica.voting for node in sim.nodes()))
+    return sim, agents
 
 
 def test_decided_agents_come_to_their_borrower_beyond_its_limit() -> None:
-    town, _ = governed_town({"beta": (pool(count=8),)})
-    ids = {member.name: member.swarm.hex() for member in town.node("alpha").context.chain.members()}
+    sim, _ = governed_sim({"beta": (pool(count=8),)})
+    ids = {member.name: member.swarm.hex() for member in sim.node("alpha").context.chain.members()}
     allocation = {"lender": ids["beta"], "borrower": ids["alpha"], "agent_type": "indexer", "count": 7}
-    decide(town, "gamma", "RESOURCE_ALLOCATION", "allocate_agents", **allocation, duration_ms=600_000)
-    town.world.run_until(lambda: len(ask(town, "alpha", GetLeases())["leases"]) == 7)
-    town.world.crash(town["beta"])
-    town.world.start(town["beta"])
-    town.world.run_until(lambda: len(ask(town, "beta", GetLeases())["lent"]) == 7)
-    lease = ask(town, "alpha", GetLeases())["leases"][0]["lease"]
-    decide(town, "beta", "RESOURCE_ALLOCATION", "preempt_lease", lease=lease)
-    town.world.run(700 * SECOND)
-    assert ask(town, "beta", GetLeases())["lent"] == []
+    decide(sim, "gamma", "RESOURCE_ALLOCATION", "allocate_agents", **allocation, duration_ms=600_000)
+    sim.world.run_until(lambda: len(ask(sim, "alpha", GetLeases())["leases"]) == 7)
+    sim.world.crash(sim["beta"])
+    sim.world.start(sim["beta"])
+    sim.world.run_until(lambda: len(ask(sim, "beta", GetLeases())["lent"]) == 7)
+    lease = ask(sim, "alpha", GetLeases())["leases"][0]["lease"]
+    decide(sim, "beta", "RESOURCE_ALLOCATION", "preempt_lease", lease=lease)
+    sim.world.run(700 * SECOND)
+    assert ask(sim, "beta", GetLeases())["lent"] == []
 
 
 def test_a_swarm_of_higher_priority_gets_the_next_agent() -> None:
-    town, agents = governed_town({"beta": (pool(),)})
-    decide(town, "gamma", "PRIORITY_CHANGE", "set_priority", kind="swarm", target="gamma", priority="high")
+    sim, agents = governed_sim({"beta": (pool(),)})
+    decide(sim, "gamma", "PRIORITY_CHANGE", "set_priority", kind="swarm", target="gamma", priority="high")
     agents.takes = 3 * SECOND
-    first = [submit(town, "alpha")["id"] for _ in range(3)]
-    town.world.run(SECOND)
-    urgent = submit(town, "gamma")["id"]
-    town.world.run(60 * SECOND)
+    first = [submit(sim, "alpha")["id"] for _ in range(3)]
+    sim.world.run(SECOND)
+    urgent = submit(sim, "gamma")["id"]
+    sim.world.run(60 * SECOND)
     assert [run.order.task for run in agents.runs] == [first[0], urgent, *first[1:]]
 
 
 def test_tasks_survive_a_compaction() -> None:
-    town, _ = town_of({"beta": (pool(),)})
-    task = submit(town, wait_s=30)
-    node = town.node("alpha")
+    sim, _ = sim_of({"beta": (pool(),)})
+    task = submit(sim, wait_s=30)
+    node = sim.node("alpha")
     node.services.find(Compaction)._written = node.context.config.compact_bytes
-    submit(town, wait_s=30)
-    town.world.crash(town["alpha"])
-    town.world.start(town["alpha"])
-    assert ask(town, "alpha", TaskList())["tasks"][0]["id"] == task["id"]
+    submit(sim, wait_s=30)
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim["alpha"])
+    assert ask(sim, "alpha", TaskList())["tasks"][0]["id"] == task["id"]
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_every_task_ends_while_machines_crash(seed: int) -> None:
     """Borrowers and lenders are killed again and again; each effect happens once."""
-    town = Town("alpha", "beta", "gamma", "delta", seed=seed)
-    agents = SimulatedAgents(town, {name: (pool(count=2),) for name in ("beta", "gamma", "delta")})
-    town.form()
-    town.world.run(SECOND)
+    sim = SimFederation("alpha", "beta", "gamma", "delta", seed=seed)
+    agents = SimulatedAgents(sim, {name: (pool(count=2),) for name in ("beta", "gamma", "delta")})
+    sim.form()
+    sim.world.run(SECOND)
     agents.takes, agents.effects = 3 * SECOND, ("once",)
-    rng = town.world.rng.split("kills")
-    tasks = [submit(town, retries=5)["id"] for _ in range(20)]
+    rng = sim.world.rng.split("kills")
+    tasks = [submit(sim, retries=5)["id"] for _ in range(20)]
     for _ in range(12):
-        town.world.run(rng.randbelow(4 * SECOND))
-        victim = town[rng.choice(["alpha", "beta", "gamma", "delta"])]
-        town.world.crash(victim)
-        town.world.run(rng.randbelow(2 * SECOND))
-        town.world.start(victim)
+        sim.world.run(rng.randbelow(4 * SECOND))
+        victim = sim[rng.choice(["alpha", "beta", "gamma", "delta"])]
+        sim.world.crash(victim)
+        sim.world.run(rng.randbelow(2 * SECOND))
+        sim.world.start(victim)
     for task in tasks:
-        ended = ask(town, "alpha", TaskWait(task=task, wait_s=60), 200 * SECOND)
+        ended = ask(sim, "alpha", TaskWait(task=task, wait_s=60), 200 * SECOND)
         assert ended["state"] == "DONE", ended
     granted = [run.order.task for run in agents.runs for _, yes, _ in run.granted if yes]
     assert len(granted) == len(set(granted))
@@ -513,19 +513,19 @@ def test_every_task_ends_while_machines_crash(seed: int) -> None:
 
 def test_a_task_that_waits_for_a_broken_agent_says_so() -> None:
     """Whoever tries an agent of her own sees at once what is wrong with it."""
-    town, _ = town_of({"alpha": (pool(),)})
-    town.world.deliver(town["alpha"], Notice(body=AgentGone(agent="indexer-1", reason="there is no program 'x'")))
-    waits = submit(town, wait_s=1)
+    sim, _ = sim_of({"alpha": (pool(),)})
+    sim.world.deliver(sim["alpha"], Notice(body=AgentGone(agent="indexer-1", reason="there is no program 'x'")))
+    waits = submit(sim, wait_s=1)
     assert str(waits["reason"]).endswith("(in all: 1); indexer-1: there is no program 'x'")
 
 
 def test_an_agent_is_busy_until_it_has_stopped() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
-    task = submit(town)
-    town.world.run(SECOND)
-    town.world.instruct = lambda host, order: None  # it does not listen
-    ask(town, "alpha", TaskStop(task=task["id"]))
-    town.world.run(SECOND)
-    (row,) = ask(town, "beta", GetAgents())["agents"]
+    task = submit(sim)
+    sim.world.run(SECOND)
+    sim.world.instruct = lambda host, order: None  # it does not listen
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.run(SECOND)
+    (row,) = ask(sim, "beta", GetAgents())["agents"]
     assert (row["state"], row["task"]) == ("busy", None)

@@ -18,8 +18,8 @@ from mesh.protocol.work.messages import (
     TaskProgress,
     TaskResult,
 )
-from tests.support.borrower import ask, batch, overhear, pool, restart, running, says, status, town_of
-from tests.support.small_swarms import Town
+from tests.support.borrower import ask, batch, overhear, pool, restart, running, says, sim_of, status
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType
@@ -27,11 +27,11 @@ from wire.types import MessageType
 LENDERS = ("beta", "gamma")
 
 
-def nonsense(town: Town, rng: random.Random, order: TaskOrder) -> None:
+def nonsense(sim: SimFederation, rng: random.Random, order: TaskOrder) -> None:
     """Both lenders say it, so the one that has the run is among them."""
     pick, run = rng.choice, order.run
     usage, root = Usage(pick((0, 7, MAX_TOKENS)), 0), pick((None, b"r" * 32))
-    elsewhere = pick(("", "nobody", *(town[name].peer for name in ("alpha", *LENDERS))))
+    elsewhere = pick(("", "nobody", *(sim[name].peer for name in ("alpha", *LENDERS))))
     result = TaskResult(
         run, pick((None, b"1", b"{")), pick(("", "no")), pick((False, True)), usage=usage, output_files=root
     )
@@ -45,20 +45,20 @@ def nonsense(town: Town, rng: random.Random, order: TaskOrder) -> None:
         )
     )
     for name in LENDERS:
-        if town[name].peer in town.world.links.of(town["alpha"]):
-            says(town, name, kind, body)
+        if sim[name].peer in sim.world.links.of(sim["alpha"]):
+            says(sim, name, kind, body)
 
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.soak] * (seed > 3)) for seed in range(60)])
 def test_every_task_ends_once(seed: int) -> None:
     rng = random.Random(seed)
-    town, agents = town_of(dict.fromkeys(LENDERS, (pool(count=2, mode=Mode.LINES),)))
-    world, orders, ended = town.world, overhear(town, MessageType.TASK), {}
+    sim, agents = sim_of(dict.fromkeys(LENDERS, (pool(count=2, mode=Mode.LINES),)))
+    world, orders, ended = sim.world, overhear(sim, MessageType.TASK), {}
     agents.ends = lambda run: {"state": b"s" * 32}
-    running(town, agents, 3)
+    running(sim, agents, 3)
 
     def rows() -> list[dict]:
-        found = ask(town, "alpha", TaskList())["tasks"]
+        found = ask(sim, "alpha", TaskList())["tasks"]
         now = {row["id"]: (row["state"], row["result"]) for row in found if row["ended_ms"]}
         assert ended.items() <= now.items()
         ended.update(now)
@@ -75,22 +75,22 @@ def test_every_task_ends_once(seed: int) -> None:
         )
         match rng.randrange(16):
             case 0:
-                restart(town, rng.choice(("alpha", *LENDERS)))
+                restart(sim, rng.choice(("alpha", *LENDERS)))
             case 1:
-                world.partition([town["alpha"]], [town[name] for name in LENDERS])
+                world.partition([sim["alpha"]], [sim[name] for name in LENDERS])
                 world.run(rng.choice((1, 7)) * SECOND)
                 world.heal()
             case 2:
-                ask(town, "beta", Drain(undo=rng.random() < 0.5))
+                ask(sim, "beta", Drain(undo=rng.random() < 0.5))
             case 3 | 4 | 5 | 6 | 7:
-                world.ask(town["alpha"], rng.choice(requests))
+                world.ask(sim["alpha"], rng.choice(requests))
                 rows()
             case _:
-                nonsense(town, rng, order)
+                nonsense(sim, rng, order)
         world.run(rng.choice((0, 0, 1000, SECOND)))
-    ask(town, "beta", Drain(undo=True))
+    ask(sim, "beta", Drain(undo=True))
     for _ in range(40):
         world.run(10 * SECOND * any(row["ended_ms"] is None for row in rows()))
     assert [row for row in rows() if row["ended_ms"] is None] == []
     world.run(SECOND)
-    assert sum(count for name, count in status(town)["work"].items() if name.startswith("tasks_")) == len(ended)
+    assert sum(count for name, count in status(sim)["work"].items() if name.startswith("tasks_")) == len(ended)

@@ -22,8 +22,8 @@ from mesh.protocol.work.commands import (
     TaskWaitMany,
 )
 from mesh.protocol.work.messages import LeaseRequest
-from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, submit, town_of, wait
-from tests.support.small_swarms import Town
+from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, sim_of, submit, wait
+from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType
@@ -35,9 +35,9 @@ def pauses_ms(task: dict) -> list[int]:
 
 
 def test_retries_back_off_with_jitter_and_are_listed() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.fails = lambda run: f"error {len(agents.runs)}"
-    first, second = (submit(town, retries=4, wait_s=60) for _ in range(2))
+    first, second = (submit(sim, retries=4, wait_s=60) for _ in range(2))
     assert [(row["swarm"], row["cause"]) for row in first["attempts"]] == [
         ("beta", f"error {n + 1}") for n in range(5)
     ]
@@ -46,110 +46,110 @@ def test_retries_back_off_with_jitter_and_are_listed() -> None:
 
 
 def test_retry_after_outlives_a_restart_and_holds_up_no_other_task() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
-    task = submit(town, retries=1, priority="critical", wait_s=1)
+    task = submit(sim, retries=1, priority="critical", wait_s=1)
     assert task["reason"] == "it pauses before the next attempt; again, since indexer-1 of beta: later"
-    restart(town)
-    assert submit(town, wait_s=5)["state"] == "DONE"
-    assert 20_000 <= pauses_ms(wait(town, task))[0] < 21_000
+    restart(sim)
+    assert submit(sim, wait_s=5)["state"] == "DONE"
+    assert 20_000 <= pauses_ms(wait(sim, task))[0] < 21_000
 
 
 def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
-    running(town, agents, 1000, swarm="beta")
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
+    running(sim, agents, 1000, swarm="beta")
     agents.takes, agents.fails = SECOND // 10, lambda run: "no credit"
-    task = submit(town, retries=1, wait_s=30)
+    task = submit(sim, retries=1, wait_s=30)
     assert (task["attempt"], "passed over after failures: gamma" in task["reason"]) == (1, True)
     agents.fails = lambda run: ""
-    assert wait(town, task)["state"] == "DONE"
+    assert wait(sim, task)["state"] == "DONE"
 
 
 def test_a_lender_that_fails_what_others_finish_is_passed_over_until_it_recovers() -> None:
-    town, agents = town_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
     agents.fails = lambda run: "no credit" * (run.host == "gamma")
-    ask(town, "alpha", batch(40))
-    town.world.run(12 * SECOND)
-    assert [row["state"] for row in ask(town, "alpha", TaskList())["tasks"]].count("DONE") == 37
+    ask(sim, "alpha", batch(40))
+    sim.world.run(12 * SECOND)
+    assert [row["state"] for row in ask(sim, "alpha", TaskList())["tasks"]].count("DONE") == 37
     agents.fails = lambda run: ""
-    assert submit(town, wait_s=30)["swarm"] == "gamma"
+    assert submit(sim, wait_s=30)["swarm"] == "gamma"
 
 
 def test_tasks_that_fail_everywhere_close_no_lender() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.fails = lambda run: "bad input" * (run.order.input != b"null")
-    ask(town, "alpha", batch(10, retries=5))
-    assert submit(town, wait_s=2)["state"] == "DONE"
+    ask(sim, "alpha", batch(10, retries=5))
+    assert submit(sim, wait_s=2)["state"] == "DONE"
 
 
 def test_one_bad_task_closes_no_lender() -> None:
-    town, agents = town_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
-    assert submit(town, swarm="beta", wait_s=5)["state"] == "DONE"
+    sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
+    assert submit(sim, swarm="beta", wait_s=5)["state"] == "DONE"
     agents.fails = lambda run: "bad input" * (run.order.input != b"null")
-    assert submit(town, input=b"1", swarm="gamma", retries=3, wait_s=10)["attempt"] == 4
-    assert submit(town, wait_s=2)["swarm"] == "gamma"
+    assert submit(sim, input=b"1", swarm="gamma", retries=3, wait_s=10)["attempt"] == 4
+    assert submit(sim, wait_s=2)["swarm"] == "gamma"
 
 
 def test_a_lender_is_not_blamed_for_tasks_that_fail_at_a_good_one_too() -> None:
-    town, agents = town_of({"beta": (pool(cost_milli=1),), "gamma": (pool(count=3),)})
-    assert submit(town, swarm="beta", wait_s=5)["state"] == "DONE"
+    sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(count=3),)})
+    assert submit(sim, swarm="beta", wait_s=5)["state"] == "DONE"
     agents.fails = lambda run: "bad input" * (run.order.input != b"null")
-    bad = [submit(town, input=b"1", retries=1) for _ in range(3)]
-    assert [[row["swarm"] for row in wait(town, task)["attempts"]] for task in bad] == [["gamma", "beta"]] * 3
-    assert submit(town, swarm="beta", wait_s=5)["state"] == "DONE"
-    assert submit(town, wait_s=2)["swarm"] == "gamma"
+    bad = [submit(sim, input=b"1", retries=1) for _ in range(3)]
+    assert [[row["swarm"] for row in wait(sim, task)["attempts"]] for task in bad] == [["gamma", "beta"]] * 3
+    assert submit(sim, swarm="beta", wait_s=5)["state"] == "DONE"
+    assert submit(sim, wait_s=2)["swarm"] == "gamma"
 
 
 def test_tasks_that_end_their_agent_let_a_good_one_go_first() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 5 * SECOND
     agents.ends = lambda run: {} if run.order.input == b"null" else {"error": "it died", "lost": True}
     for _ in range(3):
-        submit(town, input=b"1")
-    assert submit(town, wait_s=60)["state"] == "DONE"
+        submit(sim, input=b"1")
+    assert submit(sim, wait_s=60)["state"] == "DONE"
     assert [run.order.input for run in agents.runs[:4]] == [b"1", b"1", b"1", b"null"]
 
 
 def test_a_lenders_trouble_uses_no_retry() -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     agents.ends = lambda run: (
         {"error": "bad key", "trouble": True, "retry_after_s": 600} if run.host == "beta" else {}
     )
-    task = submit(town, wait_s=5)
+    task = submit(sim, wait_s=5)
     assert (task["state"], [row["swarm"] for row in task["attempts"]]) == ("DONE", ["beta", "gamma"])
-    waits = submit(town, swarm="beta", wait_s=5)
+    waits = submit(sim, swarm="beta", wait_s=5)
     assert (waits["state"], "bad key" in waits["reason"]) == ("QUEUED", True)
 
 
 def test_a_batch_is_written_in_one_step_before_it_is_answered() -> None:
-    town, _ = town_of({"beta": (pool(),)})
-    effects = town.node("alpha").handle(Command(request_id=0, operation=batch(50)), town.world.now)
+    sim, _ = sim_of({"beta": (pool(),)})
+    effects = sim.node("alpha").handle(Command(request_id=0, operation=batch(50)), sim.world.now)
     assert [type(effect) for effect in effects if isinstance(effect, Persist | Reply)] == [Persist] * 50 + [Reply]
 
 
 def test_a_batch_that_does_not_fit_is_refused_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.borrower.submission.MAX_QUEUE", 5)
-    town, _ = town_of({"beta": (pool(),)})
-    assert refused(town, "alpha", batch(6)).retry_after_s
-    assert ask(town, "alpha", TaskList())["tasks"] == []
+    sim, _ = sim_of({"beta": (pool(),)})
+    assert refused(sim, "alpha", batch(6)).retry_after_s
+    assert ask(sim, "alpha", TaskList())["tasks"] == []
 
 
 def test_waiting_for_many_returns_those_that_have_ended() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
+    sim, agents = sim_of({"beta": (pool(count=2),)})
     agents.takes = SECOND
-    ids = tuple(row["id"] for row in ask(town, "alpha", batch(5))["tasks"])
-    assert ask(town, "alpha", TaskWaitMany(tasks=ids, wait_s=0))["tasks"] == []
-    assert [row["key"] for row in ask(town, "alpha", TaskWaitMany(tasks=ids))["tasks"]] == ["k0", "k1"]
+    ids = tuple(row["id"] for row in ask(sim, "alpha", batch(5))["tasks"])
+    assert ask(sim, "alpha", TaskWaitMany(tasks=ids, wait_s=0))["tasks"] == []
+    assert [row["key"] for row in ask(sim, "alpha", TaskWaitMany(tasks=ids))["tasks"]] == ["k0", "k1"]
 
 
 def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
     def calls(queued: int) -> int:
-        town, agents = town_of({"beta": (pool(),)})
+        sim, agents = sim_of({"beta": (pool(),)})
         agents.takes, events = SECOND // 100, []
-        ask(town, "alpha", batch(queued, swarm="beta", budget=1.0))
+        ask(sim, "alpha", batch(queued, swarm="beta", budget=1.0))
         sys.setprofile(lambda frame, event, argument: events.append("/protocol/work/" in frame.f_code.co_filename))
         try:
-            town.world.run_until(lambda: len(agents.runs) == 20)
+            sim.world.run_until(lambda: len(agents.runs) == 20)
         finally:
             sys.setprofile(None)
         return sum(events)
@@ -158,163 +158,163 @@ def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
 
 
 def test_requests_are_bounded_and_still_fill_a_large_pool() -> None:
-    town, agents = town_of({"alpha": (pool(count=100),)})
+    sim, agents = sim_of({"alpha": (pool(count=100),)})
     agents.takes = 10 * SECOND
-    ask(town, "alpha", batch(100))
-    assert len(town.node("alpha").services.find(LeaseRequests).asked_for()) < 70
-    town.world.run(SECOND // 2)
+    ask(sim, "alpha", batch(100))
+    assert len(sim.node("alpha").services.find(LeaseRequests).asked_for()) < 70
+    sim.world.run(SECOND // 2)
     assert len(agents.runs) == 100
 
 
 def test_a_request_carries_the_priority_of_its_task() -> None:
-    town, agents = town_of({"beta": (pool(),)})
-    running(town, agents)
-    requests = overhear(town, MessageType.LEASE_REQUEST)
+    sim, agents = sim_of({"beta": (pool(),)})
+    running(sim, agents)
+    requests = overhear(sim, MessageType.LEASE_REQUEST)
     for priority in ("low", "low", "critical"):
-        submit(town, priority=priority)
+        submit(sim, priority=priority)
     assert [cbor.decode_as(body, LeaseRequest).priority for body in requests] == [0, 3]
 
 
 def test_tasks_and_leases_leave_their_story() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     agents.fails = lambda run: "no paper" * (len(agents.runs) == 1)
-    submit(town, retries=1, wait_s=30)
+    submit(sim, retries=1, wait_s=30)
 
     def story(kind: TraceKind) -> str:
-        return " ".join(str(record.fields["state"]) for record in town["alpha"].trace if record.kind is kind)
+        return " ".join(str(record.fields["state"]) for record in sim["alpha"].trace if record.kind is kind)
 
     assert story(TraceKind.TASK) == "QUEUED RUNNING QUEUED RUNNING DONE"
     assert story(TraceKind.LEASE) == "IDLE BUSY IDLE ENDED IDLE BUSY IDLE ENDED"
 
 
 def test_tasks_in_a_series_share_a_lease_and_give_it_back() -> None:
-    town, _ = town_of({"beta": (pool(),)})
-    requests = overhear(town, MessageType.LEASE_REQUEST)
-    assert {submit(town, wait_s=30)["state"] for _ in range(10)} == {"DONE"}
+    sim, _ = sim_of({"beta": (pool(),)})
+    requests = overhear(sim, MessageType.LEASE_REQUEST)
+    assert {submit(sim, wait_s=30)["state"] for _ in range(10)} == {"DONE"}
     assert len(requests) == 2
-    town.world.run(SECOND // 10)
-    assert ask(town, "beta", GetLeases())["lent"] == []
+    sim.world.run(SECOND // 10)
+    assert ask(sim, "beta", GetLeases())["lent"] == []
     for _ in range(3):
-        submit(town, wait_s=30)
-    assert len(ask(town, "alpha", RequestAgents(type="indexer"))["leases"]) == 1
+        submit(sim, wait_s=30)
+    assert len(ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]) == 1
 
 
 @pytest.mark.parametrize("better", ["alpha", "gamma"])
 def test_a_series_leaves_its_lease_for_an_own_or_cheaper_agent(better: str) -> None:
-    town, _ = town_of({"beta": (pool(cost_milli=9),), better: (pool(),)})
+    sim, _ = sim_of({"beta": (pool(cost_milli=9),), better: (pool(),)})
     for _ in range(3):
-        submit(town, swarm="beta", wait_s=30)
-    assert submit(town, wait_s=30)["swarm"] == better
+        submit(sim, swarm="beta", wait_s=30)
+    assert submit(sim, wait_s=30)["swarm"] == better
 
 
-def sleep(town: Town, seconds: int) -> None:
+def sleep(sim: SimFederation, seconds: int) -> None:
     """The borrower stands still. It wakes without a network, and finds its links broken."""
-    alpha = town["alpha"]
+    alpha = sim["alpha"]
     alpha.process.paused = True
-    town.world.partition([alpha], [town["beta"], town["gamma"]])
-    town.world.run(seconds * SECOND)
+    sim.world.partition([alpha], [sim["beta"], sim["gamma"]])
+    sim.world.run(seconds * SECOND)
     alpha.process.resume()
 
 
 @pytest.mark.parametrize(("takes_s", "fields"), [(70, {}), (20, {}), (20, {"deadline_s": 30})])
 def test_a_borrower_that_wakes_asks_before_it_starts_anew(takes_s: int, fields: dict) -> None:
-    town, agents = town_of({"alpha": (pool(),), "beta": (pool(),)})
-    running(town, agents, 1)
-    task, _ = running(town, agents, takes_s, **fields)
-    town.world.run(2 * SECOND)  # its own agent is free again
-    sleep(town, 45)
-    town.world.run(10 * SECOND)
-    town.world.heal()
-    done = wait(town, task)
+    sim, agents = sim_of({"alpha": (pool(),), "beta": (pool(),)})
+    running(sim, agents, 1)
+    task, _ = running(sim, agents, takes_s, **fields)
+    sim.world.run(2 * SECOND)  # its own agent is free again
+    sleep(sim, 45)
+    sim.world.run(10 * SECOND)
+    sim.world.heal()
+    done = wait(sim, task)
     assert (done["state"], done["swarm"], len(agents.runs)) == ("DONE", "beta", 2)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_borrower_that_was_offline_takes_up_its_run_again(restarts: bool) -> None:
-    town, agents = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
-    task, _ = running(town, agents, 50)
-    town.world.partition([town["alpha"]], [town["beta"], town["gamma"]])
-    town.world.run(40 * SECOND)
-    assert show(town, task)["state"] == "QUEUED"
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    task, _ = running(sim, agents, 50)
+    sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
+    sim.world.run(40 * SECOND)
+    assert show(sim, task)["state"] == "QUEUED"
     if restarts:
-        restart(town)
-    town.world.heal(town["alpha"], town["gamma"])  # the other lender is back first
-    town.world.run(3 * SECOND)
-    town.world.heal()
-    assert ([row["cause"] for row in wait(town, task)["attempts"]], len(agents.runs)) == (["done"], 1)
+        restart(sim)
+    sim.world.heal(sim["alpha"], sim["gamma"])  # the other lender is back first
+    sim.world.run(3 * SECOND)
+    sim.world.heal()
+    assert ([row["cause"] for row in wait(sim, task)["attempts"]], len(agents.runs)) == (["done"], 1)
 
 
 def test_several_swarms_can_be_named_and_hold_through_retries() -> None:
-    town, agents = town_of(dict.fromkeys(("alpha", "beta", "gamma"), (pool(),)))
+    sim, agents = sim_of(dict.fromkeys(("alpha", "beta", "gamma"), (pool(),)))
     agents.fails = lambda run: "no paper"
-    submit(town, swarm="beta", swarms=("gamma",), retries=3, wait_s=60)
+    submit(sim, swarm="beta", swarms=("gamma",), retries=3, wait_s=60)
     assert {run.host for run in agents.runs} == {"beta", "gamma"}
-    assert "'gama'" in refused(town, "alpha", TaskSubmit(type="indexer", swarms=("gama",))).message
+    assert "'gama'" in refused(sim, "alpha", TaskSubmit(type="indexer", swarms=("gama",))).message
 
 
 def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
-    town, agents = town_of({"beta": (pool(cost_milli=5000),)})
-    (held,) = ask(town, "alpha", RequestAgents(type="indexer"))["leases"]
-    task = submit(town, budget=1.0, lease=held["lease"], wait_s=3)
+    sim, agents = sim_of({"beta": (pool(cost_milli=5000),)})
+    (held,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
+    task = submit(sim, budget=1.0, lease=held["lease"], wait_s=3)
     assert ("more than its budget" in task["reason"], agents.runs) == (True, [])
-    ask(town, "alpha", ReleaseAgent(lease=held["lease"]))
-    assert wait(town, task)["error"] == "the lease that it was for has ended"
+    ask(sim, "alpha", ReleaseAgent(lease=held["lease"]))
+    assert wait(sim, task)["error"] == "the lease that it was for has ended"
 
 
 def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
-    town, _ = town_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
-    town.world.run(5 * SECOND)
-    link = town.node("alpha").context.links.get(town["beta"].peer)
+    sim, _ = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    sim.world.run(5 * SECOND)
+    link = sim.node("alpha").context.links.get(sim["beta"].peer)
     link.features = frozenset()
-    assert [submit(town, wait_s=30, **new)["swarm"] for new in ({}, {"max_tokens": 9}, {"data": b""})] == [
+    assert [submit(sim, wait_s=30, **new)["swarm"] for new in ({}, {"max_tokens": 9}, {"data": b""})] == [
         *("beta", "gamma", "gamma")
     ]
-    assert submit(town, wait_s=30, max_usd=1)["swarm"] == "gamma"
+    assert submit(sim, wait_s=30, max_usd=1)["swarm"] == "gamma"
     assert (
-        "newer zenmesh at beta" in refused(town, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
+        "newer zenmesh at beta" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
     )
-    assert "beta is too old to honour --to" in submit(town, swarm="beta")["warnings"][0]
-    assert submit(town, swarm="gamma")["warnings"] == []
+    assert "beta is too old to honour --to" in submit(sim, swarm="beta")["warnings"][0]
+    assert submit(sim, swarm="gamma")["warnings"] == []
     for swarm, old in (("beta", True), ("gamma", False)):
-        output = ask(town, "alpha", TaskGetOutput(task=submit(town, swarm=swarm, wait_s=30)["id"]))
+        output = ask(sim, "alpha", TaskGetOutput(task=submit(sim, swarm=swarm, wait_s=30)["id"]))
         assert ("too old to send exact output" in str(output["warnings"])) == old
-        assert ("to report deleted files" in str(submit(town, swarm=swarm, files="ab" * 32)["warnings"])) == old
+        assert ("to report deleted files" in str(submit(sim, swarm=swarm, files="ab" * 32)["warnings"])) == old
 
 
 def test_a_batch_keeps_to_the_pace_of_an_old_lender(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pacing, "BURST", 0)
-    town, agents = town_of({"beta": (pool(count=16),)})
-    town.node("alpha").context.links.get(town["beta"].peer).features = frozenset()
+    sim, agents = sim_of({"beta": (pool(count=16),)})
+    sim.node("alpha").context.links.get(sim["beta"].peer).features = frozenset()
     agents.takes = 1
-    done = [wait(town, row) for row in ask(town, "alpha", batch(200))["tasks"]]
+    done = [wait(sim, row) for row in ask(sim, "alpha", batch(200))["tasks"]]
     assert {(row["state"], row["attempt"]) for row in done} == {("DONE", 1)}
     assert done[-1]["ended_ms"] - done[0]["submitted_ms"] > 2 * 200 * 1000 / 500  # a TASK and an ACK for each
 
 
 def test_the_key_that_a_client_draws_is_the_id_and_can_be_repeated() -> None:
-    town, agents = town_of({"beta": (pool(),)})
+    sim, agents = sim_of({"beta": (pool(),)})
     key, failing = new_key(), new_key()
-    assert [submit(town, key=key, wait_s=5)["id"] for _ in range(2)] == [key, key]
+    assert [submit(sim, key=key, wait_s=5)["id"] for _ in range(2)] == [key, key]
     assert len(agents.runs) == 1
-    assert submit(town, key="0" * 32, wait_s=5)["id"] != "0" * 32
+    assert submit(sim, key="0" * 32, wait_s=5)["id"] != "0" * 32
     agents.fails = lambda run: "no paper"
-    assert [submit(town, key=failing, wait_s=5)["id"] == failing for _ in range(2)] == [True, False]
+    assert [submit(sim, key=failing, wait_s=5)["id"] == failing for _ in range(2)] == [True, False]
 
 
 def test_a_mistyped_type_is_told_soon_after_a_start() -> None:
-    town, _ = town_of({"beta": (pool(),)})
-    restart(town)
-    right, wrong = submit(town), submit(town, type="indxer")
-    assert wait(town, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; there are: indexer"
-    assert wait(town, right)["state"] == "DONE"
+    sim, _ = sim_of({"beta": (pool(),)})
+    restart(sim)
+    right, wrong = submit(sim), submit(sim, type="indxer")
+    assert wait(sim, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; there are: indexer"
+    assert wait(sim, right)["state"] == "DONE"
 
 
 def test_a_node_that_starts_without_a_network_keeps_its_new_tasks() -> None:
-    town, _ = town_of({"beta": (pool(),)})
+    sim, _ = sim_of({"beta": (pool(),)})
     for name in ("beta", "gamma"):
-        town.world.crash(town[name])
-    restart(town)
-    task = submit(town)
-    town.world.run(60 * SECOND)
-    town.world.start(town["beta"])
-    assert wait(town, task)["state"] == "DONE"
+        sim.world.crash(sim[name])
+    restart(sim)
+    task = submit(sim)
+    sim.world.run(60 * SECOND)
+    sim.world.start(sim["beta"])
+    assert wait(sim, task)["state"] == "DONE"

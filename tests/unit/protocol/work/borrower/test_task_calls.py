@@ -25,20 +25,20 @@ from tests.support.borrower import (
     running,
     says,
     show,
+    sim_of,
     submit,
-    town_of,
 )
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from wire.types import MessageType
 
 
-def call(town: Town, run: str, operation: object) -> dict:
-    return ask(town, "alpha", ForTask(run=run, operation=operation))
+def call(sim: SimFederation, run: str, operation: object) -> dict:
+    return ask(sim, "alpha", ForTask(run=run, operation=operation))
 
 
-def denied(town: Town, run: str, operation: object) -> str:
-    return refused(town, "alpha", ForTask(run=run, operation=operation)).message
+def denied(sim: SimFederation, run: str, operation: object) -> str:
+    return refused(sim, "alpha", ForTask(run=run, operation=operation)).message
 
 
 def subtask(**fields: object) -> TaskSubmit:
@@ -46,23 +46,23 @@ def subtask(**fields: object) -> TaskSubmit:
 
 
 def test_a_task_uses_the_memory_under_its_prefix_only() -> None:
-    town, agents = town_of({"beta": (pool(),)})
-    ask(town, "alpha", SharedPut(key="secret", value=b"1"))
-    task, run = running(town, agents, memory_prefix="job/")
-    call(town, run, SharedPut(key="job/a", value=b"2"))
-    assert call(town, run, SharedList(prefix="job/"))["keys"]["value"] == ["job/a"]
+    sim, agents = sim_of({"beta": (pool(),)})
+    ask(sim, "alpha", SharedPut(key="secret", value=b"1"))
+    task, run = running(sim, agents, memory_prefix="job/")
+    call(sim, run, SharedPut(key="job/a", value=b"2"))
+    assert call(sim, run, SharedList(prefix="job/"))["keys"]["value"] == ["job/a"]
     for operation in (SharedGet(key="secret"), SharedList(), SharedRemove(key="secret"), SharedGet(key="job")):
-        assert "keys that begin with 'job/'" in denied(town, run, operation)
+        assert "keys that begin with 'job/'" in denied(sim, run, operation)
     for operation in (Invite(), GetStatus(), Drain(), TaskRemove(all=True), MemoryPut(key="job/a", value=b"1")):
-        assert "may only use" in denied(town, run, operation)
-    assert "may not submit subtasks" in denied(town, run, subtask())
-    ask(town, "alpha", TaskStop(task=task["id"]))
-    assert "has ended" in denied(town, run, SharedGet(key="job/a"))
+        assert "may only use" in denied(sim, run, operation)
+    assert "may not submit subtasks" in denied(sim, run, subtask())
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    assert "has ended" in denied(sim, run, SharedGet(key="job/a"))
 
 
 def test_a_subtask_gets_no_more_than_its_parent() -> None:
-    town, agents = town_of({"alpha": (pool(),), "beta": (pool(count=2),), "gamma": (pool(cost_milli=2000),)})
-    parent, run = running(town, agents, subtask_depth=1, swarms=("beta", "gamma"), budget=1.0, memory_prefix="job/")
+    sim, agents = sim_of({"alpha": (pool(),), "beta": (pool(count=2),), "gamma": (pool(cost_milli=2000),)})
+    parent, run = running(sim, agents, subtask_depth=1, swarms=("beta", "gamma"), budget=1.0, memory_prefix="job/")
     for more in (
         {"swarm": "alpha"},
         {"subtask_depth": 1},
@@ -70,106 +70,106 @@ def test_a_subtask_gets_no_more_than_its_parent() -> None:
         {"files": "ab" * 32},
         {"lease": "a"},
     ):
-        assert "the subtask was not taken" in denied(town, run, subtask(**more))
-    assert "budget" in call(town, run, subtask(swarm="gamma", budget=9.0, wait_s=1))["reason"]
-    child = call(town, run, subtask(priority="critical", wait_s=1))
+        assert "the subtask was not taken" in denied(sim, run, subtask(**more))
+    assert "budget" in call(sim, run, subtask(swarm="gamma", budget=9.0, wait_s=1))["reason"]
+    child = call(sim, run, subtask(priority="critical", wait_s=1))
     assert (child["swarm"], child["priority"], child["parent"]) == ("beta", "normal", parent["id"])
-    assert "may not submit subtasks" in denied(town, name_of(agents.runs[-1]), subtask())
+    assert "may not submit subtasks" in denied(sim, name_of(agents.runs[-1]), subtask())
 
 
 def test_a_subtask_is_never_the_last_conversation_of_a_directory() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
-    _, run = running(town, agents, subtask_depth=1)
-    first = call(town, run, subtask())
-    call(town, run, TaskStop(task=first["id"]))
-    call(town, run, subtask(continues=first["id"], origin="ab" * 16))
-    assert ask(town, "alpha", ListConversations())["conversations"]
-    assert not ask(town, "alpha", ListConversations(origin="ab" * 16))["conversations"]
+    sim, agents = sim_of({"beta": (pool(count=2),)})
+    _, run = running(sim, agents, subtask_depth=1)
+    first = call(sim, run, subtask())
+    call(sim, run, TaskStop(task=first["id"]))
+    call(sim, run, subtask(continues=first["id"], origin="ab" * 16))
+    assert ask(sim, "alpha", ListConversations())["conversations"]
+    assert not ask(sim, "alpha", ListConversations(origin="ab" * 16))["conversations"]
 
 
 def test_a_task_sees_no_task_but_its_subtasks() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
-    other = submit(town, key="report", wait_s=30)["id"]
-    _, run = running(town, agents, subtask_depth=1)
+    sim, agents = sim_of({"beta": (pool(count=2),)})
+    other = submit(sim, key="report", wait_s=30)["id"]
+    _, run = running(sim, agents, subtask_depth=1)
     for operation in (
         TaskShow(task=other),
         TaskStop(task=other),
         TaskWaitMany(tasks=(other,)),
         subtask(continues=other),
     ):
-        assert "has no subtask" in denied(town, run, operation)
-    child = call(town, run, subtask(key="report"))["id"]
-    assert call(town, run, subtask(key="report"))["id"] == child != other
-    assert [row["id"] for row in call(town, run, TaskList())["tasks"]] == [child]
+        assert "has no subtask" in denied(sim, run, operation)
+    child = call(sim, run, subtask(key="report"))["id"]
+    assert call(sim, run, subtask(key="report"))["id"] == child != other
+    assert [row["id"] for row in call(sim, run, TaskList())["tasks"]] == [child]
 
 
 def test_cancelling_a_parent_cancels_all_below_it() -> None:
-    town, agents = town_of({"beta": (pool(count=3),)})
-    parent, run = running(town, agents, subtask_depth=2)
-    call(town, run, subtask(subtask_depth=1, wait_s=1))
-    call(town, name_of(agents.runs[1]), batch(3))
-    assert "1000 subtasks in all" in denied(town, run, batch(997))
-    town.world.run(SECOND)
-    restart(town)
-    town.world.run(3 * SECOND)
-    ask(town, "alpha", TaskStop(task=parent["id"]))
-    town.world.run(3 * SECOND)
-    assert [row["state"] for row in ask(town, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 5
+    sim, agents = sim_of({"beta": (pool(count=3),)})
+    parent, run = running(sim, agents, subtask_depth=2)
+    call(sim, run, subtask(subtask_depth=1, wait_s=1))
+    call(sim, name_of(agents.runs[1]), batch(3))
+    assert "1000 subtasks in all" in denied(sim, run, batch(997))
+    sim.world.run(SECOND)
+    restart(sim)
+    sim.world.run(3 * SECOND)
+    ask(sim, "alpha", TaskStop(task=parent["id"]))
+    sim.world.run(3 * SECOND)
+    assert [row["state"] for row in ask(sim, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 5
     assert [run.ended is not None for run in agents.runs] == [True] * 3
 
 
 @pytest.mark.parametrize(("limit", "named"), [({"max_tokens": 100}, "100 tokens"), ({"max_usd": 1}, "$1.00")])
 def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], named: str) -> None:
-    town, agents = town_of({"beta": (pool(count=3),)})
-    parent, run = running(town, agents, subtask_depth=1, **limit)
-    call(town, run, batch(2))
-    town.world.run(SECOND)
+    sim, agents = sim_of({"beta": (pool(count=3),)})
+    parent, run = running(sim, agents, subtask_depth=1, **limit)
+    call(sim, run, batch(2))
+    sim.world.run(SECOND)
     for child in agents.runs[1:]:
-        assert show(town, parent)["state"] == "RUNNING"
+        assert show(sim, parent)["state"] == "RUNNING"
         says(
-            town,
+            sim,
             "beta",
             MessageType.TASK_PROGRESS,
             TaskProgress(name_of(child), 0, "", Usage(60, 0, micro_usd=600_000)),
         )
-    assert f"has used its {named}" in show(town, parent)["error"]
+    assert f"has used its {named}" in show(sim, parent)["error"]
 
 
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])
 def test_the_youngest_parent_of_a_deadlock_gets_an_error(count: int, parents: int) -> None:
     """A member may hold five agents of one lender."""
-    town, agents = town_of({"beta": (pool(count=count),)})
-    *older, youngest = (running(town, agents, subtask_depth=1)[1] for _ in range(parents))
+    sim, agents = sim_of({"beta": (pool(count=count),)})
+    *older, youngest = (running(sim, agents, subtask_depth=1)[1] for _ in range(parents))
     for number, run in enumerate(older, 10_000):
-        town.world.deliver(
-            town["alpha"], Command(request_id=number, operation=ForTask(run=run, operation=subtask(wait_s=60)))
+        sim.world.deliver(
+            sim["alpha"], Command(request_id=number, operation=ForTask(run=run, operation=subtask(wait_s=60)))
         )
-    town.world.run(5 * SECOND)
-    assert call(town, youngest, subtask(wait_s=10))["error"].startswith("deadlock")
-    town.world.run(5 * SECOND)
-    assert not town["alpha"].replies, "the others wait for an agent that can become free"
+    sim.world.run(5 * SECOND)
+    assert call(sim, youngest, subtask(wait_s=10))["error"].startswith("deadlock")
+    sim.world.run(5 * SECOND)
+    assert not sim["alpha"].replies, "the others wait for an agent that can become free"
 
 
 def test_a_call_is_executed_once_and_only_for_the_lender_of_the_run() -> None:
-    town, agents = town_of({"beta": (pool(count=2),)})
-    (_, plain), (_, run) = running(town, agents), running(town, agents, memory_prefix="job/")
+    sim, agents = sim_of({"beta": (pool(count=2),)})
+    (_, plain), (_, run) = running(sim, agents), running(sim, agents, memory_prefix="job/")
     orders: list[ExecuteCall] = []
-    town.world.instruct = lambda host, order: orders.append(order)
-    answers = overhear(town, MessageType.CALL_ANSWER)
+    sim.world.instruct = lambda host, order: orders.append(order)
+    answers = overhear(sim, MessageType.CALL_ANSWER)
     for sender, name in (("gamma", run), ("beta", plain), ("beta", run), ("beta", run)):
-        says(town, sender, MessageType.TASK_CALL, TaskCall(name, 1, "shared/increment", b"{}"))
-    town.world.deliver(town["alpha"], Notice(body=CallExecuted(call=orders[0], result=b"{}")))
-    says(town, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/increment", b"{}"))
-    assert ([(order.peer, order.run) for order in orders], len(answers)) == ([(town["beta"].peer, run)], 2)
+        says(sim, sender, MessageType.TASK_CALL, TaskCall(name, 1, "shared/increment", b"{}"))
+    sim.world.deliver(sim["alpha"], Notice(body=CallExecuted(call=orders[0], result=b"{}")))
+    says(sim, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/increment", b"{}"))
+    assert ([(order.peer, order.run) for order in orders], len(answers)) == ([(sim["beta"].peer, run)], 2)
 
 
 def test_a_list_of_subtasks_is_read_in_pages_that_can_be_sent() -> None:
-    town, agents = town_of({"beta": (pool(),)})
-    _, run = running(town, agents, subtask_depth=1)
-    call(town, run, batch(600))
-    first = call(town, run, TaskList())
+    sim, agents = sim_of({"beta": (pool(),)})
+    _, run = running(sim, agents, subtask_depth=1)
+    call(sim, run, batch(600))
+    first = call(sim, run, TaskList())
     assert len(first["tasks"]) * 1024 <= MAX_VALUE // 2
-    assert len(first["tasks"] + call(town, run, TaskList(before=first["next"]))["tasks"]) == 600
+    assert len(first["tasks"] + call(sim, run, TaskList(before=first["next"]))["tasks"]) == 600
 
 
 @pytest.mark.parametrize(

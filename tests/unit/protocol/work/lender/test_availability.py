@@ -56,59 +56,59 @@ def test_a_bad_schedule_is_refused_with_an_example(text: str) -> None:
 
 def test_a_task_waits_for_the_window_and_moves_at_its_end() -> None:
     """The small world begins on a Friday at 08:00 UTC."""
-    town, agents = lenders(beta=pool(available="Fri 10:01-10:02", cost_milli=500), gamma=pool())
-    tell(town, "beta", LocalTime(utc_offset_s=7200))
-    assert ended(town, submit(town, "beta"), "beta")["swarm"] == "beta", "hours do not bind its own tasks"
-    ask(town, "gamma", Drain())
+    sim, agents = lenders(beta=pool(available="Fri 10:01-10:02", cost_milli=500), gamma=pool())
+    tell(sim, "beta", LocalTime(utc_offset_s=7200))
+    assert ended(sim, submit(sim, "beta"), "beta")["swarm"] == "beta", "hours do not bind its own tasks"
+    ask(sim, "gamma", Drain())
     agents.takes = 90 * SECOND
-    task = submit(town)
-    town.world.run(5 * SECOND)
-    assert "the next window opens Fri 10:01 UTC+02:00, at 0.5 an hour" in shown(town, task)["reason"]
-    town.world.run_until(lambda: len(agents.runs) == 2)
-    ask(town, "gamma", Drain(undo=True))
-    town.world.run(65 * SECOND)
+    task = submit(sim)
+    sim.world.run(5 * SECOND)
+    assert "the next window opens Fri 10:01 UTC+02:00, at 0.5 an hour" in shown(sim, task)["reason"]
+    sim.world.run_until(lambda: len(agents.runs) == 2)
+    ask(sim, "gamma", Drain(undo=True))
+    sim.world.run(65 * SECOND)
     assert [(run.host, run.began // SECOND) for run in agents.runs[1:]] == [("beta", 60), ("gamma", 120)]
 
 
 def test_a_drain_outlives_a_restart_until_it_is_undone() -> None:
-    town, _ = lenders(beta=pool())
-    ask(town, "beta", Drain())
-    restart(town, "beta")
-    task = submit(town)
-    assert (task["state"], ask(town, "beta", GetDrain())["draining"]) == ("QUEUED", True)
-    ask(town, "beta", Drain(undo=True))
-    restart(town, "beta")
-    assert ended(town, task)["state"] == "DONE"
+    sim, _ = lenders(beta=pool())
+    ask(sim, "beta", Drain())
+    restart(sim, "beta")
+    task = submit(sim)
+    assert (task["state"], ask(sim, "beta", GetDrain())["draining"]) == ("QUEUED", True)
+    ask(sim, "beta", Drain(undo=True))
+    restart(sim, "beta")
+    assert ended(sim, task)["state"] == "DONE"
 
 
 def test_a_drain_tries_again_when_there_is_room() -> None:
-    town, agents = lenders(beta=pool(), gamma=pool())
-    submit(town, swarm="gamma")
+    sim, agents = lenders(beta=pool(), gamma=pool())
+    submit(sim, swarm="gamma")
     agents.takes = 50 * SECOND
-    task = submit(town)
-    assert [move["state"] for move in ask(town, "beta", Drain(wait=True))["migrations"]] == ["ABORTED", "DONE"]
-    assert ended(town, task)["swarm"] == "gamma"
+    task = submit(sim)
+    assert [move["state"] for move in ask(sim, "beta", Drain(wait=True))["migrations"]] == ["ABORTED", "DONE"]
+    assert ended(sim, task)["swarm"] == "gamma"
 
 
 @pytest.mark.parametrize("pools", [(), (pool(lend_to=("gamma",)),)])
 def test_after_a_reload_the_running_task_ends_and_the_next_does_not_start(pools: tuple[Any, ...]) -> None:
-    town, agents = lenders(beta=pool())
-    first, second = submit(town), submit(town)
-    tell(town, "beta", PoolsChanged(pools=pools))
-    assert ended(town, first)["state"] == "DONE"
-    town.world.run(5 * SECOND)
-    assert (len(agents.runs), ask(town, "alpha", GetAgents())["offers"]) == (1, [])
-    tell(town, "beta", PoolsChanged(pools=(pool(count=2),)))
-    tell(town, "beta", AgentReady(agent="indexer-2", type="indexer"))
-    assert ended(town, second)["state"] == "DONE"
+    sim, agents = lenders(beta=pool())
+    first, second = submit(sim), submit(sim)
+    tell(sim, "beta", PoolsChanged(pools=pools))
+    assert ended(sim, first)["state"] == "DONE"
+    sim.world.run(5 * SECOND)
+    assert (len(agents.runs), ask(sim, "alpha", GetAgents())["offers"]) == (1, [])
+    tell(sim, "beta", PoolsChanged(pools=(pool(count=2),)))
+    tell(sim, "beta", AgentReady(agent="indexer-2", type="indexer"))
+    assert ended(sim, second)["state"] == "DONE"
 
 
 def test_urgent_requests_go_first_and_starve_nobody() -> None:
-    town, agents = lenders(beta=pool(), delta=pool(type="other"))
-    submit(town, "beta")
+    sim, agents = lenders(beta=pool(), delta=pool(type="other"))
+    submit(sim, "beta")
     agents.takes = SECOND * 7 // 10
-    low = submit(town, "alpha", priority="low")
+    low = submit(sim, "alpha", priority="low")
     for name in ("gamma", "delta") * 8:
-        submit(town, name, priority="critical")
-    ended(town, low)
+        submit(sim, name, priority="critical")
+    ended(sim, low)
     assert 3 <= [run.order.task for run in agents.runs].index(low["id"]) <= 7

@@ -28,7 +28,7 @@ from tests.support.lenders import (
     traced,
 )
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Town
+from tests.support.small_swarms import SimFederation
 from wire.ids import sha256
 from wire.time import SECOND
 from wire.types import MessageType
@@ -38,75 +38,75 @@ def state_of(task: Row) -> bytes:
     return sha256(task["id"].encode())
 
 
-def after_one_turn(**terms: Any) -> tuple[Town, SimulatedAgents, Row]:
-    town, agents = lenders(beta=pool(), gamma=pool(**terms))
+def after_one_turn(**terms: Any) -> tuple[SimFederation, SimulatedAgents, Row]:
+    sim, agents = lenders(beta=pool(), gamma=pool(**terms))
     agents.takes = 4 * SECOND
     agents.ends = lambda run: {"state": sha256(run.order.task.encode())}
-    return town, agents, ended(town, start_at(town, "beta"))
+    return sim, agents, ended(sim, start_at(sim, "beta"))
 
 
-def next_turn(town: Town, agents: SimulatedAgents, last: Row) -> Row:
-    turn = ended(town, submit(town, continues=last["id"]))
+def next_turn(sim: SimFederation, agents: SimulatedAgents, last: Row) -> Row:
+    turn = ended(sim, submit(sim, continues=last["id"]))
     assert (turn["state"], agents.runs[-1].order.state) == ("DONE", state_of(last)), turn
     return turn
 
 
 def test_a_conversation_outlives_a_restart_and_is_its_borrowers_alone() -> None:
-    town, agents, first = after_one_turn()
-    restart(town, "beta")
-    tap, request = Tap(town), LeaseRequest(bytes(16), "indexer", 1, 60, conversation=first["id"])
-    forge(town, "gamma", "beta", MessageType.LEASE_REQUEST, request)
+    sim, agents, first = after_one_turn()
+    restart(sim, "beta")
+    tap, request = Tap(sim), LeaseRequest(bytes(16), "indexer", 1, 60, conversation=first["id"])
+    forge(sim, "gamma", "beta", MessageType.LEASE_REQUEST, request)
     assert tap.to("gamma", MessageType.LEASE_REFUSAL, LeaseRefusal)[0].gone
-    second = next_turn(town, agents, first)
-    town.world.run(SECOND)
-    assert needed(town, "beta") == {state_of(second)}
+    second = next_turn(sim, agents, first)
+    sim.world.run(SECOND)
+    assert needed(sim, "beta") == {state_of(second)}
 
 
 def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
-    town, agents, first = after_one_turn()
-    town["beta"].clock_skew_ms = 8 * DAY_S * 1000
-    restart(town, "beta")
-    turn = ended(town, submit(town, continues=first["id"]))
-    assert (turn["state"], len(agents.runs), needed(town, "beta")) == ("FAILED", 1, set())
+    sim, agents, first = after_one_turn()
+    sim["beta"].clock_skew_ms = 8 * DAY_S * 1000
+    restart(sim, "beta")
+    turn = ended(sim, submit(sim, continues=first["id"]))
+    assert (turn["state"], len(agents.runs), needed(sim, "beta")) == ("FAILED", 1, set())
     assert "conversation has ended at beta" in turn["error"]
 
 
 def test_a_drain_carries_a_conversation_while_its_borrower_sleeps() -> None:
-    town, agents, first = after_one_turn()
-    town.world.crash(town["alpha"])
-    town.world.run(SECOND)
-    (move,) = ask(town, "beta", Drain(wait=True))["migrations"]
-    assert (move["state"], move["conversation"], needed(town, "beta")) == ("DONE", first["id"], set())
-    town.world.crash(town["beta"])
-    restart(town, "gamma")
-    town.world.start(town["alpha"])
-    assert next_turn(town, agents, first)["swarm"] == "gamma"
+    sim, agents, first = after_one_turn()
+    sim.world.crash(sim["alpha"])
+    sim.world.run(SECOND)
+    (move,) = ask(sim, "beta", Drain(wait=True))["migrations"]
+    assert (move["state"], move["conversation"], needed(sim, "beta")) == ("DONE", first["id"], set())
+    sim.world.crash(sim["beta"])
+    restart(sim, "gamma")
+    sim.world.start(sim["alpha"])
+    assert next_turn(sim, agents, first)["swarm"] == "gamma"
 
 
 def test_the_forwarding_address_leads_there_and_back() -> None:
-    town, agents, first = after_one_turn()
-    town.node("gamma").context.links.get(town["alpha"].peer).features = ()  # so no TASK_MOVED is sent
-    assert ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
-    restart(town, "beta")
-    second = next_turn(town, agents, first)
-    assert ask(town, "gamma", MoveAgent(agent=first["id"][:8], wait=True))["state"] == "DONE"
-    assert (second["swarm"], next_turn(town, agents, second)["swarm"]) == ("gamma", "beta")
+    sim, agents, first = after_one_turn()
+    sim.node("gamma").context.links.get(sim["alpha"].peer).features = ()  # so no TASK_MOVED is sent
+    assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    restart(sim, "beta")
+    second = next_turn(sim, agents, first)
+    assert ask(sim, "gamma", MoveAgent(agent=first["id"][:8], wait=True))["state"] == "DONE"
+    assert (second["swarm"], next_turn(sim, agents, second)["swarm"]) == ("gamma", "beta")
 
 
 def test_a_conversation_moves_to_the_same_preset_only() -> None:
-    town, _, first = after_one_turn(preset="codex")
-    (stays,) = ask(town, "beta", Drain(wait=True))["staying"]
+    sim, _, first = after_one_turn(preset="codex")
+    (stays,) = ask(sim, "beta", Drain(wait=True))["staying"]
     assert stays["conversation"] == first["id"]
     assert "another preset" in stays["cause"]
 
 
 def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> None:
-    town, agents, first = after_one_turn()
-    second = submit(town, continues=first["id"])
-    ask(town, "beta", Drain(wait=True))
-    town.world.crash(town["beta"])
+    sim, agents, first = after_one_turn()
+    second = submit(sim, continues=first["id"])
+    ask(sim, "beta", Drain(wait=True))
+    sim.world.crash(sim["beta"])
     agents.ends = lambda run: {"lost": True, "error": "it died", "state": bytes(32)} if run.order.checkpoint else {}
-    assert ended(town, second)["state"] == "DONE"
+    assert ended(sim, second)["state"] == "DONE"
     assert (agents.runs[-1].host, agents.runs[-1].order.state) == ("gamma", state_of(first))
 
 
@@ -116,20 +116,20 @@ def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> No
     ("side", "step"), [("beta", "TRANSFER"), ("gamma", "STAGED"), ("beta", "RELEASE"), ("gamma", "TAKEN")]
 )
 def test_no_crash_in_a_move_loses_the_conversation(side: str, step: str, victim: str, in_a_turn: bool) -> None:
-    town, agents, last = after_one_turn()
+    sim, agents, last = after_one_turn()
     if in_a_turn:
-        last = submit(town, continues=last["id"])
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: any(one["state"] == step for one in traced(town, side, TraceKind.MOVE)))
-    restart(town, victim)
-    next_turn(town, agents, ended(town, last))
+        last = submit(sim, continues=last["id"])
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: any(one["state"] == step for one in traced(sim, side, TraceKind.MOVE)))
+    restart(sim, victim)
+    next_turn(sim, agents, ended(sim, last))
 
 
 def test_a_staged_conversation_waits_for_a_source_that_is_away_for_long() -> None:
-    town, agents, first = after_one_turn()
-    ask(town, "beta", MoveAgent(agent="indexer-1"))
-    town.world.run_until(lambda: traced(town, "beta", TraceKind.MOVE)[-1]["state"] == "RELEASE")
-    town.world.crash(town["beta"])
-    town.world.run(150 * SECOND)
-    town.world.start(town["beta"])
-    assert next_turn(town, agents, first)["swarm"] == "gamma"
+    sim, agents, first = after_one_turn()
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: traced(sim, "beta", TraceKind.MOVE)[-1]["state"] == "RELEASE")
+    sim.world.crash(sim["beta"])
+    sim.world.run(150 * SECOND)
+    sim.world.start(sim["beta"])
+    assert next_turn(sim, agents, first)["swarm"] == "gamma"

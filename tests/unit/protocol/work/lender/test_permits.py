@@ -43,7 +43,7 @@ from tests.support.lenders import (
     traced,
 )
 from tests.support.simulated_agents import SimulatedAgents
-from tests.support.small_swarms import Swarm, Town
+from tests.support.small_swarms import SimFederation, Swarm
 from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
 from wire.types import MessageType
@@ -60,11 +60,11 @@ from wire.types import MessageType
     ],
 )
 def test_work_that_may_not_go_stays_unseen_and_the_drain_says_why(demands: Row, terms: Row, why: str) -> None:
-    town, _ = lenders(beta=pool(**terms), gamma=pool(cost_milli=50_000))
-    tap, task = Tap(town), start_at(town, "beta", **demands)
-    (stays,) = ask(town, "beta", Drain())["staying"]
+    sim, _ = lenders(beta=pool(**terms), gamma=pool(cost_milli=50_000))
+    tap, task = Tap(sim), start_at(sim, "beta", **demands)
+    (stays,) = ask(sim, "beta", Drain())["staying"]
     assert stays["cause"].startswith(why)
-    assert ended(town, task)["result"] == {"by": "beta"}
+    assert ended(sim, task)["result"] == {"by": "beta"}
     assert tap.to("gamma", MessageType.MOVE_REQUEST, MoveRequest) == []
 
 
@@ -72,21 +72,21 @@ def test_work_that_may_not_go_stays_unseen_and_the_drain_says_why(demands: Row, 
     ("demands", "terms"), [({"swarms": ("beta", "gamma")}, {}), ({}, {"knows": "shop", "move_to": ("gamma",)})]
 )
 def test_a_restriction_holds_for_the_second_move_too(demands: Row, terms: Row) -> None:
-    town, _ = lenders(beta=pool(**terms), gamma=pool(), delta=pool())
-    task = start_at(town, "beta", **demands)
-    town.world.run(3 * SECOND)
-    assert ask(town, "beta", Drain(wait=True))["migrations"][0]["to"] == "gamma"
-    assert ask(town, "gamma", MoveAgent(agent="indexer-1", swarm="delta", wait=True))["state"] == "ABORTED"
-    assert ended(town, task)["result"] == {"by": "gamma"}
+    sim, _ = lenders(beta=pool(**terms), gamma=pool(), delta=pool())
+    task = start_at(sim, "beta", **demands)
+    sim.world.run(3 * SECOND)
+    assert ask(sim, "beta", Drain(wait=True))["migrations"][0]["to"] == "gamma"
+    assert ask(sim, "gamma", MoveAgent(agent="indexer-1", swarm="delta", wait=True))["state"] == "ABORTED"
+    assert ended(sim, task)["result"] == {"by": "gamma"}
 
 
-def running(**demands: Any) -> tuple[Town, SimulatedAgents, Tap, Row, MoveRequest]:
+def running(**demands: Any) -> tuple[SimFederation, SimulatedAgents, Tap, Row, MoveRequest]:
     """A task at beta, and the request by which beta would move it."""
-    town, agents = lenders(beta=pool(), gamma=pool(cost_milli=5000, count=2), delta=pool())
-    tap, task = Tap(town), start_at(town, "beta", **demands)
+    sim, agents = lenders(beta=pool(), gamma=pool(cost_milli=5000, count=2), delta=pool())
+    tap, task = Tap(sim), start_at(sim, "beta", **demands)
     (order,) = tap.to("beta", MessageType.TASK, TaskOrder)
     lease = Lease(order.lease, "indexer-1", 1, 1, 0, 60)
-    return town, agents, tap, task, MoveRequest(bytes(16), "indexer", "", town["alpha"].peer, lease, order)
+    return sim, agents, tap, task, MoveRequest(bytes(16), "indexer", "", sim["alpha"].peer, lease, order)
 
 
 @pytest.mark.parametrize(
@@ -103,8 +103,8 @@ def running(**demands: Any) -> tuple[Town, SimulatedAgents, Tap, Row, MoveReques
     ],
 )
 def test_the_destination_checks_the_permit_itself(sender: str, demands: Row, change: Row, why: str) -> None:
-    town, _, tap, _, request = running(**demands)
-    forge(town, sender, "gamma", MessageType.MOVE_REQUEST, replace(request, order=replace(request.order, **change)))
+    sim, _, tap, _, request = running(**demands)
+    forge(sim, sender, "gamma", MessageType.MOVE_REQUEST, replace(request, order=replace(request.order, **change)))
     (answer,) = tap.to(sender, MessageType.MOVE_ANSWER, MoveAnswer)
     assert why in answer.reason
     assert bool(answer.agent) == (not why)
@@ -112,112 +112,110 @@ def test_the_destination_checks_the_permit_itself(sender: str, demands: Row, cha
 
 @pytest.mark.parametrize("permit", ["seen", "self-made", "none"])
 def test_a_bystander_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
-    town, agents, _, task, request = running()
+    sim, agents, _, task, request = running()
     order = replace(request.order, token=b"")
     if permit == "self-made":
-        order = with_permit(town.node("delta").context, order, "indexer", (), None, town.world.now)
+        order = with_permit(sim.node("delta").context, order, "indexer", (), None, sim.world.now)
     elif permit == "none":  # it poses as an old node
         order = replace(order, permit=b"", conversation="")
-        town.node("gamma").context.links.get(town["delta"].peer).features = ()
-    forge(town, "delta", "gamma", MessageType.MOVE_REQUEST, replace(request, order=order))
-    forge(town, "delta", "gamma", MessageType.MOVE_COPY, MoveCopy(request.move, bytes(32), True))
-    forge(
-        town, "delta", "gamma", MessageType.MOVE_HANDOFF, MoveHandoff(request.move, bytes(32), 2, token=order.token)
-    )
-    town.world.run(40 * SECOND)
+        sim.node("gamma").context.links.get(sim["delta"].peer).features = ()
+    forge(sim, "delta", "gamma", MessageType.MOVE_REQUEST, replace(request, order=order))
+    forge(sim, "delta", "gamma", MessageType.MOVE_COPY, MoveCopy(request.move, bytes(32), True))
+    forge(sim, "delta", "gamma", MessageType.MOVE_HANDOFF, MoveHandoff(request.move, bytes(32), 2, token=order.token))
+    sim.world.run(40 * SECOND)
     assert [run.host for run in agents.runs] == ["beta"]
-    assert ended(town, task)["result"] == {"by": "beta"}
-    assert {row["state"] for row in ask(town, "gamma", GetAgents())["agents"]} == {"free"}
+    assert ended(sim, task)["result"] == {"by": "beta"}
+    assert {row["state"] for row in ask(sim, "gamma", GetAgents())["agents"]} == {"free"}
 
 
 def test_a_node_that_refused_a_move_cannot_claim_the_run() -> None:
-    town, _ = lenders(beta=pool(), gamma=pool(lend_to=("beta",)))
-    tap, task = Tap(town), submit(town)
-    assert "to alpha" in ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))["cause"]
+    sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("beta",)))
+    tap, task = Tap(sim), submit(sim)
+    assert "to alpha" in ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["cause"]
     (seen,) = tap.to("gamma", MessageType.MOVE_REQUEST, MoveRequest)
-    forge(town, "gamma", "alpha", MessageType.TASK_MOVED, TaskMoved(seen.order.permit, 9, "a", seen.order.token))
-    done = ended(town, task)
+    forge(sim, "gamma", "alpha", MessageType.TASK_MOVED, TaskMoved(seen.order.permit, 9, "a", seen.order.token))
+    done = ended(sim, task)
     assert (done["swarm"], done["attempt"]) == ("beta", 1)
 
 
 def test_a_bystander_cannot_touch_a_lease_or_a_run() -> None:
-    town, agents, tap, task, request = running()
+    sim, agents, tap, task, request = running()
     order = request.order
-    forge(town, "delta", "beta", MessageType.LEASE_RELEASE, LeaseRelease(order.lease))
-    forge(town, "delta", "beta", MessageType.TASK_CANCEL, TaskCancel(order.run))
-    forge(town, "delta", "beta", MessageType.TASK, replace(order, run="other"))
-    own = with_permit(town.node("delta").context, order, "indexer", (), None, town.world.now)
-    forge(town, "delta", "beta", MessageType.MOVE_REQUEST, replace(request, borrower=town["delta"].peer, order=own))
+    forge(sim, "delta", "beta", MessageType.LEASE_RELEASE, LeaseRelease(order.lease))
+    forge(sim, "delta", "beta", MessageType.TASK_CANCEL, TaskCancel(order.run))
+    forge(sim, "delta", "beta", MessageType.TASK, replace(order, run="other"))
+    own = with_permit(sim.node("delta").context, order, "indexer", (), None, sim.world.now)
+    forge(sim, "delta", "beta", MessageType.MOVE_REQUEST, replace(request, borrower=sim["delta"].peer, order=own))
     assert "not over here" in tap.to("delta", MessageType.MOVE_ANSWER, MoveAnswer)[0].reason
-    assert (ended(town, task)["state"], len(agents.runs)) == ("DONE", 1)
+    assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
 
 
 def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
-    town, _ = lenders()
-    work = [one for one in town.node("alpha").services if ".work." in type(one).__module__]
+    sim, _ = lenders()
+    work = [one for one in sim.node("alpha").services if ".work." in type(one).__module__]
     assert {kind for one in work if not isinstance(one, Transfers) for kind in one.messages()} == set(SENDERS)
 
 
 def test_a_newcomer_does_not_inherit_what_was_lent_to_its_name() -> None:
-    town, _ = lenders(beta=pool(lend_to=("gamma",)))
-    assert ask(town, "gamma", GetAgents())["offers"]
-    town.world.crash(town["gamma"])
-    leave(town, "gamma")
-    town.world.run(2 * SECOND)
-    newcomer = Swarm("gamma", b"other keys", intent=JoinIntent(ticket=parse_ticket(town.ticket("alpha"))))
-    town.world.start(town.add(newcomer, "/ip4/10.0.0.9/tcp/4150"))
-    town.world.run(15 * SECOND)
-    assert ask(town, "gamma", GetAgents())["offers"] == []
-    its_id = town.node("gamma").context.me.swarm.hex()
-    assert any(its_id in line for line in ask(town, "beta", GetStatus())["warnings"])
-    tell(town, "beta", PoolsChanged(pools=(pool(lend_to=(its_id,)),)))
-    assert ended(town, submit(town, "gamma"), "gamma")["state"] == "DONE"
+    sim, _ = lenders(beta=pool(lend_to=("gamma",)))
+    assert ask(sim, "gamma", GetAgents())["offers"]
+    sim.world.crash(sim["gamma"])
+    leave(sim, "gamma")
+    sim.world.run(2 * SECOND)
+    newcomer = Swarm("gamma", b"other keys", intent=JoinIntent(ticket=parse_ticket(sim.ticket("alpha"))))
+    sim.world.start(sim.add(newcomer, "/ip4/10.0.0.9/tcp/4150"))
+    sim.world.run(15 * SECOND)
+    assert ask(sim, "gamma", GetAgents())["offers"] == []
+    its_id = sim.node("gamma").context.me.swarm.hex()
+    assert any(its_id in line for line in ask(sim, "beta", GetStatus())["warnings"])
+    tell(sim, "beta", PoolsChanged(pools=(pool(lend_to=(its_id,)),)))
+    assert ended(sim, submit(sim, "gamma"), "gamma")["state"] == "DONE"
 
 
 @pytest.mark.parametrize(("environment", "state"), [((), "ABORTED"), (("TOKEN",), "DONE")])
 def test_a_destination_checks_dependencies_before_the_agent_stops(environment: tuple[str, ...], state: str) -> None:
-    town, agents = lenders(beta=pool(), gamma=pool(environment=environment))
-    tell(town, "beta", AgentReady(agent="indexer-1", type="indexer", dependencies=("variable:TOKEN",)))
-    start_at(town, "beta")
-    town.world.run(3 * SECOND)
-    move = ask(town, "beta", MoveAgent(agent="indexer-1", wait=True))
+    sim, agents = lenders(beta=pool(), gamma=pool(environment=environment))
+    tell(sim, "beta", AgentReady(agent="indexer-1", type="indexer", dependencies=("variable:TOKEN",)))
+    start_at(sim, "beta")
+    sim.world.run(3 * SECOND)
+    move = ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     assert move["state"] == state
     if state == "ABORTED":
         assert (move["cause"], agents.runs[0].life) == ("gamma: it lacks what the agent needs: variable:TOKEN", 0)
-        assert ask(town, "gamma", GetAgents())["agents"][0]["state"] == "free"
+        assert ask(sim, "gamma", GetAgents())["agents"][0]["state"] == "free"
 
 
 def test_a_move_needs_no_borrower_awake_and_leaves_its_story() -> None:
-    town, agents = lenders(beta=pool(), gamma=pool())
+    sim, agents = lenders(beta=pool(), gamma=pool())
     agents.takes = 60 * SECOND
-    task = start_at(town, "beta")
-    town.world.crash(town["alpha"])
-    town.world.run(40 * SECOND)
-    assert ask(town, "beta", Drain(wait=True))["migrations"][0]["state"] == "DONE"
-    town.world.crash(town["beta"])
-    town.world.run(60 * SECOND)
-    restart(town, "gamma")
-    town.world.start(town["alpha"])
-    assert (ended(town, task)["result"], len(agents.runs)) == ({"by": "gamma"}, 2)
+    task = start_at(sim, "beta")
+    sim.world.crash(sim["alpha"])
+    sim.world.run(40 * SECOND)
+    assert ask(sim, "beta", Drain(wait=True))["migrations"][0]["state"] == "DONE"
+    sim.world.crash(sim["beta"])
+    sim.world.run(60 * SECOND)
+    restart(sim, "gamma")
+    sim.world.start(sim["alpha"])
+    assert (ended(sim, task)["result"], len(agents.runs)) == ({"by": "gamma"}, 2)
     for name, kind, story in [
         ("beta", TraceKind.LEASE, "IDLE BUSY MOVED"),
         ("beta", TraceKind.MOVE, "REQUEST VALIDATE ACCEPT PREPARE CHECKPOINT TRANSFER CONFIRM RELEASE ACTIVE DONE"),
         ("gamma", TraceKind.MOVE, "RESERVED STAGED TAKEN OVER"),
         ("gamma", TraceKind.LEASE, "RESERVED BUSY IDLE ENDED"),
     ]:
-        assert [step["state"] for step in traced(town, name, kind)] == story.split()
+        assert [step["state"] for step in traced(sim, name, kind)] == story.split()
 
 
 @pytest.mark.parametrize("in_a_turn", [False, True])
 @pytest.mark.parametrize("wanted", [None, "gamma"])
 def test_work_moves_between_swarms_that_lend_to_the_borrower_alone(wanted: str | None, in_a_turn: bool) -> None:
-    town, agents = lenders(beta=pool(lend_to=("alpha",)), delta=pool(lend_to=("gamma",)), gamma=pool(lend_to=()))
+    sim, agents = lenders(beta=pool(lend_to=("alpha",)), delta=pool(lend_to=("gamma",)), gamma=pool(lend_to=()))
     agents.ends = lambda run: {"state": bytes(32)}
-    tap, task = Tap(town), submit(town)
-    tell(town, "gamma", PoolsChanged(pools=(pool(lend_to=("alpha",)),)))
+    tap, task = Tap(sim), submit(sim)
+    tell(sim, "gamma", PoolsChanged(pools=(pool(lend_to=("alpha",)),)))
     if not in_a_turn:
-        ended(town, task)
-        restart(town, "beta")
-    move = ask(town, "beta", MoveAgent(agent="indexer-1", swarm=wanted, wait=True))
+        ended(sim, task)
+        restart(sim, "beta")
+    move = ask(sim, "beta", MoveAgent(agent="indexer-1", swarm=wanted, wait=True))
     assert (move["state"], move["to"]) == ("DONE", "gamma")
     assert tap.to("delta", MessageType.MOVE_REQUEST, MoveRequest) == []

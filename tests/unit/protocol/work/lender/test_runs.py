@@ -69,27 +69,27 @@ WIDE = "\N{GRINNING FACE}"
     ids=["value", "log", "error", "status", "note", "output", "usage", "call", "effect"],
 )
 def test_nothing_that_an_agent_says_is_an_offence(report: type[Struct], fields: Row, error: str) -> None:
-    town, agents = lenders(beta=pool())
-    task = submit(town, memory_prefix="notes/")
-    tell(town, "beta", report(run=agents.runs[0].order.run, **fields))
-    done = ended(town, task)
+    sim, agents = lenders(beta=pool())
+    task = submit(sim, memory_prefix="notes/")
+    tell(sim, "beta", report(run=agents.runs[0].order.run, **fields))
+    done = ended(sim, task)
     assert done["state"] == ("FAILED" if error else "DONE")
     assert (done["error"] or "").startswith(error)
-    assert ended(town, submit(town))["state"] == "DONE"
-    assert traced(town, "alpha", TraceKind.OFFENCE) == []
+    assert ended(sim, submit(sim))["state"] == "DONE"
+    assert traced(sim, "alpha", TraceKind.OFFENCE) == []
 
 
 def test_an_answer_about_another_effect_leaves_the_question_open() -> None:
-    town, agents = lenders(beta=pool())
-    submit(town)
-    tap, orders = Tap(town), []
-    town.world.instruct = lambda host, order: orders.append(order)
-    town.world.lose(1.0)
-    tell(town, "beta", EffectAsked(run=agents.runs[0].order.run, key="post"))
+    sim, agents = lenders(beta=pool())
+    submit(sim)
+    tap, orders = Tap(sim), []
+    sim.world.instruct = lambda host, order: orders.append(order)
+    sim.world.lose(1.0)
+    tell(sim, "beta", EffectAsked(run=agents.runs[0].order.run, key="post"))
     (question,) = tap.to("alpha", MessageType.EFFECT, EffectRequest)
-    forge(town, "alpha", "beta", MessageType.EFFECT_ANSWER, EffectAnswer(question.run, "pest", question.number, True))
-    town.world.lose(0.0)
-    town.world.run(3 * SECOND)
+    forge(sim, "alpha", "beta", MessageType.EFFECT_ANSWER, EffectAnswer(question.run, "pest", question.number, True))
+    sim.world.lose(0.0)
+    sim.world.run(3 * SECOND)
     assert [(order.key, order.granted) for order in orders if isinstance(order, AnswerEffect)] == [("post", True)]
 
 
@@ -100,29 +100,29 @@ def test_any_prose_is_made_to_fit(text: str, times: int) -> None:
 
 
 def test_each_line_arrives_once_and_in_order_over_broken_links() -> None:
-    town, agents = lenders(beta=pool())
-    task = submit(town)
+    sim, agents = lenders(beta=pool())
+    task = submit(sim)
     for number in range(20):
         if number % 4 == 0:  # before, during or after its way
-            town.world.later(number * 500, lambda: town.world.unlink(town["alpha"], town["beta"]))
-        tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", str(number)),)))
-    ended(town, task)
-    events = ask(town, "alpha", TaskEvents(task=task["id"]))["events"]
+            sim.world.later(number * 500, lambda: sim.world.unlink(sim["alpha"], sim["beta"]))
+        tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", str(number)),)))
+    ended(sim, task)
+    events = ask(sim, "alpha", TaskEvents(task=task["id"]))["events"]
     assert [event["text"] for event in events if event["kind"] == "text"] == [str(number) for number in range(20)]
 
 
 def test_the_lender_works_on_and_keeps_the_last_lines_while_the_borrower_is_away() -> None:
-    town, agents = lenders(beta=pool())
+    sim, agents = lenders(beta=pool())
     agents.takes = 80 * SECOND
-    tap, task = Tap(town), submit(town)
-    town.world.crash(town["alpha"])
-    town.world.run(SECOND)
-    tell(town, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", "."),) * (MAX_LINES + 7)))
-    town.world.run(120 * SECOND)
-    assert ask(town, "beta", GetAgents())["agents"][0]["state"] == "free"
-    assert ask(town, "beta", GetDrain())["results"] == 1
-    town.world.start(town["alpha"])
-    assert (ended(town, task)["state"], len(agents.runs)) == ("DONE", 1)
+    tap, task = Tap(sim), submit(sim)
+    sim.world.crash(sim["alpha"])
+    sim.world.run(SECOND)
+    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", "."),) * (MAX_LINES + 7)))
+    sim.world.run(120 * SECOND)
+    assert ask(sim, "beta", GetAgents())["agents"][0]["state"] == "free"
+    assert ask(sim, "beta", GetDrain())["results"] == 1
+    sim.world.start(sim["alpha"])
+    assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
     assert {(one.first, len(one.lines)) for one in tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)} == {
         (7, MAX_LINES)
     }
@@ -130,52 +130,52 @@ def test_the_lender_works_on_and_keeps_the_last_lines_while_the_borrower_is_away
 
 @pytest.mark.parametrize(("prefix", "failure"), [("notes/", ""), (None, "rejected")])
 def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure: str) -> None:
-    town, agents = lenders(beta=pool())
+    sim, agents = lenders(beta=pool())
     agents.takes = 30 * SECOND
-    submit(town, memory_prefix=prefix)
+    submit(sim, memory_prefix=prefix)
     orders: list[Struct] = []
-    town.world.instruct = lambda host, order: (orders.append(order), agents.take(host, order))
-    town.world.unlink(town["alpha"], town["beta"])
+    sim.world.instruct = lambda host, order: (orders.append(order), agents.take(host, order))
+    sim.world.unlink(sim["alpha"], sim["beta"])
     body = b'{"key": "notes/a", "value": 1}'
-    tell(town, "beta", RunCall(run=agents.runs[0].order.run, call=7, operation="shared/put", body=body))
-    town.world.run(6 * SECOND)
+    tell(sim, "beta", RunCall(run=agents.runs[0].order.run, call=7, operation="shared/put", body=body))
+    sim.world.run(6 * SECOND)
     for order in [one for one in orders if isinstance(one, ExecuteCall)]:
-        town.world.unlink(town["alpha"], town["beta"])  # the answer is lost too
-        tell(town, "alpha", CallExecuted(call=order, result=b"{}"))
-    town.world.run(6 * SECOND)
+        sim.world.unlink(sim["alpha"], sim["beta"])  # the answer is lost too
+        tell(sim, "alpha", CallExecuted(call=order, result=b"{}"))
+    sim.world.run(6 * SECOND)
     assert [(one.call, one.failure) for one in orders if isinstance(one, AnswerCall)] == [(7, failure)]
 
 
 def test_two_borrowers_never_share_a_key() -> None:
-    town, agents = lenders(beta=pool())
+    sim, agents = lenders(beta=pool())
     agents.takes, agents.fails = SECOND, lambda run: "so that the key can be used again"
 
     def seen(name: str, key: str) -> str:
-        ended(town, submit(town, name, key=key), name)
+        ended(sim, submit(sim, name, key=key), name)
         return agents.runs[-1].order.key
 
     assert seen("alpha", "nightly") == "nightly"
     suffixed = seen("gamma", "nightly")
     assert suffixed.startswith("nightly--")
-    restart(town, "beta")
+    restart(sim, "beta")
     assert (seen("gamma", "nightly"), seen("alpha", "nightly")) == (suffixed, "nightly")
     assert seen("alpha", suffixed) != suffixed
 
 
 @pytest.mark.parametrize("end", ["result", "cancel", "move", "aborted move"])
 def test_no_copy_is_kept_after_a_task(end: str) -> None:
-    town, agents = lenders(beta=pool(), gamma=pool())
+    sim, agents = lenders(beta=pool(), gamma=pool())
     agents.ends = lambda run: {"files": sha256(b"made")}
-    task = start_at(town, "beta", files=sha256(b"sent").hex(), want_files=True)
-    town.world.run(3 * SECOND)
-    assert needed(town, "beta") == {sha256(b"sent")}
+    task = start_at(sim, "beta", files=sha256(b"sent").hex(), want_files=True)
+    sim.world.run(3 * SECOND)
+    assert needed(sim, "beta") == {sha256(b"sent")}
     if end == "cancel":
-        ask(town, "alpha", TaskStop(task=task["id"]))
+        ask(sim, "alpha", TaskStop(task=task["id"]))
     elif "move" in end:
-        move = ask(town, "beta", MoveAgent(agent="indexer-1"))
-        town.world.run_until(lambda: bool(needed(town, "gamma")))
+        move = ask(sim, "beta", MoveAgent(agent="indexer-1"))
+        sim.world.run_until(lambda: bool(needed(sim, "gamma")))
         if end == "aborted move":
-            ask(town, "beta", CancelMove(move=move["id"]))
-    ended(town, task)
-    town.world.run(SECOND)
-    assert needed(town, "beta") | needed(town, "gamma") == set()
+            ask(sim, "beta", CancelMove(move=move["id"]))
+    ended(sim, task)
+    sim.world.run(SECOND)
+    assert needed(sim, "beta") | needed(sim, "gamma") == set()

@@ -10,7 +10,7 @@ from mesh.protocol.work.check_io import CHECKER, CheckerStarted, MeasureResult, 
 from mesh.protocol.work.commands import TaskList, TaskOptions, TaskStop
 from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
-from tests.support.borrower import ask, name_of, pool, restart, says, show, submit, town_of, wait
+from tests.support.borrower import ask, name_of, pool, restart, says, show, sim_of, submit, wait
 from wire.time import SECOND
 from wire.types import MessageType
 
@@ -22,10 +22,10 @@ class World:
     def __init__(self, problem=""):
         coder = pool(count=3, mode=Mode.ACP, preset="claude")
         own = () if problem else (pool(type_=CHECKER, runs_code=True),)
-        self.town, self.agents = town_of({"alpha": own} | dict.fromkeys(SIZES, (coder,)), "alpha", *SIZES)
+        self.sim, self.agents = sim_of({"alpha": own} | dict.fromkeys(SIZES, (coder,)), "alpha", *SIZES)
         self.problem, self.agents.takes, self.agents.ends = problem, 3 * SECOND, self.ends
-        self.town.world.instruct = self.take
-        self.town.world.run(30 * SECOND)
+        self.sim.world.instruct = self.take
+        self.sim.world.run(30 * SECOND)
 
     def ends(self, run):
         if run.host != "alpha":
@@ -45,7 +45,7 @@ class World:
         else:
             self.agents.take(host, order)
             return
-        world, machine = self.town.world, host.machine
+        world, machine = self.sim.world, host.machine
         world.later(SECOND, lambda: host.machine is machine and world.deliver(host, Notice(body=answer)))
 
     @property
@@ -56,38 +56,38 @@ class World:
 @pytest.mark.parametrize("restart_s", [None, 1, 3.6, 4.6, 8])
 def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(restart_s):
     world = World()
-    task = submit(world.town, **SENT)
+    task = submit(world.sim, **SENT)
     if restart_s:
-        world.town.world.run(int(restart_s * SECOND))
-        assert show(world.town, task)["state"] == "QUEUED"
-        restart(world.town)
-    done = wait(world.town, task)
+        world.sim.world.run(int(restart_s * SECOND))
+        assert show(world.sim, task)["state"] == "QUEUED"
+        restart(world.sim)
+    done = wait(world.sim, task)
     assert (done["state"], done["swarm"], done["warnings"]) == ("DONE", "delta", [])
     assert sorted(run.host for run in world.attempts) == sorted(SIZES)
-    assert len(ask(world.town, "alpha", TaskList(type=CHECKER))["tasks"]) == 3
+    assert len(ask(world.sim, "alpha", TaskList(type=CHECKER))["tasks"]) == 3
 
 
 def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
     world = World("bubblewrap is not installed")
-    done = wait(world.town, submit(world.town, **SENT))
+    done = wait(world.sim, submit(world.sim, **SENT))
     assert (done["swarm"], done["comparison"]["no_sandbox"]) == ("beta", world.problem)
     assert "the lender's word was taken" in done["warnings"][0]
 
 
 def test_a_cancel_stops_all_attempts():
     world = World()
-    task = submit(world.town, **SENT)
-    world.town.world.run(SECOND)
-    ask(world.town, "alpha", TaskStop(task=task["id"]))
-    assert [one["state"] for one in ask(world.town, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
+    task = submit(world.sim, **SENT)
+    world.sim.world.run(SECOND)
+    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    assert [one["state"] for one in ask(world.sim, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
 
 
 def test_a_deadline_ends_only_the_slow_attempts():
     world = World()
-    task = submit(world.town, deadline_s=4, **SENT)
-    world.town.world.run(SECOND)
-    world.town.world.crash(world.town["delta"])
-    done = wait(world.town, task)
+    task = submit(world.sim, deadline_s=4, **SENT)
+    world.sim.world.run(SECOND)
+    world.sim.world.crash(world.sim["delta"])
+    done = wait(world.sim, task)
     assert (done["state"], done["swarm"]) == ("DONE", "gamma")
 
 
@@ -97,13 +97,13 @@ def test_the_budget_of_a_plan_counts_all_attempts():
         PlanStep(name="a", text="a", options=TaskOptions(type="indexer", **SENT)),
         PlanStep(name="b", text="b", options=TaskOptions(type="indexer"), needs=("a",)),
     )
-    ask(world.town, "alpha", plan := RunPlan(name="p", steps=steps, max_usd=6))
-    world.town.world.run(SECOND)
+    ask(world.sim, "alpha", plan := RunPlan(name="p", steps=steps, max_usd=6))
+    world.sim.world.run(SECOND)
     for run in world.attempts:
         usage = Usage(60, 0, priced_tokens=60, micro_usd=1_000_000)
-        says(world.town, run.host, MessageType.TASK_PROGRESS, TaskProgress(name_of(run), 0, "", usage))
-    assert ask(world.town, "alpha", ShowPlan(name="p"))["usd"] == 3
-    ended = ask(world.town, "alpha", ShowPlan(name="p", wait_s=60))
+        says(world.sim, run.host, MessageType.TASK_PROGRESS, TaskProgress(name_of(run), 0, "", usage))
+    assert ask(world.sim, "alpha", ShowPlan(name="p"))["usd"] == 3
+    ended = ask(world.sim, "alpha", ShowPlan(name="p", wait_s=60))
     assert (ended["state"], ended["usd"]) == ("DONE", 3)
     assert [run.order.max_micro_usd for run in world.attempts] == [2_000_000] * 3 + [3_000_000]
-    assert ask(world.town, "alpha", plan)["new"] == []
+    assert ask(world.sim, "alpha", plan)["new"] == []

@@ -7,16 +7,16 @@ from dataclasses import dataclass
 from hypothesis import strategies as st
 
 from crdt.replica import Replica
-from tests.support.replicas import Scribe, View, check, stories, write_all
+from tests.support.replicas import LogWriter, View, check, stories, write_all
 from tests.support.sync_pair import Ring
 from wire.ids import ZERO_DIGEST
 
 
 @dataclass(frozen=True, slots=True)
-class Affair:
+class ForkedLog:
     """Up to three branches of one author's log, and an optional term close on the first."""
 
-    tongues: list[Scribe]
+    tongues: list[LogWriter]
     close: tuple[int, bytes] | None
 
     @property
@@ -35,21 +35,21 @@ def common_length(one: list[bytes], other: list[bytes]) -> int:
 
 
 @st.composite
-def affairs(draw: st.DrawFn) -> Affair:
-    main = write_all(Scribe(Ring()), draw(stories))
+def forked_logs(draw: st.DrawFn) -> ForkedLog:
+    main = write_all(LogWriter(Ring()), draw(stories))
     tongues = [main]
     for _ in range(draw(st.integers(1, 2))):
         twin = main.twin(draw(st.integers(0, len(main.batches) - 1)))
         tongues.append(write_all(twin, draw(stories)))
     at = draw(st.none() | st.integers(0, len(main.batches)))
     head = None if at is None else main.log.head_at(at)
-    return Affair(tongues, None if at is None else (at, head.hash if head else ZERO_DIGEST))
+    return ForkedLog(tongues, None if at is None else (at, head.hash if head else ZERO_DIGEST))
 
 
-def learn(replica: Replica, scribe: Scribe, close: tuple[int, bytes] | None) -> None:
-    """Tell the replica where the term of `scribe` closes, if it does."""
+def learn(replica: Replica, writer: LogWriter, close: tuple[int, bytes] | None) -> None:
+    """Tell the replica where the term of `writer` closes, if it does."""
     if close is not None:
         assert isinstance(replica.key_ring, View)
-        replica.key_ring.closes[scribe.author] = close
-        replica.enforce_cut(scribe.author)
+        replica.key_ring.closes[writer.author] = close
+        replica.enforce_cut(writer.author)
         check(replica)

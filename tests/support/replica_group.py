@@ -1,8 +1,8 @@
 """Simulates consensus replicas with message delivery, journals, crashes, partitions, loss and Byzantine faults.
 
-council = Council(4, seed=1)
-council.propose("a", ...)                 # a transaction at one of them
-council.run_until(lambda: council.heights() == {2})
+group = ReplicaGroup(4, seed=1)
+group.propose("a", ...)                   # a transaction at one of them
+group.run_until(lambda: group.heights() == {2})
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from consensus.chain import Chain
 from consensus.genesis import VERSION, Params
 from consensus.governance.actions import ACTIONS, check_details, encode_details
 from consensus.governance.proposals import BallotBody, Choice, ProposalBody, seal_ballot, seal_proposal
-from tests.support.realm import CREATOR, Realm, queen, swarm
+from tests.support.chain_builder import CREATOR, ChainBuilder, queen, swarm
 from wire import keys
 from wire.errors import Overloaded, RemoteError
 from wire.ids import SwarmId, sha256
@@ -33,15 +33,15 @@ from wire.types import MessageType
 NAMES = [CREATOR, "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta", "iota", "kappa"]
 
 
-def governed_realm(names: list[str], params: Params | None = None, version: int = VERSION) -> Realm:
+def governed_builder(names: list[str], params: Params | None = None, version: int = VERSION) -> ChainBuilder:
     """A chain on which these members have their weight, and the queens govern."""
-    realm = Realm(params or Params(admission="open"), version)
+    builder = ChainBuilder(params or Params(admission="open"), version)
     for name in names[1:]:
-        realm.order(realm.approve(name))
-        realm.order(realm.promote(name))
-    supports = tuple(support(realm.federation, swarm(name), 1, queen(name)) for name in names[1:])
-    realm.order(encode_tx(GovernTx(supports)))
-    return realm
+        builder.order(builder.approve(name))
+        builder.order(builder.promote(name))
+    supports = tuple(support(builder.federation, swarm(name), 1, queen(name)) for name in names[1:])
+    builder.order(encode_tx(GovernTx(supports)))
+    return builder
 
 
 def proposal_body(
@@ -98,7 +98,7 @@ class Member:
         return swarm(self.twin_of or self.name)
 
 
-class Council:
+class ReplicaGroup:
     """A federation of replicas."""
 
     def __init__(
@@ -110,13 +110,13 @@ class Council:
         lose: float = 0.0,
     ) -> None:
         self.names = NAMES[:size] if size <= len(NAMES) else [*NAMES, *(f"m{n}" for n in range(size - len(NAMES)))]
-        self.realm = governed_realm(self.names, params)
-        self.federation = self.realm.federation
+        self.builder = governed_builder(self.names, params)
+        self.federation = self.builder.federation
         self.config = config or ReplicaConfig()
         self.rng = Rng(seed)
         self.lose = lose
         self.now: Instant = 0
-        self.start_ms = self.realm.now_ms
+        self.start_ms = self.builder.now_ms
         self.cut: set[tuple[str, str]] = set()
         self.fuses: dict[str, int] = {}  # effects that a replica still carries out before it is killed
         self.notes: list[tuple[str, Note]] = []
@@ -137,7 +137,7 @@ class Council:
 
     def _add(self, name: str, twin_of: str | None = None) -> Member:
         key = queen(twin_of or name)
-        chain = self.realm.chain.copy(keys.verify)
+        chain = self.builder.chain.copy(keys.verify)
         member = Member(name, key, chain, self._replica(chain, key, twin_of or name), twin_of=twin_of)
         self.members[name] = member
         return member

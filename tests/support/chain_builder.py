@@ -1,8 +1,8 @@
 """A federation whose chain a test writes by hand. Keys derive from names, and the test controls the time.
 
-realm = Realm()                                   # alpha created it and governs
-realm.order(realm.join("beta"))                   # a block with beta's admission, certified and appended
-realm.order(realm.promote("beta"), realm.bump("beta", 2))
+builder = ChainBuilder()                          # alpha created it and governs
+builder.order(builder.join("beta"))               # a block with beta's admission, certified and appended
+builder.order(builder.promote("beta"), builder.bump("beta", 2))
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def founding(params: Params | None = None, name: str = "meadow", version: int = 
     return make_genesis(name, params or Params(), certificate(None, CREATOR), CREATED_MS, root(CREATOR), version)
 
 
-class Realm:
+class ChainBuilder:
     """One chain, as its governor writes it."""
 
     def __init__(self, params: Params | None = None, version: int = VERSION) -> None:

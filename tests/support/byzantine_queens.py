@@ -1,7 +1,7 @@
 """Fixtures for Byzantine faults: four queens, one of them faulty, and their honest messages.
 
-council = Council()
-council.says(ByzantineFault.FALSE_LOCK, council.change(council.rules(), locked=True))
+group = FaultyGroup()
+group.says(ByzantineFault.FALSE_LOCK, group.change(group.rules(), locked=True))
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ StructT = TypeVar("StructT", bound=Struct)
 VIEW = 1
 
 
-class Council:
+class FaultyGroup:
     """Four queens after their founding, and their honest messages. The leader of view 1 is faulty."""
 
     def __init__(self) -> None:

@@ -43,7 +43,7 @@ Check = Callable[[PeerId, str, bytes], bool]
 
 
 @dataclass(slots=True)
-class Station:
+class Endpoint:
     """A running network and all that it has reported."""
 
     network: Libp2pNetwork
@@ -131,18 +131,18 @@ async def open_station(
     check: Check = lambda forwarder, topic, message: True,
     trusts: Container[PeerId] = HONEST,
     **settings: Any,
-) -> AsyncIterator[Station]:
+) -> AsyncIterator[Endpoint]:
     """A station on loopback that is subscribed to TOPIC; `settings` are fields of NetworkConfig.
 
     It trusts whom `trusts` holds. A deaf one takes no event from its network until somebody runs its `pump`.
     """
     config = NetworkConfig(**{"listen": LOOPBACK, "announce": (), "max_links": 64, "max_strangers": 16} | settings)
     async with open_network(config, bytes([seed]) * 32, check) as network, trio.open_nursery() as nursery:
-        station = Station(network, trusts)
+        endpoint = Endpoint(network, trusts)
         network.subscribe(TOPIC)
         if not deaf:
-            nursery.start_soon(station.pump)
-        yield station
+            nursery.start_soon(endpoint.pump)
+        yield endpoint
         nursery.cancel_scope.cancel()
 
 

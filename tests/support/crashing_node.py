@@ -32,12 +32,12 @@ class Moment(StrEnum):
     DURABLE = "durable, and nothing has left"
 
 
-class Doom:
+class CrashPoint:
     """A file that names the crash point: a row and a moment."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self.launch = launching("tests.support.doomed", str(file))
+        self.launch = launching("tests.support.crashing_node", str(file))
 
     def strike(self, row: str, moment: Moment) -> None:
         """Kill the next node to match."""
@@ -70,12 +70,12 @@ def _die(*arguments: object) -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def doomed(doom: Doom) -> None:
+def doomed(crash_point: CrashPoint) -> None:
     """From now on this process dies where `doom` says."""
     append = Store.append
 
     def appending(store: Store, records: Sequence[Record]) -> None:
-        moment = doom.claimed(records)
+        moment = crash_point.claimed(records)
         if moment is Moment.WRITTEN:
             PosixFileSystem.sync = _die  # type: ignore[method-assign]
         append(store, records)
@@ -87,7 +87,7 @@ def doomed(doom: Doom) -> None:
 
 def change(file: str, home: Home) -> None:
     """Doom the process of a home's node."""
-    doomed(Doom(Path(file)))
+    doomed(CrashPoint(Path(file)))
 
 
 if __name__ == "__main__":
