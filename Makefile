@@ -29,7 +29,7 @@ help:
 	@echo "make check    lint, types, import contract, and the fast tests with few examples"
 	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
 	@echo "make test-root  the tests that need root: network namespaces, files of other users"
-	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, old nodes"
+	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, TLC, old nodes"
 	@echo "make bench    speed, as ratios against baselines of the same run; fails on a regression"
 	@echo "make bench-long  the benchmarks that take minutes each: a hundred nodes, long runs, the simulator"
 	@echo "make soak     the tests with their full counts"
@@ -56,7 +56,7 @@ lint: $(READY)
 	$(BIN)/lint-imports
 
 check: lint
-	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --hypothesis-profile quick $(FAST)
+	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "not history" $(FAST)
 
 # Tests in real time mostly wait, so all that only computes runs beside them, at a lower priority.
 test: $(READY)
@@ -64,8 +64,8 @@ test: $(READY)
 
 # The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
 test-real-time: $(READY)
-	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 \
-		tests $(addprefix --ignore=,$(CORE) $(PURE) tests/interop)
+	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 -m "not history" \
+		tests $(addprefix --ignore=,$(CORE) $(PURE) tests/interop tests/model)
 
 # Its output comes in one piece, at its end.
 test-rest: $(READY)
@@ -88,8 +88,8 @@ test-root: $(READY)
 
 # Fifteen nodes that watch each other need both cores, so they run alone.
 interop: $(READY)
-	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop --ignore=tests/interop/test_old_nodes.py
-	$(BIN)/pytest -q --no-skips tests/interop/test_old_nodes.py
+	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop tests/model --ignore=tests/interop/test_old_nodes.py
+	$(BIN)/pytest -q --no-skips -m history tests/interop/test_old_nodes.py tests/code
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks

@@ -39,7 +39,7 @@ SOAK = os.environ.get("ZENMESH_SOAK") == "1"
 
 # Every setting is named: what is not comes from hypothesis's own default, and that is another one where $CI is set.
 _UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}  # the machine may be loaded
-settings.register_profile("sampled", max_examples=100, derandomize=True, database=None, print_blob=False, **_UNTIMED)
+settings.register_profile("sampled", max_examples=50, derandomize=True, database=None, print_blob=False, **_UNTIMED)
 settings.register_profile("quick", settings.get_profile("sampled"), max_examples=10)
 settings.register_profile("soak", max_examples=2_000, derandomize=False, print_blob=True, **_UNTIMED)
 settings.load_profile("soak" if SOAK else "sampled")

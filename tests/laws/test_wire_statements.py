@@ -68,7 +68,7 @@ JOINER = swarm_id_of(JOINER_ROOT.public)
 NOW_MS = CREATED_MS + 1_000
 CERTIFICATE = raw("ticket", "certificate of the joiner")
 STRUCTURED = [kind for kind in ContentType if kind is not ContentType.JOIN]  # a JOIN is a bare hash
-for_each_type = settings(max_examples=max(5, settings().max_examples // 4))
+for_each_type = settings(max_examples=max(5, settings().max_examples // 2))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

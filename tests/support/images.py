@@ -13,14 +13,18 @@ from __future__ import annotations
 import io
 import pickle
 import sys
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 
-WORLD = ("tests.support.small_world", "tests.support.small_swarms", __name__)  # other tests' objects have no image
-_NO_IMAGE = (pickle.PicklingError, TypeError, AttributeError)
+from mesh.storage.chunks import ChunkStore
+
+# Objects of other test modules have no image.
+WORLD = {f"tests.support.{name}" for name in ("small_world", "small_swarms", "simulated_agents", "images")}
+_NO_IMAGE = (pickle.PicklingError, TypeError, AttributeError, ValueError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +96,9 @@ class _Writer(pickle.Pickler):
                 home = sys.modules[thing.__module__]
                 return _function, (thing.__code__, home, thing.__name__, thing.__defaults__, thing.__closure__)
             case CellType():
-                return CellType, (), thing.cell_contents, None, None, _fill
+                return CellType, (), (thing.cell_contents,), None, None, _fill  # pickle would skip a bare None
+            case ChunkStore():  # its own way gives a read-only view
+                return object.__new__, (ChunkStore,), vars(thing) | {"_lock": None}, None, None, _unlocked
         return NotImplemented
 
 
@@ -122,5 +128,9 @@ def _function(code: CodeType, home: ModuleType, *rest: Any) -> FunctionType:
     return FunctionType(code, vars(home), *rest)
 
 
-def _fill(cell: CellType, content: object) -> None:
-    cell.cell_contents = content
+def _fill(cell: CellType, content: tuple[object]) -> None:
+    (cell.cell_contents,) = content
+
+
+def _unlocked(store: ChunkStore, state: dict[str, object]) -> None:
+    vars(store).update(state, _lock=threading.Lock())

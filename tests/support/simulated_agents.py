@@ -62,6 +62,7 @@ class SimulatedAgents:
         self.shelf = _SharedChunks(self._disk)
         self._workers: dict[object, Workers] = {}  # by machine
         sim.world.instruct = self.take
+        sim.anchors.append(self)
 
     def plan(self, run: Run) -> None:
         run.takes, run.effects, run.asks = self.takes, self.effects, self.asks

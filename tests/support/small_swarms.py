@@ -135,6 +135,7 @@ class SimFederation:
         self.config = config or NodeConfig()
         self.pools: Mapping[str, tuple[Pool, ...]] = {}  # agents, by the name of the machine
         self.limits = Limits()
+        self.anchors: list[object] = []  # more objects that the test holds and `form` changes
         self.swarms = {name: Swarm(name, name.encode() + bytes([seed % 256])) for name in names}
         self.hosts: dict[str, Host] = {}
         for name, lives in (lives_ms or {}).items():
@@ -214,7 +215,7 @@ class SimFederation:
         It runs once per initial state; equal federations get an image of the first.
         """
         names = tuple(names or self.swarms)
-        anchors = (self, self.world, *self.swarms.values(), *self.hosts.values())
+        anchors = (self, self.world, *self.swarms.values(), *self.hosts.values(), *self.anchors)
         images.once(lambda: self._form(names), anchors, names)
 
     def _form(self, names: Sequence[str]) -> None:

@@ -48,7 +48,7 @@ class Host(chaos.host.Host):
         self.concluded: list[str] = []  # those that need no answer any more
         self.may_halt = False  # if set, a halt stops the node and sets `halted`; else the test fails
         self.halted = ""
-        self.wipe()
+        self._store((), {}, None)
 
     @property
     def machine(self) -> Machine | None:
