@@ -17,6 +17,7 @@ import functools
 import gc
 import os
 import shutil
+import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -34,6 +35,8 @@ from tests.support import earlier, images
 
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pytest's workers and the processes of the tests inherit this
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup, where nodes would ignore it too
+    signal.signal(signal.SIGHUP, lambda number, frame: None)
 
 SOAK = os.environ.get("ZENMESH_SOAK") == "1"
 
