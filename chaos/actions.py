@@ -286,6 +286,37 @@ class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
     host: str
 
 
+class Step(Action, frozen=True, kw_only=True, tag="step"):
+    """A user submits a task that runs `after` his earlier steps. With `other`, it changes that host's project."""
+
+    host: str
+    name: Name = "step"
+    other: str | None = None
+    after: tuple[Name, ...] = ()
+
+
+class Amend(Action, frozen=True, kw_only=True, tag="amend"):
+    """A user says something to the agent of a step, whose change may wait for its review already."""
+
+    host: str
+    name: Name = "step"
+
+
+class Verdict(StrEnum):
+    """What an owner may say to a change."""
+
+    ACCEPT = "accept"
+    REJECT = "reject"
+    SEND_BACK = "send-back"
+
+
+class Judge(Action, frozen=True, kw_only=True, tag="judge"):
+    """An owner decides on the oldest change that waits for her. She waits a little if there is none."""
+
+    host: str
+    verdict: Verdict = Verdict.ACCEPT
+
+
 class Move(Action, frozen=True, kw_only=True, tag="move"):
     """An operator moves an agent from `host`, to `other` if given. The move waits until an agent is at work."""
 
@@ -355,6 +386,9 @@ AnyAction = (
     | Say
     | Cancel
     | MoveConversations
+    | Step
+    | Amend
+    | Judge
     | Move
     | Propose
     | Vote

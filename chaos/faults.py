@@ -37,6 +37,7 @@ from chaos.governance_actions import GOVERNANCE_ACTIONS
 from chaos.host import Host
 from chaos.hostility import HOSTILITY
 from chaos.link_faults import LINK_FAULTS, MILLISECOND, restore, sides
+from chaos.reviewing import REVIEWING
 from chaos.scenario import hosts_of
 from chaos.trace import Kind
 from chaos.workers import POOL
@@ -46,7 +47,7 @@ from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSub
 from mesh.protocol.work.migration.source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
-_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *GOVERNANCE_ACTIONS)
+_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *REVIEWING, *GOVERNANCE_ACTIONS)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # while an operator waits for an agent to start work
 
 
@@ -265,5 +266,6 @@ DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
     Batch: _batch,
     Move: _move,
     **CONVERSING,
+    **REVIEWING,
     **GOVERNANCE_ACTIONS,
 }

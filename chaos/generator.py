@@ -45,6 +45,7 @@ from chaos.actions import (
 )
 from chaos.fault_schedule import lies, moments, restarts, successions
 from chaos.governance_schedule import GovernanceFields, governance_fields, motions
+from chaos.reviewing import steps
 from chaos.scenario import COST, Scenario, spares_of
 from consensus.governance.actions import Priority
 from consensus.quorum import SMALL_FEDERATION
@@ -64,6 +65,7 @@ BATCH_LEAD_MS = 400  # before a fault, at most
 COSTLY = 0.3  # of the lenders
 MOST_MOVES_PER_S = 1.0
 WITH_CODERS = 0.7  # of the seeds with agents also have coding agents
+WITH_OWNERS = 0.5  # of the seeds with agents also have steps and reviews
 PRIVATE = 0.25  # of the hosts that have those
 MOST_CONVERSATIONS = 3
 STEERED = 0.3  # of the turns
@@ -145,6 +147,10 @@ def generate(
     if coders:
         turns = conversations(talking, hosts, coders, faults_s)
         actions += steered(Rng(seed).split("steering"), turns, groups["hostile"], faults_s)
+    asking = Rng(seed).split("reviews")
+    owners = tuple(sorted(asking.sample(lenders, min(2, len(lenders))))) if asking.random() < WITH_OWNERS else ()
+    if owners:
+        actions += steps(asking, hosts, owners, [fault.at_ms for fault in faults], faults_s * 1_000)
     network = Rng(seed).split("network")
     closed: tuple[str, ...] = ()
     if swarms > 1 and (network.random() < SCATTERED if scattered is None else scattered):
@@ -167,6 +173,7 @@ def generate(
         costly=costly,
         coders=coders,
         private=tuple(host for host in coders if talking.random() < PRIVATE),
+        owners=owners,
         closed=closed,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
         **fields,

@@ -177,6 +177,7 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
         "agents": tuple(renamed(host) for host in scenario.agents if host not in gone),
         "coders": tuple(renamed(host) for host in scenario.coders if host not in gone),
         "private": tuple(renamed(host) for host in scenario.private if host not in gone),
+        "owners": tuple(renamed(host) for host in scenario.owners if host not in gone),
         "costly": tuple(renamed(host) for host in scenario.costly if host not in gone),
         "closed": tuple(renamed(host) for host in scenario.closed if host not in gone),
         "expire_s": tuple((renamed(host), seconds) for host, seconds in scenario.expire_s if host not in gone),

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
-from chaos.coding import CODER
+from chaos.coding import CODER, MAINTAINER
 from chaos.disk import Crash
 from chaos.federation import SimulatedFederation
 from chaos.gossip import Gossip
@@ -94,7 +94,8 @@ class Environment(Protocol):
 
 def _pools(scenario: Scenario, host: str) -> tuple[Pool, ...]:
     coder = replace(CODER, knows="project", move_to=("*",)) if host in scenario.private else CODER
-    pools = [pool for pool, hosts in ((POOL, scenario.agents), (coder, scenario.coders)) if host in hosts]
+    lenders = (POOL, scenario.agents), (coder, scenario.coders), (MAINTAINER, scenario.owners)
+    pools = [pool for pool, hosts in lenders if host in hosts]
     return tuple(replace(pool, cost_milli=1000 * scenario.cost_of(host)) for pool in pools)
 
 

@@ -24,6 +24,7 @@ from chaos.checkers.convergence import converged, forked
 from chaos.checkers.lending import unfinished
 from chaos.checkers.moves import moving
 from chaos.checkers.progress import calm
+from chaos.checkers.reviews import undecided
 from chaos.checkers.statements import promised
 from chaos.checkers.succession import awaited
 from chaos.faults import heal, perform
@@ -181,6 +182,7 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
         and not awaited(world, core)
         and not unfinished(world, core)
         and not moving(world, core)
+        and not undecided(world, core)
     ):
         world.run(world.now + _LOOK)
         progress(world.now)

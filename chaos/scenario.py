@@ -56,6 +56,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     costly: tuple[str, ...] = ()  # hosts whose agents cost COST; the others are free
     coders: tuple[str, ...] = ()  # hosts that lend coding agents to all
     private: tuple[str, ...] = ()  # hosts whose coding agents know a project, so their histories reach no borrower
+    owners: tuple[str, ...] = ()  # hosts that lend agents on their own projects, and review the changes
     closed: tuple[str, ...] = ()  # hosts that cannot be dialled; a third host relays between two of them
     memo: bool = True  # verify each signature once per run; if False, every node verifies it
     canary: str | None = None  # a planted fault that the world injects
@@ -78,6 +79,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *self.costly,
             *self.coders,
             *self.private,
+            *self.owners,
             *self.closed,
             *(host for host, _ in self.expire_s),
             *(host for action in self.actions for host in hosts_of(action)),

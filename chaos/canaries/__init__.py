@@ -18,15 +18,18 @@ from chaos.actions import (
     Crash,
     Cut,
     Deceive,
+    Judge,
     Lie,
     Link,
     Move,
     Propose,
     Silence,
     Start,
+    Step,
     Trick,
     Turn,
     Twin,
+    Verdict,
     Write,
 )
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
@@ -49,6 +52,7 @@ from chaos.canaries.network import (
 )
 from chaos.canaries.parties import AnySender, AnySteerer, NoPermit, OpenPermit
 from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
+from chaos.canaries.reviews import BranchBeforeRecord, SentBackCounts
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
 from chaos.canaries.succession import NoSuccessor, OldTermAfterFailover
 from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
@@ -117,6 +121,14 @@ OUTLIVED: tuple[AnyAction, ...] = (  # a long turn resumes at s3, and then its f
     Start(at_ms=8_000, host="s3"),
     Start(at_ms=45_000, host="s2"),
 )
+REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back once; its owner is killed while git makes the branch
+    Step(at_ms=4_000, host="s1", name="api", other="s2"),
+    Step(at_ms=4_500, host="s1", name="client", other="s2", after=("api",)),
+    Judge(at_ms=7_000, host="s2", verdict=Verdict.SEND_BACK),
+    Judge(at_ms=11_000, host="s2"),
+    Crash(at_ms=11_400, host="s2"),
+    Start(at_ms=12_000, host="s2"),
+)
 KILLED: tuple[AnyAction, ...] = (Crash(at_ms=59_000, host="s1"),)
 
 
@@ -133,6 +145,7 @@ class Canary:
     core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
     agents: bool | None = None  # whether swarms lend agents; None: drawn by the seed
     coders: tuple[str, ...] = ()  # the hosts with coding agents; empty: drawn by the seed
+    owners: tuple[str, ...] = ()  # the hosts that review; likewise
     scattered: bool = False  # some hosts cannot be dialled, and addresses change
     plain: bool = False  # all are members from the start, nobody has a backup, and every queen approves
 
@@ -147,6 +160,7 @@ class Canary:
         actions = sorted([*drawn.actions, *self.plot], key=lambda action: action.at_ms)
         planted = replace(drawn, canary=self.name, actions=tuple(actions), core=self.core)
         planted = replace(planted, coders=self.coders, private=()) if self.coders else planted
+        planted = replace(planted, owners=self.owners) if self.owners else planted
         return replace(planted, late=(), policy=Policy.APPROVE) if self.plain else planted
 
 
@@ -334,6 +348,24 @@ CANARIES: dict[str, Canary] = {
             agents=False,
             coders=("s2", "s3"),
             plot=OUTLIVED,
+            plain=True,
+        ),
+        Canary(
+            name="sent-back-counts",
+            what="a step starts although the change that it needs was sent back",
+            rules=SentBackCounts,
+            agents=False,
+            owners=("s2",),
+            plot=REVIEWED,
+            plain=True,
+        ),
+        Canary(
+            name="branch-before-record",
+            what="an acceptance is written down only after its branch is made",
+            rules=BranchBeforeRecord,
+            agents=False,
+            owners=("s2",),
+            plot=REVIEWED,
             plain=True,
         ),
         Canary(

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.convergence import forked
 from chaos.checkers.demands import allowed
+from chaos.coding import MAINTAINER
 from chaos.host import Host, Running
 from chaos.workers import POOL, answer_to
 from chaos.world import World
@@ -70,7 +71,8 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
     """
     assert host.process is not None, "it runs"
     borrows = host.process.node.context.chain.standing.policy_of(host.home.swarm).max_agents != 0
-    having = world.scenario.agents if task is None or task.type == POOL.type else world.scenario.coders
+    scenario, type_ = world.scenario, POOL.type if task is None else task.type
+    having = {POOL.type: scenario.agents, MAINTAINER.type: scenario.owners}.get(type_, scenario.coders)
     lenders = [one for one in core if one.name in having and world.speaks(one)]
     banned = forked(core)  # members ignore the work messages of a swarm whose log has forked
     lenders = [one for one in lenders if one is host or banned.isdisjoint((one.home.swarm, host.home.swarm))]
@@ -94,8 +96,15 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
         for host in core
         if host.process is not None and honest(host) and world.speaks(host)
         for task in host.process.node.services.find(TaskStore).all_active()
-        if any(_may_run(world, task, host, lender) for lender in lenders_of(world, host, core, task))
+        if not _awaits_others(host.process.node.services.find(TaskStore), task)
+        and any(_may_run(world, task, host, lender) for lender in lenders_of(world, host, core, task))
     ]
+
+
+def _awaits_others(store: TaskStore, task: Task) -> bool:
+    """Return True if a task runs after one that has not ended, or whose change waits for its owner."""
+    earlier = filter(None, map(store.get, task.after if task.blocked else ()))
+    return any(turn.is_open for one in earlier for turn in store.with_next_turns(one))
 
 
 def _may_run(world: World, task: Task, borrower: Host, lender: Host) -> bool:

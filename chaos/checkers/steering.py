@@ -43,7 +43,7 @@ class Heard(Continued):
         return iter(())
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
-        if world.scenario.coders and record.kind is RecordKind.TASK:
+        if (world.scenario.coders or world.scenario.owners) and record.kind is RecordKind.TASK:
             task = cbor.decode_as(record.body, Task)
             prompt = self._prompts.setdefault(task.id, sayings_in(task.input.decode()))
             self._durable.update(prompt, *(sayings_in(remark.text) for remark in task.remarks))

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.actions import (
+    Amend,
     AnyAction,
     Batch,
     ByzantineFault,
@@ -21,6 +22,7 @@ from chaos.actions import (
     Disk,
     DiskFault,
     Hangup,
+    Judge,
     Lag,
     Leave,
     Lie,
@@ -34,6 +36,7 @@ from chaos.actions import (
     Say,
     Silence,
     Start,
+    Step,
     Stop,
     Task,
     Turn,
@@ -105,7 +108,7 @@ def test_every_fault_of_a_disk_is_drawn() -> None:
 
 def test_every_action_is_drawn() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
-    work = {Task, Batch, Move, Turn, Say, Cancel, MoveConversations}
+    work = {Task, Batch, Move, Turn, Say, Cancel, MoveConversations, Step, Amend, Judge}
     assert drawn == {*FAULTS.values(), Start, Write, Remove, *work, Propose, Vote, Leave, Deceive, Cheat}
 
 

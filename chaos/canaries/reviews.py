@@ -1,0 +1,38 @@
+"""Canaries that break what an owner's review promises."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from chaos.planting import plant
+from chaos.rules import Rules
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.lender.project.review import Review
+from mesh.protocol.work.lender.project.reviews import Reviews
+from mesh.protocol.work.messages import ReviewState
+from mesh.protocol.work.plans.dependencies import Dependencies
+
+if TYPE_CHECKING:
+    from chaos.host import Running
+
+
+class SentBackCounts(Rules):
+    """A step that waits for a change starts at the owner's first word, even if she sends the change back."""
+
+    def booted(self, process: Running) -> None:
+        def outcomes(dependencies: Dependencies, task: Task) -> list[Task]:
+            turns = Dependencies._outcomes(dependencies, task)
+            return [dependencies._store.get(id_) or turn for id_, turn in zip(task.after, turns, strict=True)]
+
+        plant(process.node.services.find(Dependencies)._outcomes, outcomes)
+
+
+class BranchBeforeRecord(Rules):
+    """An owner's node asks git for the branch, and writes the acceptance down only afterwards."""
+
+    def booted(self, process: Running) -> None:
+        def save(reviews: Reviews, review: Review, out: Outbox) -> None:
+            Reviews._save(reviews, review, Outbox() if review.state is ReviewState.ACCEPTING else out)
+
+        plant(process.node.services.find(Reviews)._save, save)

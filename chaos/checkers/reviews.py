@@ -1,0 +1,146 @@
+"""A11: a step starts only after what it needs, and has one result. A12: only the owner decides on a change, the
+borrower learns it, and each accepted change has one branch.
+
+Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from chaos.checkers.base import Checker
+from chaos.checkers.convergence import forked
+from chaos.checkers.lending import honest
+from chaos.host import Host, Running
+from chaos.reviewing import reviews_of
+from chaos.world import World
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import Operation
+from mesh.protocol.effects import Persist, RecordKind
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.lender.project.review import Review
+from mesh.protocol.work.messages import ReviewState
+from mesh.protocol.work.review_commands import AcceptReview, RejectReview, SendReviewBack
+from wire import cbor
+from wire.ids import PeerId
+
+_TURNS = 100  # of one conversation, at most
+_COMMANDS = {
+    ReviewState.ACCEPTING: AcceptReview,
+    ReviewState.ACCEPTED: AcceptReview,
+    ReviewState.REJECTED: RejectReview,
+    ReviewState.SENT_BACK: SendReviewBack,
+}
+
+
+class Reviewed(Checker):
+    """Compares the records of owners and borrowers with what the owners have asked for, and with their branches."""
+
+    name = "reviewed"
+
+    def __init__(self) -> None:
+        self._asked: dict[tuple[str, type], bytes | None] = {}  # by review and command: the files that she saw
+        self._reviews: dict[tuple[PeerId, str], Review] = {}  # by owner and task, as last written
+        self._ended: dict[str, Task] = {}
+
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+        if isinstance(operation, AcceptReview | RejectReview | SendReviewBack):
+            for review in reviews_of(process.host):
+                if review.id.hex() == operation.review:
+                    self._asked[operation.review, type(operation)] = review.draft.changes
+        return iter(())
+
+    def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
+        if not (world.scenario.owners and honest(process.host)):
+            return
+        if record.kind is RecordKind.REVIEW:
+            review = cbor.decode_as(record.body, Review)
+            yield from (f"review {review.id.hex()[:8]} {what}" for what in self._of_owner(process.host, review))
+        elif record.kind is RecordKind.TASK and (task := cbor.decode_as(record.body, Task)).raw:
+            yield from (f"task {task.id[:8]} {what}" for what in self._of_borrower(world, process, task))
+
+    def _of_owner(self, host: Host, review: Review) -> Iterator[str]:
+        before = self._reviews.get((host.peer, review.draft.task), review)
+        self._reviews[host.peer, review.draft.task] = review
+        if (before.id, before.draft) != (review.id, review.draft):
+            yield "is the second change of its task"
+        if not before.is_open and before.state is not review.state:
+            yield f"was {before.state}, and is {review.state}"
+        if self._is_unasked(review.id, review.state):
+            yield f"is {review.state}, and its owner never said so"
+        yield from self._branches(host, review)
+
+    def _is_unasked(self, review: bytes, state: ReviewState) -> bool:
+        return state in _COMMANDS and (review.hex(), _COMMANDS[state]) not in self._asked
+
+    def _branches(self, host: Host, review: Review) -> Iterator[str]:
+        id_ = review.id.hex()
+        made = {name: order.files for name, order in host.workspaces.branches.items() if order.review == id_}
+        if review.state is ReviewState.ACCEPTED and made != {review.branch: self._asked.get((id_, AcceptReview))}:
+            yield "is accepted, and has not exactly one branch with what its owner saw"
+        elif made and review.state not in (ReviewState.ACCEPTING, ReviewState.ACCEPTED):
+            yield f"is {review.state}, and has a branch"
+
+    def _of_borrower(self, world: World, process: Running, task: Task) -> Iterator[str]:
+        if task.ended and _outcome(self._ended.setdefault(task.id, task)) != _outcome(task):
+            yield "has a second result"
+        if (
+            task.review is not None
+            and _is_honest(world, task)
+            and self._is_unasked(task.review.id, task.review.state)
+        ):
+            yield f"counts its change as {task.review.state}, and the owner never said so"
+        if task.state is TaskState.RUNNING and task.after:
+            given = [one.task for one in task.given.earlier] if task.given else []
+            if len(given) != len(task.after):
+                yield "runs without the outcomes that it needs"
+            for id_ in given:
+                yield from self._needed(world, process.node.services.find(TaskStore), id_)
+
+    def _needed(self, world: World, store: TaskStore, id_: str) -> Iterator[str]:
+        turn = store.get(id_)
+        if turn is None or turn.state is not TaskState.DONE:
+            yield f"runs before task {id_[:8]} is done"
+        elif turn.works_on and _is_honest(world, turn):
+            turns = store.search(Search(conversation=turn.conversation), _TURNS)
+            changed = any(one.review for one in turns if one.number <= turn.number)
+            if changed and (turn.review is None or self._is_unasked(turn.review.id, ReviewState.ACCEPTED)):
+                yield f"runs before the change of task {id_[:8]} is accepted"
+
+    def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
+        yield from undecided(world, core)
+        for host in filter(honest, core):
+            held = {review.id: review for review in reviews_of(host)}
+            for (owner, _), review in self._reviews.items():
+                if owner == host.peer and host.process is not None and review.id not in held:
+                    yield f"{host.name} has forgotten review {review.id.hex()[:8]}"
+            for review in held.values():
+                yield from (f"review {review.id.hex()[:8]} {what}" for what in self._branches(host, review))
+
+
+def undecided(world: World, core: Sequence[Host]) -> list[str]:
+    """Describe the decisions in the core that have not got their branch, or not reached their borrower."""
+    hosts = {host.peer: host for host in core if world.scenario.owners and host.process and honest(host)}
+    banned, found = forked(core) if hosts else set(), []
+    for owner in hosts.values():
+        for review in reviews_of(owner):
+            borrower, short = hosts.get(review.draft.borrower), review.id.hex()[:8]
+            if review.state is ReviewState.ACCEPTING:
+                found.append(f"{owner.name} never makes the branch of review {short}")
+            elif borrower is not None and borrower.process is not None and not review.is_open:
+                task = borrower.process.node.services.find(TaskStore).get(review.draft.task)
+                speak = all(world.speaks(one) and one.home.swarm not in banned for one in (owner, borrower))
+                if speak and task and task.review and task.review.state is not review.state:
+                    found.append(f"{borrower.name} never learns that review {short} is {review.state}")
+    return found
+
+
+def _outcome(task: Task) -> tuple[object, ...]:
+    return task.state, task.value, task.review and task.review.id
+
+
+def _is_honest(world: World, task: Task) -> bool:
+    """Return True if the task's lender is."""
+    return all(map(honest, world.instances(PeerId(task.lender))))
