@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from chaos.world import World
 
 VOTES_FILE, BALLOTS_FILE, INCARNATION_FILE = ReplicaDriver.name, Voting.name, Detector.name
+WALL_CLOCK_PERIOD_S = ADDRESS_POLL_S = 1.0
+RING = 2
 MAX_LONG_TEXT = {"block": MAX_BLOCK_DIGITS}
 
 

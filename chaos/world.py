@@ -67,6 +67,9 @@ class Observer(Protocol):
 class World(Simulation):
     """The hosts, network and observers of one run."""
 
+    colony: SimulatedFederation
+    ledger: Ledger
+
     processes = Process
 
     def __init__(
@@ -91,7 +94,7 @@ class World(Simulation):
     def _found(self, scenario: Scenario) -> None:
         """Create the scenario's federation and its hosts."""
         names = [f"s{number}" for number in range(1, scenario.swarms + 1)]
-        self.colony: SimulatedFederation = found(
+        self.colony = found(
             names,
             scenario.profile,
             self.rng.split("colony"),

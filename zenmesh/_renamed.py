@@ -370,6 +370,7 @@ NAMES = {
     "mesh.protocol.discovery.state_sync": {"Leaping": "StateSync"},
     "mesh.protocol.failover.backup": {"Understudy": "BackupQueen"},
     "mesh.protocol.failover.failure_evidence": {"Charge": "FailureEvidence"},
+    "mesh.protocol.failover.watchlist": {"RING": "bootstrap._earlier.RING"},
     "mesh.protocol.failover.probes": {"Watching": "Probes"},
     "mesh.protocol.governance.decision_waiters": {"Askers": "DecisionWaiters"},
     "mesh.protocol.governance.equivocation": {"Witness": "EquivocationDetector"},
@@ -430,6 +431,8 @@ NAMES = {
         "SAVE_WITHIN": "mesh.protocol.work.borrower.store.SAVE_WITHIN",
         "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
     },
+    "mesh.runtime.loop": {"WALL_CLOCK_PERIOD_S": "bootstrap._earlier.WALL_CLOCK_PERIOD_S"},
+    "mesh.runtime.network": {"ADDRESS_POLL_S": "bootstrap._earlier.ADDRESS_POLL_S"},
     "wire.errors": {"Overtaken": "Stale"},
     "zenmesh.files.applying": {"place_of": "zenmesh.files.conversation.place_of"},
 }

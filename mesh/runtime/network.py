@@ -467,7 +467,7 @@ class Libp2pNetwork:
 
     async def watch_addresses(self) -> None:
         """Tell the node when this machine's addresses change."""
-        seen = None
+        seen: object = None
         while True:
             await trio.sleep(clock.until_next_second())
             before, seen = seen, self.interfaces.poll()

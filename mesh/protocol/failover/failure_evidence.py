@@ -39,10 +39,10 @@ class Case:
 
     said: Words = field(default_factory=dict)
     accused_at: Instant | None = None  # by this node, the last time
-    forwarded_at: Instant | None = None  # by this node as the collector
     failed_at: Instant | None = None
-    proven_at: Instant | None = None  # since when the accusations of this epoch suffice for a suspension
     handed_in_at: Instant | None = None
+    proven_at: Instant | None = None  # since when the accusations of this epoch suffice for a suspension
+    forwarded_at: Instant | None = None  # by this node as the collector
 
     def reopen(self) -> None:
         """Forget the failure, because the voter has answered or refuted it."""
