@@ -20,7 +20,7 @@ from zenmesh import Client, Conversation, Rejected, UsageError
 from zenmesh._async import in_thread
 from zenmesh._submission import several
 
-ONLY_WORDS = "It works on its lender's project, who reviews the change. None of your files are sent"
+ONLY_WORDS = "It changes its lender's project, and the lender reviews that. None of your files are sent"
 RESUMABLE = 200  # conversations in the list
 
 

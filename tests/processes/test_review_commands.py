@@ -4,12 +4,15 @@ import json
 import os
 import shlex
 import shutil
+import sys
 
 import pytest
 
+from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap
-from tests.support.coding import git, repository, submit, typed
+from tests.support.coding import git, repository, submit, typed, wait_for_file
 from tests.support.processes import Federation, patiently
+from tests.support.terminal import Terminal
 
 pytestmark = pytest.mark.processes
 
@@ -78,6 +81,7 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert "alice has sent the change back\n  | echo '# tested'" in said
     assert f"alice has accepted the change, as the branch {accepted['branch']}\n  | Thanks" in said
     assert "\x1b" not in said
+    assert "no longer kept" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
 
 
 def test_her_check_counts_whatever_the_agent_writes(lent):
@@ -129,13 +133,36 @@ def test_a_change_outlives_a_lost_repository_and_a_killed_node(lent, tmp_path):
     assert branches(repo) == ["currency", "main"]
 
 
+def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes, tmp_path):
+    (alice, bob), repo = nodes, repository(tmp_path / "api", PROJECT)
+    agent = "--mode", "acp", "--", sys.executable, small_acp_agent.__file__
+    typed(alice, "lend", "small", "--to", "bob", "--works-on", repo, *agent)
+    bob.wait_until(lambda _: "small" in [row["type"] for row in bob.call("agents")["offers"]], "the offer")
+    with Terminal(bob, repository(tmp_path / "his", {"his.py": ""}), "chat", "--type", "small") as chat:
+        chat.shows("None of your files are sent")
+        chat.enter("$ test -e begun || { printf '\\0' > data; touch begun; sleep 600; }; echo '# two' >> orders.py")
+        wait_for_file(alice, "begun")
+        alice.kill()
+        git(repo, "rm", "-q", "orders.py")
+        git(repo, "commit", "-qm", "The base moves")
+        alice.run().wait_ready()
+        chat.shows("waits for the review of alice")
+        chat.enter("/diff")
+        chat.shows("● begun")
+        (review,) = alice.call("review/list")["reviews"]
+        assert "binary contents\n" in typed(alice, "review", review["id"]).out
+        typed(alice, "review", "accept", review["id"], "--branch", "chatted")
+        chat.shows("alice has accepted the change, as the branch chatted")
+    assert git(repo, "rev-parse", "chatted^") == git(repo, "rev-parse", "main^")
+
+
 @pytest.mark.parametrize(
     ("options", "why"),
     [
         ("--works-on {repo}/tests", "is not the top of a git repository"),
         ("--works-on {repo} --base nowhere", "has no branch nowhere"),
         ("--works-on {repo} --open", "always closed"),
-        ("--works-on {repo} --notify no-such-program", "is no program"),
+        ("--works-on {repo} --notify no-such-program", "a program that you can run"),
         ("--base main", "it needs works_on"),
         ("--about 'two\nlines'", "one line"),
     ],

@@ -70,12 +70,12 @@ def show_review(row: Result) -> None:
 
 def last_words(row: Result, is_cut: bool) -> Iterator[str]:
     """Yield the lines that follow the diff."""
-    if is_cut:
+    if is_cut and row["diff"]:
         yield "this is only the start of the diff"
     if row["state"] == "waiting":
         short = row["id"][:8]
         yield from (f"warning: it {warning}" for warning in _warnings(row))
-        yield f"to decide: zenmesh review accept {short} | reject {short} | send-back {short} --comment TEXT"
+        yield f"to decide: `zenmesh review accept {short}`, or `reject`, or `send-back` with --comment TEXT"
 
 
 def state_text(row: Result) -> str:

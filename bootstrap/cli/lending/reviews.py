@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from typing import Annotated
 
@@ -14,6 +15,8 @@ from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work.task_changes import show_patch
 from zenmesh import Client, UsageError
 from zenmesh._session import given
+
+_BINARY = re.compile(rb"^GIT binary patch\n(?:(?!diff --git ).*\n)*", re.MULTILINE)
 
 ReviewArgument = Annotated[str, typer.Argument(metavar="ID", help="The review, or the beginning of its id.")]
 CommentOption = Annotated[
@@ -42,17 +45,16 @@ def show(
     node = node_of(home, credentials)
     row = node.call("review/show", {"review": review})
     diff, is_cut = _diff_of(node, row)
-    if patch and is_cut:
-        raise UsageError(
-            f"review {row['id'][:8]} is {review_text.state_text(row)}, and only the start of its diff is kept"
-        )
+    if patch and (is_cut or not diff):
+        raise UsageError(f"review {row['id'][:8]} is {review_text.state_text(row)}, and its diff is no longer kept")
     if as_json:
-        print_json({**row, "diff": diff.decode(errors="surrogateescape"), "diff_cut": is_cut})
+        print_json({**row, "diff": diff.decode(errors="surrogateescape") or None, "diff_cut": is_cut})
     elif patch:
         show_patch(diff)
     else:
         review_text.show_review(row)
-        show_patch(diff, exact=False)
+        if diff:
+            show_patch(_BINARY.sub(b"binary contents\n", diff), exact=False)
         sys.stdout.flush()
         for line in review_text.last_words(row, is_cut):
             warn(line)

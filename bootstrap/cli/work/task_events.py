@@ -114,7 +114,7 @@ class EventView:
                 self._cost += [f"about {usd}"] if (usd := usd_text(event["usd"])) else []
             case "said" | "question" | "plan" | "answered":
                 yield from self._talk(event)
-            case "review":
+            case "review" if event["state"] != "waiting":  # the end of the task says that
                 yield from self._begin(event["seq"])
                 state = " ".join(filter(None, [event["state"].replace("_", " "), event["branch"]]))
                 yield self._remark("review", state)

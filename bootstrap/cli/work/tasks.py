@@ -129,6 +129,8 @@ def submit(
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
+        if continues is not None and (apply or branch is not None):
+            check_own_files(node.task(continues))
         if apply and not (sent or (continues and node.task(continues).info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
         if branch is not None and key is None:  # a known key returns a task that may have made the branch

@@ -289,7 +289,10 @@ class Submission(Service):
         for type_ in options.other_types:
             _refuse(self._offers.refusal(want._replace(type=type_), now))
         self._check_room(tasks)
-        warning = self._offers.warning(first, (peer for peer, _ in self._offers.matching(want)))
+        matching = self._offers.matching(want)
+        if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
+            first.conversation = first.conversation or first.id  # a chat follows it while it waits for the agent
+        warning = self._offers.warning(first, (peer for peer, _ in matching))
         for task in tasks:
             task.warning = task.warning or warning
 
