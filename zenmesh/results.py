@@ -198,7 +198,7 @@ class TaskInfo(TypedDict):
     exit_status: NotRequired[Annotated[int | None, _doc("of a plain program")]]
     conversation: NotRequired[str | None]
     continues: NotRequired[Annotated[str | None, _doc("the task of the turn before")]]
-    parent: NotRequired[Annotated[str | None, _doc("the task whose agent submitted it")]]
+    parent: NotRequired[Annotated[str | None, _doc("the task whose subtask, attempt or check it is")]]
     repo: NotRequired[Annotated[bool, _doc("the files that were sent are a repository")]]
     sent_files: NotRequired[Annotated[str | None, _doc("root of the files that were sent")]]
     output_files: NotRequired[Annotated[str | None, _doc("root of an output that was too large for `result`")]]

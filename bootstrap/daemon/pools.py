@@ -122,8 +122,8 @@ class Pools:
         sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
-        self._config = config
-        return self._with_checker(pools_of(self._home, config, sandbox)), sandbox
+        pools, self._config = pools_of(self._home, config, sandbox), config
+        return self._with_checker(pools), sandbox
 
 
 def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:

@@ -43,7 +43,9 @@ def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes
             return Say("Done.") if request.results else Shell(HONEST if "messages" in request.path else SLY)
 
         options = "--best-of", 2, "--type", "codex", "--type", "claude", "--repo", shop, "--max-usd", 4, "--history"
-        ran = typed(bob, "task", "submit", *options, "--text", model.prompt("Fix it.", *[step] * 4), "--branch", "fix")
+        ran = typed(
+            bob, "task", "submit", *options, "--text", model.prompt("Fix it.", *[step] * 4), "--branch", "fix"
+        )
         assert "passed only with its tests" in ran.err
         assert git(shop, "log", "--format=%s", "main..fix") == "Sum the prices\n"
         with zenmesh.Client(bob.directory) as client:

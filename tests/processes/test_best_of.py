@@ -109,6 +109,12 @@ def test_any_task_can_be_checked(cli, shop):
     ]
 
 
+def test_the_set_up_of_one_check_is_not_reused_for_another(cli, shop):
+    ids = [json.loads(submit(cli, shop, [type_], "--json").out)["id"] for type_ in ("lies", "large")]
+    checked = cli.json("task", "check", *ids, "--setup", "cp cart.py seen.log", "--check", "cmp cart.py seen.log")
+    assert verdicts(checked) == {"lies": "passed", "large": "passed"}
+
+
 def test_a_sandbox_that_lacks_a_tool_says_so_and_the_attempts_are_judged_again(cli, shop, tmp_path):
     (tool := tmp_path / "judge").write_text("#!/bin/sh\ngrep -q sum cart.py\n")
     tool.chmod(0o755)

@@ -28,7 +28,7 @@ def show_comparison(task: Result) -> None:
     ]
     table(["task", "type", "swarm", "check", "size", "touched tests", "cost"], rows)
     for one in candidates:
-        if why := _why(one):
+        if why := _why(one, has_logs=not comparison["no_sandbox"]):
             say(f"{one['task'][:8]}: {why}")
     if comparison["no_sandbox"]:
         say("the check column is the lenders' word: this machine has no closed sandbox")
@@ -53,10 +53,10 @@ def _tests(one: Result) -> str | None:
     return names + f" ({deleted:,} deleted)" * bool(deleted) or None
 
 
-def _why(one: Result) -> str:
+def _why(one: Result, has_logs: bool) -> str:
     """A test that is unsteady, or needs the lender's tools, looks the same as a lie."""
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender said that it passed" * bool(is_refuted), one["why"]]
-    if one["why"] and one["checks"] and one["verdict"] != "no_result":
+    if has_logs and one["why"] and one["checks"] and one["verdict"] != "no_result":
         parts.append(f"see `zenmesh task logs {one['checks'][0][:8]}`")
     return "; ".join(filter(None, parts))

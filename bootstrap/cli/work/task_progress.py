@@ -168,6 +168,8 @@ def show_event(event: Event) -> None:
 
 
 def _where(task: Result) -> str:
+    if task["state"] == "QUEUED" and task.get("comparison"):
+        return str(task["reason"])
     if task["state"] == "QUEUED":
         return f"{task['type']}: waiting ({task['reason'] or 'for an agent'})"
     if task.get("question"):

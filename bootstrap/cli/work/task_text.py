@@ -102,10 +102,13 @@ def show_task(task: Result) -> None:
             "words": [_words(words) for words in task.get("words", ())] or None,
             "parent": task.get("parent"),
             "warnings": task.get("warnings") or None,
-            "attempts": [task["attempt"], *map(_attempt, task.get("attempts", ()))],
+            "attempts": None
+            if task.get("comparison")
+            else [task["attempt"], *map(_attempt, task.get("attempts", ()))],
         }
     )
     if task.get("comparison"):
+        say("")
         show_comparison(task)
     if question := task.get("question"):
         show_text("\n".join(["", *(line for line, _ in question_lines(question)), "", ""]))

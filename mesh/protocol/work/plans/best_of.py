@@ -43,6 +43,7 @@ from wire.time import Instant, seconds
 MEASURING = 2  # results at once
 LOOK_AGAIN = seconds(5)  # while the archive cannot be read
 NOT_FOUND = (126, 127)  # the exit statuses of a shell that cannot start a program
+EQUIP = f"`zenmesh lend {CHECKER} --tool NAME --allow-host HOST`"
 
 _RESULT = (
     *("type", "at", "agent", "files", "result_files", "first_turn", "checkpoint"),
@@ -291,16 +292,15 @@ def _doubt(comparison: Comparison, winner: Candidate) -> str:
 
 
 def _why_none(task: Task, comparison: Comparison) -> str:
-    first = comparison.candidates[0]
+    first, check_again = comparison.candidates[0], f"`zenmesh task check {task.id[:8]}`"
     if comparison.could_not_check:
         why = next(one.why for one in comparison.candidates if one.verdict is Verdict.NOT_RUN)
         if comparison.no_sandbox:
             return f"{why}, and it cannot run here: {comparison.no_sandbox}"
-        again = "run the plan again" if task.in_plan else f"`zenmesh task check {task.id[:8]}`"
-        return (
-            f"the check cannot run in your sandbox: {why}. Give it what it lacks with `zenmesh lend {CHECKER} --tool "
-            f"NAME --allow-host HOST`, then {again}"
-        )
+        again = "run the plan again" if task.in_plan else check_again
+        return f"the check cannot run in your sandbox: {why}. {EQUIP} gives it what it lacks; then {again}"
     if all(one.verdict is Verdict.NO_RESULT for one in comparison.candidates):
         return f"there is no result to check: {first.why}"
-    return "no attempt has a change that passes the check" if comparison.candidates[1:] else "it fails the check"
+    why = "no attempt has a change that passes the check" if comparison.candidates[1:] else "it fails the check"
+    claims = {one.claimed for one in comparison.candidates if one.verdict is Verdict.FAILED}
+    return why + f". If your sandbox lacks something: {EQUIP}, then {check_again}" * (claims == {True})

@@ -203,7 +203,8 @@ class Plans(Service):
             step.task = last.id
             step.earlier_micro_usd += sum(turn.usage.micro_usd for turn in before)
             if last.ended:
-                step.state, step.swarm, step.error = last.state, last.at, last.error[: 2 * SUMMARY]
+                doubt = last.warning if last.comparison or last.merges else ""  # about its check
+                step.state, step.swarm, step.error = last.state, last.at, (last.error or doubt)[: 3 * SUMMARY]
                 step.micro_usd = last.usage.micro_usd + last.subtask_micro_usd
 
     # the budget
@@ -263,6 +264,8 @@ class Plans(Service):
 
     def _state_of(self, step: Step) -> TaskState:
         task = self._store.active(step.task)
+        if task is not None and task.comparison and not task.blocked:  # its attempts run
+            return TaskState.RUNNING
         return step.state if task is None else task.state
 
     def _summary(self, plan: Plan) -> Row:

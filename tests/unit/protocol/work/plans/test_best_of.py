@@ -7,7 +7,7 @@ from mesh.protocol.chunk_io import CombineResults, ResultsCombined
 from mesh.protocol.events import Notice
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.check_io import CHECKER, CheckerStarted, MeasureResult, ResultMeasured, Size, StartChecker
-from mesh.protocol.work.commands import TaskList, TaskOptions, TaskStop
+from mesh.protocol.work.commands import TaskList, TaskOptions, TaskSay, TaskStop
 from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
 from tests.support.borrower import ask, name_of, pool, restart, says, show, sim_of, submit, wait
@@ -15,6 +15,7 @@ from wire.time import SECOND
 from wire.types import MessageType
 
 SENT = {"repo": True, "files": "aa" * 32, "check": "test", "best_of": 3}
+STEP = PlanStep(name="a", text="a", options=TaskOptions(type="indexer", **SENT))
 SIZES = {"beta": 1, "gamma": 5, "delta": 3}  # beta's change does not work
 
 
@@ -69,7 +70,10 @@ def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(restart_s):
 
 def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
     world = World("bubblewrap is not installed")
-    done = wait(world.sim, submit(world.sim, **SENT))
+    ask(world.sim, "alpha", RunPlan(name="p", steps=(STEP,)))
+    (step,) = ask(world.sim, "alpha", ShowPlan(name="p", wait_s=60))["steps"]
+    done = show(world.sim, {"id": step["task"]})
+    assert step["reason"] == done["warnings"][0]
     assert (done["swarm"], done["comparison"]["no_sandbox"]) == ("beta", world.problem)
     assert "the lender's word was taken" in done["warnings"][0]
 
@@ -80,6 +84,17 @@ def test_a_cancel_stops_all_attempts():
     world.sim.world.run(SECOND)
     ask(world.sim, "alpha", TaskStop(task=task["id"]))
     assert [one["state"] for one in ask(world.sim, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
+
+
+def test_words_to_a_running_best_of_become_the_next_turn_of_its_winner():
+    world = World()
+    task = submit(world.sim, **SENT)
+    world.sim.world.run(SECOND)
+    ask(world.sim, "alpha", TaskSay(task=task["id"], text="later"))
+    done = wait(world.sim, task)
+    assert wait(world.sim, {"id": done["next_turn"]})["state"] == "DONE"
+    last, winner = world.attempts[-1].order, show(world.sim, {"id": done["comparison"]["winner"]})
+    assert (last.input, last.changes.hex()) == (b"later", winner["files"])
 
 
 def test_a_deadline_ends_only_the_slow_attempts():
@@ -93,10 +108,7 @@ def test_a_deadline_ends_only_the_slow_attempts():
 
 def test_the_budget_of_a_plan_counts_all_attempts():
     world = World()
-    steps = (
-        PlanStep(name="a", text="a", options=TaskOptions(type="indexer", **SENT)),
-        PlanStep(name="b", text="b", options=TaskOptions(type="indexer"), needs=("a",)),
-    )
+    steps = STEP, PlanStep(name="b", text="b", options=TaskOptions(type="indexer"), needs=("a",))
     ask(world.sim, "alpha", plan := RunPlan(name="p", steps=steps, max_usd=6))
     world.sim.world.run(SECOND)
     for run in world.attempts:
