@@ -32,6 +32,7 @@ SEAM = tuple(
         "archive_io",
         "call_io",
         "peers.relay_io",
+        "work.check_io",
         "work.commands",
         "work.review_io",
         "work.plan_commands",
@@ -42,7 +43,7 @@ SEAM = tuple(
 )
 
 # What its node changes in memory, and writes to its own disk alone.
-KEPT = ("mesh.protocol.work.borrower.task", "mesh.protocol.work.plans.plans")
+KEPT = ("mesh.protocol.work.borrower.task", "mesh.protocol.work.comparison", "mesh.protocol.work.plans.plans")
 
 
 def parts(value: Any) -> Iterator[inspect.Type]:
