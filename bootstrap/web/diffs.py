@@ -1,16 +1,20 @@
-"""`task/diff`, which the web server answers itself: a browser cannot compare trees of chunks."""
+"""`task/diff` and `review/diff`, which the web server answers itself: a browser cannot compare trees of chunks."""
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import TypedDict, TypeVar
 
 import msgspec
 
 from wire.text import clean
 from zenmesh import Client
 from zenmesh.errors import UsageError
+from zenmesh.files.proposal import Proposal
+
+T = TypeVar("T")
 
 OPERATION = "task/diff"
+OF_REVIEW = "review/diff"
 MAX_DIFF = 1024 * 1024  # bytes
 
 
@@ -18,6 +22,12 @@ class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
     """Show what a task changed in the files that were sent. For reading: bytes that are not UTF-8 are replaced."""
 
     task: str
+
+
+class GetReviewDiff(msgspec.Struct, forbid_unknown_fields=True):
+    """Show the change of a review. While it waits, this has more of it than `review/show`."""
+
+    review: str
 
 
 class Diff(TypedDict):
@@ -29,13 +39,30 @@ class Diff(TypedDict):
 
 
 def diff(node: Client, body: bytes) -> Diff:
-    """Answer the request in `body`. Blocks. Raises ZenmeshError."""
-    try:
-        request = msgspec.json.decode(body, type=GetDiff)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise UsageError(f'{OPERATION} takes {{"task": ID}}: {error}') from None
-    warnings: list[str] = []
+    """Answer `task/diff`. Blocks. Raises ZenmeshError."""
+    request, warnings = _decode(body, GetDiff, f'{OPERATION} takes {{"task": ID}}'), list[str]()
     patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff(limit=MAX_DIFF + 1)
+    return _shown(patch, warnings)
+
+
+def review_diff(node: Client, body: bytes) -> Diff:
+    """Answer `review/diff`. Blocks. Raises ZenmeshError."""
+    request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} takes {{"review": ID}}'), list[str]()
+    review = node.review(request.review)
+    if not (review["base"] and review["files"]):
+        return {"diff": review["diff"] or "", "truncated": review["diff_cut"], "warnings": []}
+    roots = bytes.fromhex(review["base"]), bytes.fromhex(review["files"])
+    return _shown(Proposal(*roots, node._session.chunks(), warnings.append).diff(MAX_DIFF + 1), warnings)
+
+
+def _decode(body: bytes, kind: type[T], usage: str) -> T:
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise UsageError(f"{usage}: {error}") from None
+
+
+def _shown(patch: bytes, warnings: list[str]) -> Diff:
     whole_lines = patch[: patch.rfind(b"\n", 0, MAX_DIFF) + 1]
     return {
         "diff": whole_lines.decode(errors="replace"),

@@ -19,6 +19,40 @@ export function cancelButton(task) {
     );
 }
 
+export function cancelPlanButton({ name }) {
+    const text = h("p", {}, "The steps that have not ended are cancelled. Those that are done keep their results.");
+    const cancel = () => call("plan/cancel", { name });
+    return may("tasks") && button("Cancel plan", () => ask(`Cancel the plan ${name}?`, text, "Cancel plan", cancel));
+}
+
+/** `cut`: the page shows only a part of the diff. */
+export function reviewButtons({ id, swarm }, cut) {
+    const comment = (label, required) => field(label, h("textarea", { name: "comment", rows: 4, required }));
+    const decide = (verb, operation, form, style) => {
+        const act = ({ branch, comment }) =>
+            call(operation, { review: id, branch: branch?.trim() || undefined, comment: comment || undefined });
+        return button(verb, () => ask(`${verb}: the change that ${swarm} asked for`, form(), verb, act), style);
+    };
+    const reject = () => [h("p", {}, "Tasks that need this change do not start."), comment("Comment (optional)")];
+    const sendBack = () => [
+        h("p", {}, "Your comment is the agent's next turn. That comes as a new review."),
+        comment("What must change?", true),
+    ];
+    const accept = () => [
+        cut && notice("warn", "This page shows only a part of the diff.", "You accept all of it."),
+        h("p", {}, "The change becomes a new branch. Your files and your other branches stay as they are."),
+        field("Branch (optional)", h("input", { name: "branch", placeholder: `zenmesh/${swarm}-${shortId(id)}` })),
+        comment("Comment (optional)"),
+    ];
+    return (
+        may("admin") && [
+            decide("Reject", "review/reject", reject),
+            decide("Send back", "review/send-back", sendBack),
+            decide("Accept", "review/accept", accept, "primary"),
+        ]
+    );
+}
+
 export function stopButton({ task, borrower }) {
     const form = () => [
         h("p", {}, `The task fails, and ${borrower} is told.`),

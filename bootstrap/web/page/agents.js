@@ -3,7 +3,7 @@
 import { drainButton, moveButton } from "./actions.js";
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { distinct, duration } from "./format.js";
+import { distinct, duration, visible } from "./format.js";
 import { lanes } from "./lanes.js";
 import { badge, card, empty, heading, meter, notice, table } from "./widgets.js";
 
@@ -37,14 +37,22 @@ function own({ agents, pools = [] }, status) {
     const others = distinct(
         status.members.filter((row) => row.connected && row.swarm !== status.swarm).map((row) => row.swarm),
     );
+    const name = (row) => [h("strong", {}, row.agent), about(row), row.problem && h("p.problem", {}, row.problem)];
     return table(agents, (row) => row.agent, [
-        ["Agent", (row) => [h("strong", {}, row.agent), row.problem && h("p.problem", {}, row.problem)], "grow"],
+        ["Agent", name, "grow"],
         ["State", (row) => badge(row.state)],
         ["Works for", (row) => row.for, "wide"],
         ["Sandbox", (row) => pools.find((pool) => pool.type === row.type)?.isolation, "wide"],
         ["Cost", (row) => row.cost, "wide right"],
-        ["", (row) => row.state === "busy" && moveButton(row.agent, others), "action"],
+        ["", (row) => row.state === "busy" && !row.works_on && moveButton(row.agent, others), "action"],
     ]);
+}
+
+function about({ about, works_on, swarm }) {
+    return [
+        about && h("p.wrapped", {}, visible(about)),
+        works_on && h("p.muted.wrapped", {}, `It works on a project of ${swarm}, who reviews each change.`),
+    ];
 }
 
 function moves(migrations) {
@@ -68,7 +76,7 @@ function offers(rows) {
         rows.toSorted((a, b) => key(a).localeCompare(key(b))),
         key,
         [
-            ["Type", (row) => h("strong", {}, row.type), "grow"],
+            ["Type", (row) => [h("strong", {}, row.type), about(row)], "grow"],
             ["Swarm", (row) => row.swarm],
             ["Tags", (row) => row.tags.join(", ") || null, "wide"],
             [

@@ -2,11 +2,12 @@
 
 import { call } from "./api.js";
 import { composer } from "./composer.js";
-import { diffCard } from "./diff.js";
+import { taskDiff } from "./diff.js";
 import { cached, h } from "./dom.js";
 import { ago, cost, number, plural, shortId, sum, tokens, visible } from "./format.js";
 import { parsed } from "./markdown.js";
 import { lateVerdict } from "./questions.js";
+import { askedReview } from "./reviews.js";
 import { Thread } from "./thread.js";
 import { blocksOf, markdownOf, turnContent } from "./turn.js";
 import { badge, button, empty, heading, notice, withQuery } from "./widgets.js";
@@ -48,6 +49,7 @@ export async function conversation({ id, memo, signal, redraw }) {
         const version = complete && settled && task.revision + 1;
         return [
             cached("article.turn", `turn-${task.id}`, version, () => turnContent(turn, blocks, trees, act)),
+            askedReview(task),
             changes?.task.id === task.id &&
                 cached("div.turn", "changes", task.id + task.files, () => changed(changes, turn)),
         ];
@@ -107,7 +109,7 @@ function changed({ task, ...changes }, { events }) {
     const notes = events.filter(({ kind }) => kind === "stderr").map(({ text }) => text.replace("[zenmesh] ", ""));
     const untold = warnings.filter((warning) => !notes.some((note) => note && warning.endsWith(`: ${note}`)));
     return [
-        Boolean(diff || problem) && diffCard(task, changes, diff?.split("\n").length <= OPEN_LINES),
+        Boolean(diff || problem) && taskDiff(task, changes, diff?.split("\n").length <= OPEN_LINES),
         untold.map((warning) => notice("warn", "Warning.", warning)),
     ];
 }

@@ -1,23 +1,37 @@
 // Shows a patch in git's format: one block for each file, with line numbers and colours.
 
 import { h } from "./dom.js";
-import { plural, shortId, visible } from "./format.js";
+import { number, plural, shortId, visible } from "./format.js";
 import { card, empty, muted } from "./widgets.js";
 
 const MAX_LINES = 3000;
 
-export function diffCard(task, { diff, truncated, problem }, open = true) {
+export const hasChanges = (task) => task.ended_ms && (task.review || (task.files && task.sent_files));
+
+/** The changes of a task. One that changes a lender's project has nothing to apply. */
+export function taskDiff(task, changes, open) {
+    const [whole, apply] = ["diff", "apply"].map((verb) => `zenmesh task ${verb} ${shortId(task.id)}`);
+    return diffCard(changes, { whole, apply: task.repo && !task.works_on && apply, open });
+}
+
+/** `whole` and `apply` are commands. It shows at `most` so many lines. */
+export function diffCard({ diff, truncated, problem }, { whole, apply, open = true, most = MAX_LINES }) {
     if (!diff) return card("Changes", null, empty(problem ?? "The agent changed no file."));
     const lines = diff.split("\n");
-    const cut = truncated || lines.length > MAX_LINES;
-    const files = parse(lines.slice(0, MAX_LINES));
-    const apply = task.repo && h("code", {}, `zenmesh task apply ${shortId(task.id)}`);
+    const cut = truncated || lines.length > most;
+    const files = parse(lines.slice(0, most));
     return card(
         "Changes",
-        h("span.row", {}, muted(cut && "the first ", plural(files.length, "file")), apply),
+        h("span.row", {}, muted(cut && "the first ", plural(files.length, "file")), apply && h("code", {}, apply)),
         files.map((file) => fileBlock(file, open)),
-        cut && empty("This is only the beginning. To read all of it:", `zenmesh task diff ${shortId(task.id)}`),
+        cut && empty("This is only the beginning. To read all of it:", whole),
     );
+}
+
+/** The size of a change: its files, if they are given, and its lines. */
+export function size(files, { added, removed }) {
+    const lines = [h("b.good", {}, `+${number(added)}`), " ", h("b.bad", {}, `−${number(removed)}`)];
+    return h("span.size", {}, files !== null && `${plural(files, "file")} `, lines);
 }
 
 function parse(lines) {
@@ -52,17 +66,10 @@ function fileBlock({ name, notes, rows }, open) {
     const count = (kind) => rows.filter((row) => row.kind === kind).length;
     const line = ({ kind, before, after, text }) =>
         h("div", { class: kind }, h("i", {}, before), h("i", {}, after), h("span", {}, visible(text)));
-    const counts = h(
-        "span.counts",
-        {},
-        h("b.good", {}, `+${count("added")}`),
-        " ",
-        h("b.bad", {}, `−${count("removed")}`),
-    );
     const summary = h(
         "summary",
         {},
-        rows.length > 0 && counts,
+        rows.length > 0 && size(null, { added: count("added"), removed: count("removed") }),
         h("strong", {}, visible(name)),
         " ",
         muted(notes.join(", ")),

@@ -6,13 +6,15 @@
 
 import { submitButton } from "./actions.js";
 import { agents } from "./agents.js";
-import { ApiError, call, finishLogin } from "./api.js";
+import { ApiError, call, finishLogin, may } from "./api.js";
 import { conversation, conversations } from "./conversations.js";
 import { h, render } from "./dom.js";
 import { lent } from "./lent.js";
 import { memory } from "./memory.js";
 import { overview } from "./overview.js";
+import { plan, plans } from "./plans.js";
 import { proposals } from "./proposals.js";
+import { review, reviews } from "./reviews.js";
 import { task } from "./task.js";
 import { tasks } from "./tasks.js";
 import { usage } from "./usage.js";
@@ -22,10 +24,12 @@ const SECTIONS = [
     { path: "", title: "Overview", view: overview },
     { path: "conversations", title: "Conversations", view: conversations, detail: conversation },
     { path: "tasks", title: "Tasks", view: tasks, detail: task },
+    { path: "plans", title: "Plans", view: plans, detail: plan },
+    { path: "reviews", title: "Reviews", view: reviews, detail: review, count: (status) => status.reviews },
     { path: "agents", title: "Agents", view: agents },
     { path: "lent", title: "Lent", view: lent },
     { path: "tokens", title: "Tokens", view: usage },
-    { path: "proposals", title: "Proposals", view: proposals },
+    { path: "proposals", title: "Proposals", view: proposals, count: (status) => status.consensus?.open_proposals },
     { path: "memory", title: "Memory", view: memory },
 ];
 const REFRESH_MS = 2000;
@@ -91,21 +95,31 @@ function notMember() {
 }
 
 function drawFrame(current, outage) {
-    const open = status?.consensus?.open_proposals;
+    const waiting = outage ? 0 : status?.reviews;
     const link = (section) =>
         h(
             "a",
             { href: `#/${section.path}`, "aria-current": section === current && "page" },
             section.title,
-            section.view === proposals && open > 0 && h("span.count", {}, open),
+            status && section.count?.(status) > 0 && h("span.count", {}, section.count(status)),
         );
     const state = outage || !status ? badge("offline") : badge(status.lifecycle, status.swarm);
     const theme = h("button.theme", { key: "theme", "aria-label": "Switch light and dark", onclick: switchTheme });
     render(part("nav"), SECTIONS.map(link));
     render(part("tools"), state, theme, !outage && submitButton());
-    render(part("banner"), outage && notice("bad", outage[0], [outage[1], " ", h("code", {}, outage[2])]));
+    render(
+        part("banner"),
+        outage && notice("bad", outage[0], [outage[1], " ", h("code", {}, outage[2])]),
+        waiting > 0 && current.view !== reviews && may("admin") && reminder(waiting),
+    );
     part("view").classList.toggle("stale", Boolean(outage));
-    document.title = [current.title, status?.swarm, "zenmesh"].filter(Boolean).join(" · ");
+    const title = waiting > 0 ? `(${waiting}) ${current.title}` : current.title;
+    document.title = [title, status?.swarm, "zenmesh"].filter(Boolean).join(" · ");
+}
+
+function reminder(count) {
+    const text = count === 1 ? "A change waits for your review." : `${count} changes wait for your review.`;
+    return notice("busy", text, h("a", { href: "#/reviews" }, "Open"));
 }
 
 function switchTheme() {

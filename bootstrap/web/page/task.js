@@ -2,13 +2,16 @@
 
 import { cancelButton } from "./actions.js";
 import { call } from "./api.js";
-import { diffCard } from "./diff.js";
+import { comparison } from "./comparison.js";
+import { hasChanges, taskDiff } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
 import { clock, cost, duration, number, plain, pretty, shortId, shorten, title } from "./format.js";
+import { askedReview } from "./reviews.js";
 import { badge, card, empty, facts, heading, meter, notice, tone } from "./widgets.js";
 
 const MAX_RESULT = 100_000; // characters
+const MAX_AFTER = 20; // links to earlier tasks
 
 export async function task({ id, memo }) {
     const { task, events } = await follow(id, memo);
@@ -27,12 +30,14 @@ export async function task({ id, memo }) {
         [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])].map((warning) =>
             notice("warn", "Warning.", warning),
         ),
+        comparison(task),
         h(
             "div.split.top-aligned",
             {},
             h(
                 "div.stack",
                 {},
+                askedReview(task),
                 result !== null &&
                     card("Result", null, h("pre", { tabindex: 0 }, shorten(plain(pretty(result)), MAX_RESULT))),
                 task.output_files &&
@@ -41,24 +46,24 @@ export async function task({ id, memo }) {
                         "The result is large.",
                         h("code", {}, `zenmesh task wait ${shortId(task.id)} --raw`),
                     ),
-                memo.changes && diffCard(task, memo.changes),
-                eventsCard(events, task),
+                memo.changes && taskDiff(task, memo.changes),
+                (events.length > 0 || !task.comparison) && eventsCard(events, task),
             ),
-            h("div.stack", {}, details(task), attempts(task)),
+            h("div.stack", {}, details(task), !task.comparison && attempts(task)),
         ),
     ];
 }
 
 /** Brings `memo` up to date with the task's row and events, and with its result and changes once it has ended. */
 async function follow(id, memo) {
-    if (memo.live === false) return memo;
+    if (memo.live === false && memo.task.review?.state !== "waiting") return memo;
     const { events = [], after = 0 } = memo;
     const asked = { task: id, after, wait_s: 0 };
     // An older node does not know `typed`; any other error comes again.
     const news = await call("task/events", { ...asked, typed: true }).catch(() => call("task/events", asked));
     const task = news.ended ? await call("task/show", { task: id }) : news.task;
-    if (news.ended && task.files && task.sent_files) {
-        memo.changes = await call("task/diff", { task: id }).catch((error) => ({ problem: error.message }));
+    if (news.ended && hasChanges(task)) {
+        memo.changes ??= await call("task/diff", { task: id }).catch((error) => ({ problem: error.message }));
     }
     return Object.assign(memo, {
         task,
@@ -85,6 +90,8 @@ function details(task) {
         Key: task.key !== task.id && h("span.mono", {}, task.key),
         Continues: link(task.continues),
         "Subtask of": link(task.parent),
+        Step: task.name,
+        After: task.after?.length > 0 && task.after.slice(0, MAX_AFTER).map((id) => [link(id), " "]),
     });
     return card("Details", null, rows);
 }

@@ -3,6 +3,7 @@
 import { call } from "./api.js";
 import { h } from "./dom.js";
 import { ago, cost, distinct, duration, number, shortId, title, tokens } from "./format.js";
+import { stateBadge } from "./reviews.js";
 import { badge, empty, heading, muted, select, table, tabs, withQuery } from "./widgets.js";
 
 const PAGE = 50;
@@ -64,7 +65,9 @@ function taskTable(rows) {
     const state = (task) =>
         task.state === "RUNNING" && task.progress
             ? badge(task.state, `running ${Math.round(task.progress * 100)}%`)
-            : badge(task.state);
+            : task.review
+              ? stateBadge(task.review)
+              : badge(task.state);
     return table(rows, (task) => task.id, [
         ["ID", (task) => shortId(task.id), "wide mono muted"],
         ["Task", (task) => h("a", { href: `#/tasks/${task.id}` }, title(task)), "grow"],

@@ -1,6 +1,7 @@
 // Keeps one conversation up to date: its turns, their events, and its changes.
 
 import { call, may } from "./api.js";
+import { hasChanges } from "./diff.js";
 import { merged } from "./events.js";
 
 const TURNS = 10; // shown at first, and added by "Show earlier turns"
@@ -91,7 +92,8 @@ export class Thread {
     #take(task) {
         let turn = this.turns.find((one) => one.task.id === task.id);
         if (!turn) this.turns.push((turn = { task, prompt: task.prompt, events: [], after: 0 }));
-        if (task.ended_ms !== null) Object.assign(turn, { result: task.result, settled: !task.checkpoint_due });
+        const settled = !task.checkpoint_due && task.review?.state !== "waiting";
+        if (task.ended_ms !== null) Object.assign(turn, { result: task.result, settled });
         turn.task = newer(task, turn.task);
     }
 
@@ -116,7 +118,7 @@ export class Thread {
     }
 
     async #diff() {
-        const task = this.turns.findLast(({ task }) => task.ended_ms && task.files && task.sent_files)?.task;
+        const task = this.turns.findLast(({ task }) => hasChanges(task))?.task;
         if (!task || (this.changes?.task.files === task.files && this.changes.task.id === task.id)) return;
         const found = await call("task/diff", { task: task.id }).catch((error) => {
             if (["usage", "failed", "rejected"].includes(error.kind)) return { problem: error.message };

@@ -4,10 +4,11 @@ import { h } from "./dom.js";
 import { percent } from "./format.js";
 
 const TONES = {
-    good: ["done", "active", "approve", "approved", "free", "operational"],
-    busy: ["running", "busy", "leased", "open"],
+    good: ["done", "active", "approve", "approved", "free", "operational", "accepted", "passed"],
+    busy: ["running", "busy", "leased", "open", "accepting", "working", "checking"],
     warn: ["queued", "moving", "suspected", "draining", "starting", "uncertain", "taking over", "unreachable"],
-    bad: ["failed", "reject", "rejected", "aborted", "suspended", "quarantined", "offline"],
+    attention: ["in review", "passed only with its tests"],
+    bad: ["failed", "reject", "rejected", "expired", "aborted", "suspended", "quarantined", "offline"],
 };
 const SERIES = 6; // colours in style.css
 

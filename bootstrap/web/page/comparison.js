@@ -1,0 +1,62 @@
+// The attempts of a best-of, side by side.
+
+import { size } from "./diff.js";
+import { h } from "./dom.js";
+import { cost, number, shortId, visible } from "./format.js";
+import { badge, card, facts, muted, notice } from "./widgets.js";
+
+const VERDICTS = {
+    own_tests: "passed only with its tests",
+    not_run: "could not run",
+    unchanged: "changed nothing",
+    no_result: "no result",
+};
+
+export function comparison({ comparison, check }) {
+    if (!comparison?.candidates.length) return null;
+    const { candidates, winner, no_sandbox } = comparison;
+    const checked = !no_sandbox && check && candidates.some(({ checks }) => checks.length);
+    return [
+        no_sandbox && notice("warn", "The checks are the lenders' word.", visible(no_sandbox)),
+        card(
+            "Comparison",
+            checked && muted("checked in your own sandbox: ", h("code", {}, visible(check.command))),
+            h(
+                "div.candidates",
+                {},
+                candidates.map((one) => candidate(one, one.task === winner && candidates.length > 1)),
+            ),
+        ),
+    ];
+}
+
+function candidate(one, proposed) {
+    const link = (id, text) => h("a", { href: `#/tasks/${id}` }, text);
+    const more = one.test_files - one.tests.length;
+    const tests = [
+        visible(one.tests.join(", ")),
+        more > 0 && `and ${number(more)} more`,
+        one.deleted_tests > 0 && `(${number(one.deleted_tests)} deleted)`,
+    ];
+    const refuted = one.verdict === "failed" && one.lender_says_passed;
+    return h(
+        "article.panel",
+        { key: one.task, class: proposed && "open" },
+        h(
+            "header",
+            {},
+            link(one.task, h("strong", {}, [one.type, one.swarm].filter(Boolean).join(" of "))),
+            proposed && h("span.count", {}, "proposed"),
+        ),
+        h("div", {}, badge(VERDICTS[one.verdict] ?? one.verdict)),
+        facts({
+            Task: h("span.mono", {}, shortId(one.task)),
+            Change: one.files > 0 && size(one.files, one),
+            "Touched tests": one.files > 0 && (tests.filter(Boolean).join(" ") || "none"),
+            "Est. cost": cost(one),
+            Check: one.checks.length > 0 && one.checks.map((id, at) => [link(id, at ? "with your tests" : "output"), " "]),
+        }),
+        refuted && h("small.problem", {}, "Its lender said that it passed."),
+        one.why && h("small.muted", {}, visible(one.why)),
+    );
+}
