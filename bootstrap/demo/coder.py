@@ -7,19 +7,27 @@ the closed sandbox, so it imports only the standard library.
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
+import time
 import uuid
 from pathlib import Path
 
 SESSION = "demo"
 HISTORY = Path.home() / "requests"
+PAUSE_S = 2  # in the steps of the plan, so that a person can watch them
+CLIENTS = ("checkout.py", "invoices.py")
 
 
 def answer(prompt: str) -> None:
     """Take one turn. The request is the prompt's last line: the node's notes come before it."""
     request = prompt.splitlines()[-1]
-    if "do not weaken the check" in request:
+    if Path("orders.py").exists():
+        _change_service()
+    elif client := next((name for name in CLIENTS if Path(name).exists()), None):
+        _change_client(client)
+    elif "do not weaken the check" in request:
         _say("The check is red, because I dropped the discount.")
         _edit("cart.py", "sum(prices)", "sum(prices) * (100 - percent_off) // 100")
         _run("git commit -qam 'Keep the discount'")
@@ -35,9 +43,47 @@ def answer(prompt: str) -> None:
         _run("git commit -qam 'Test the empty list'")
         _say("I added the test.")
     else:
-        _say("I am scripted, and know only the two requests of `zenmesh demo`.")
+        _say("I am scripted, and know only the requests of `zenmesh demo`.")
     with HISTORY.open("a") as history:
         history.write(f"{request}\n")
+
+
+def _change_service() -> None:
+    """Add the field. After a send-back, describe it."""
+    if "currency" not in Path("orders.py").read_text():
+        _say("I am scripted: no model is behind me. My edits and commands are real.")
+        _edit("orders.py", "    total: int\n", '    total: int\n    currency: str = "EUR"\n')
+        time.sleep(PAUSE_S)
+        test = 'self.assertEqual(json.loads(response(Order(7, 1250)))["currency"], "EUR")'
+        _edit("test_orders.py", '"], 1250)\n', f'"], 1250)\n\n    def test_currency(self):\n        {test}\n')
+        _test()
+        _say("Each order now has the field `currency`. Its default is EUR.")
+    elif "currency" not in Path("README.md").read_text():
+        _say("I am scripted, and cannot read your comment. I guess that you miss the documentation.")
+        _edit("README.md", "in cents\n", "in cents\n- `currency`: a code of ISO 4217, such as EUR\n")
+        _test()
+        _say("Each order now has the field `currency`, and the README describes it.")
+    else:
+        _say("My script has no more changes. Each order has the field `currency`.")
+
+
+def _change_client(name: str) -> None:
+    for earlier in json.loads(Path(os.environ["ZENMESH_AFTER"]).read_text()):
+        _say(f"The step {earlier['name']} at {earlier['swarm']} has answered: {earlier['answer'].strip()}")
+    time.sleep(PAUSE_S)
+    _edit(name, ':.2f}"', ":.2f} {order['currency']}\"")
+    time.sleep(PAUSE_S)
+    _edit(f"test_{name}", "1250}", '1250, "currency": "CHF"}')
+    _edit(f"test_{name}", '12.50"', '12.50 CHF"')
+    _test()
+    _run("git commit -qam 'Show the currency'")
+    _say("The currency now follows the price.")
+
+
+def _test() -> None:
+    time.sleep(PAUSE_S)
+    _run("python3 -B -m unittest")
+    time.sleep(PAUSE_S)
 
 
 def _say(text: str) -> None:

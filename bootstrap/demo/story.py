@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -23,7 +23,7 @@ from typing import Any
 
 import typer
 
-from bootstrap.demo import coder, shop, work
+from bootstrap.demo import coder, projects, shop, work
 from bootstrap.live_chaos.swarm import INVITES, ZENMESH, Swarm
 from mesh.agents.sandbox import find_sandbox
 from wire.errors import Unavailable
@@ -33,6 +33,8 @@ STEP_S = 60.0
 POLL_S = 0.05
 TURN_S = 1.5
 LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns")
+_SCRIPTED = "--mode acp -- python3 ../scripted.py"
+_RUN_PLAN = f"zenmesh plan run {projects.PLAN}.toml"
 _NO_GIT = "git is not installed: install it (`sudo apt install git`)"
 
 
@@ -73,7 +75,10 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
 
 
 def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
-    """Keep the swarms at work, and serve the first one's page until a signal comes. `ready` gets the login link."""
+    """Keep the swarms at work, and serve two pages until a signal comes. `ready` gets the login links.
+
+    The first swarm runs a plan. The second owns the service that the plan changes, and the person reviews for her.
+    """
     story = _Story(aloud)
     if not shutil.which("git"):
         raise Unavailable(_NO_GIT)
@@ -82,10 +87,57 @@ def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[s
     with _swarms(story, count, keep) as (swarms, directory), contextlib.suppress(KeyboardInterrupt):
         _form(story, swarms, work.lend)
         _until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
-        with swarms[0].web() as link:
-            ready({"directory": str(directory), "steps": story.steps, "swarms": [*map(_row, swarms)], "link": link})
+        has_plan = _prepare_plan(story, swarms)
+        with contextlib.ExitStack() as servers:
+            pages = {"link": swarms[0]} | ({"review_link": swarms[1]} if has_plan else {})
+            links = {name: servers.enter_context(swarm.web()) for name, swarm in pages.items()}
+            if has_plan:
+                with story.step("bob runs a plan: a new field in alice's service, then a change in both clients"):
+                    story.type(swarms[0], _RUN_PLAN, quiet=True)
+            ready({"directory": str(directory), "steps": story.steps, "swarms": [*map(_row, swarms)], **links})
             for _ in work.turns(swarms, directory / "packages"):
+                has_plan = has_plan and _follow_plan(story, swarms[0])
                 time.sleep(TURN_S)
+
+
+def _prepare_plan(story: _Story, swarms: list[Swarm]) -> bool:
+    """Make the three projects, and lend their agents. Return False if no coding agent can run here."""
+    bob, alice, *others = swarms
+    if missing := _missing():
+        with story.step(f"no coding agent can run here, so there is no plan and no review: {'; '.join(missing)}"):
+            return False
+    _shop(bob).mkdir()
+    shutil.copyfile(coder.__file__, _shop(bob).with_name("scripted.py"))
+    (_shop(bob) / f"{projects.PLAN}.toml").write_text(projects.PLAN_FILE)
+    for name, files in projects.FILES.items():
+        _make_repository(alice if name == projects.SERVICE else bob, name, files, f"Add {name}")
+    with story.step("alice offers a scripted agent that works on her service. bob borrows two more for his clients"):
+        own = f'--works-on {projects.SERVICE} --about "the orders API"'
+        story.type(alice, f"zenmesh lend orders-dev --to bob {own} {_SCRIPTED}", quiet=True)
+        story.type((others or [alice])[0], f"zenmesh lend coder --to bob --count 2 {_SCRIPTED}", quiet=True)
+        wanted = {"orders-dev", "coder"}
+        _until(lambda: wanted <= {row["type"] for row in bob.ask("agents").get("offers", ())}, "they are offered")
+    return True
+
+
+def _follow_plan(story: _Story, bob: Swarm) -> bool:
+    """Make the branches once the plan is done. Return True until then."""
+    if bob.ask("plan/show", name=projects.PLAN).get("state") != "DONE":
+        return True
+    with story.step("the plan is done, and each project has a tested branch"):
+        story.type(bob, f"{_RUN_PLAN} --wait")
+        for name in projects.FILES:
+            story.type(bob, f"git -C {name} log --oneline --decorate --branches")
+    return False
+
+
+def _make_repository(owner: Swarm, directory: str, files: Mapping[str, str], subject: str) -> None:
+    (_shop(owner) / directory).mkdir(exist_ok=True)
+    for name, text in files.items():
+        (_shop(owner) / directory / name).write_text(text)
+    identity = f"config user.name {owner.name}", f"config user.email {owner.name}@example.org"
+    for line in ("init -q", "checkout -qb main", *identity, "add .", f"commit -qm '{subject}'"):
+        _run(owner, f"git -C {directory} {line}")
 
 
 @contextlib.contextmanager
@@ -149,11 +201,8 @@ def _missing() -> list[str]:
 def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
     """Two turns of one conversation. Its lender is killed between them."""
     shutil.copyfile(coder.__file__, _shop(bob).with_name("scripted.py"))
-    for line in ("init -q", "checkout -qb main", "config user.name bob", "config user.email bob@example.org"):
-        _run(bob, f"git {line}")
-    _run(bob, "git add .")
-    _run(bob, "git commit -qm 'Add the cart'")
-    lend = "zenmesh lend coder --to bob --mode acp -- python3 ../scripted.py"
+    _make_repository(bob, ".", shop.FILES, "Add the cart")
+    lend = f"zenmesh lend coder --to bob {_SCRIPTED}"
     with story.step("alice lends a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code"):
         story.type(alice, lend, quiet=True)
     with story.step("bob has a repository with a failing test"):

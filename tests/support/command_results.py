@@ -133,6 +133,7 @@ _DemoSwarm = _object("DemoSwarm", swarm=str, lifecycle=str, state_root=str, heig
 _Demo = _object(
     "Demo",
     link=NotRequired[_about(str, "with --web: logs a browser in, once")],
+    review_link=NotRequired[_about(str, "with --web and a closed sandbox: the same for the swarm that reviews")],
     directory=(str | None, "where the homes are; null when they were removed"),
     steps=(list[_object("Step", step=str, seconds=float)], "the finished steps, in order"),
     swarms=(list[_DemoSwarm], "their state at the end"),
