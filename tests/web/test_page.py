@@ -16,8 +16,9 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 import zenmesh
+from tests.support.coding import git
 from tests.support.commands import conforms
-from tests.support.processes import ZENMESH, Federation, Home, all_vote
+from tests.support.processes import ZENMESH, Federation, Home, all_vote, patiently
 from tests.support.web import chromium, faults_of, site
 
 pytestmark = [pytest.mark.chromium, pytest.mark.processes]
@@ -292,7 +293,7 @@ def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
     expect(page.locator(".swarm.good")).to_have_count(3)
 
 
-def test_the_demo_shows_work_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
+def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
     line = [*ZENMESH, "demo", "--web", "--swarms", "2", "--json"]
     with subprocess.Popen(line, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as demo:
         try:
@@ -300,8 +301,24 @@ def test_the_demo_shows_work_and_leaves_nothing(browser: Browser, tmp_path: Path
             conforms(said, "demo")
             page = browser.new_page(reduced_motion="reduce")
             page.goto(said["link"])
-            page.locator(".list a").last.click()
+            page.locator(".list a").filter(has_text=re.compile("double quotes|long functions")).last.click()
             expect(page.get_by_role("log")).to_contain_text("read __init__.py")
+            page.get_by_role("link", name="Plans").click()
+            page.get_by_role("link", name="currency").click()
+            owner = browser.new_page(reduced_motion="reduce")
+            owner.goto(said["review_link"])
+            for verb, changed in (("Send back", "orders.py"), ("Accept", "README.md")):
+                owner.get_by_role("link", name="Reviews").click()
+                owner.get_by_role("region", name="Waiting").get_by_role("link").click(timeout=120_000)
+                expect(owner.locator(".diff strong").first).to_have_text(changed)
+                owner.get_by_role("button", name=verb).click()
+                owner.locator("textarea").fill("Describe it, please.")
+                owner.get_by_role("dialog").get_by_role("button", name=verb).click()
+                expect(owner.get_by_role("dialog")).to_have_count(0)
+            expect(page.locator(".step .badge")).to_have_text(["accepted", "done", "done"], timeout=120_000)
+            invoices = Path(said["directory"], "shop", "invoices")
+            assert any((invoices / ".git/refs/heads/currency").exists() for _ in patiently(60))
+            assert "order['currency']" in git(invoices, "show", "currency:invoices.py")
         finally:
             demo.terminate()
     assert (demo.returncode, list(tmp_path.iterdir())) == (0, [])

@@ -1,0 +1,226 @@
+"""Plans, reviews and comparisons in Chromium, on two real nodes. Bob asks, Alice lends shells and owns a project."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Locator, Page, expect
+
+import zenmesh
+from tests.support.agents import bubblewrap
+from tests.support.coding import git, repository, typed
+from tests.support.processes import Federation, Home
+from tests.support.web import chromium, faults_of, site
+
+pytestmark = [pytest.mark.chromium, pytest.mark.processes]
+
+MARKUP = "<img src=x onerror=alert(1)><u>" + "W" * 60
+PROJECT = {"orders.py": "id\n", ".zenmesh.toml": 'check = "cat orders.py | tail -1"\n'}
+
+
+@dataclass
+class Viewer:
+    home: Home
+    node: zenmesh.Client
+    page: Page
+    url: str
+
+    def open(self, view: str) -> None:
+        self.page.goto(f"{self.url}/#/{view}")
+
+    def card(self, title: str) -> Locator:
+        return self.page.get_by_role("region", name=title, exact=True)
+
+    def step(self, name: str) -> Locator:
+        return self.page.locator(".step").filter(has=self.page.get_by_title(name, exact=True))
+
+    def decide(self, verb: str, **fields: str) -> None:
+        """Open a dialog by keyboard, fill it in, and confirm it."""
+        self.page.get_by_role("button", name=verb).press("Enter")
+        dialog = self.page.get_by_role("dialog")
+        for name, text in fields.items():
+            dialog.locator(f"[name={name}]").fill(text)
+        dialog.get_by_role("button", name=verb).press("Enter")
+
+    def shows_text_and_fits_a_phone(self) -> None:
+        self.page.set_viewport_size({"width": 360, "height": 740})
+        assert self.page.locator("main :is(img, u)").count() == 0
+        assert self.page.evaluate("document.documentElement.scrollWidth") <= 360
+        self.page.set_viewport_size({"width": 1280, "height": 720})
+
+
+@dataclass
+class Scene:
+    alice: Viewer
+    bob: Viewer
+    project: Path
+    browser: Browser
+
+    def run_plan(self, name: str, steps: dict[str, dict[str, object]]) -> zenmesh.Plan:
+        file = self.project.with_name(f"{name}.toml")
+        with file.open("w") as out:
+            for step, fields in steps.items():
+                rows = {"type": "shell", "text": "true", "retries": 0, **fields}.items()
+                out.write(f"[steps.{step}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in rows))
+        return self.bob.node.run_plan(file)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    bubblewrap()
+    expect.set_options(timeout=60_000)
+    directory = tmp_path_factory.mktemp("projects")
+    project = repository(directory / "orders", PROJECT)
+    with Federation(directory) as federation:
+        alice, bob = federation.form("alice", "bob")
+        typed(alice, "lend", "shell", "--to", "bob", "--runs-code", "--", "sh")
+        typed(alice, "lend", "api", "--to", "bob", "--works-on", project, "--about", MARKUP, "--", "sh")
+        bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == 2, "the offers")
+        with site(alice.directory) as hers, site(bob.directory) as his, chromium() as browser:
+            viewers = []
+            for home, running in ((alice, hers), (bob, his)):
+                page = browser.new_page(reduced_motion="reduce")
+                page.goto(running.link)
+                expect(page.locator("h1")).to_be_visible()
+                viewers.append(Viewer(home, zenmesh.connect(home.directory), page, running.page))
+            yield Scene(*viewers, project, browser)
+
+
+@pytest.fixture
+def scene(shared: Scene) -> Iterator[Scene]:
+    with faults_of(shared.alice.page, shared.alice.url) as hers, faults_of(shared.bob.page, shared.bob.url) as his:
+        yield shared
+    assert hers + his == []
+
+
+def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Scene) -> None:
+    alice, bob = scene.alice, scene.bob
+    bob.open("agents")
+    expect(bob.card("Offered to you")).to_contain_text(MARKUP)
+    bob.shows_text_and_fits_a_phone()
+    request = f"echo '{MARKUP}' | tee -a orders.py"
+    steps = {"api": {"type": "api", "text": request}, "client": {"needs": ["api"]}}
+    plan = scene.run_plan("field", steps)
+    bob.open("plans")
+    bob.page.get_by_role("link", name="field").click()
+    expect(bob.step("api").locator(".badge")).to_have_text("in review")
+    expect(bob.step("client")).to_contain_text("waits for alice")
+
+    alice.open("memory")
+    alice.page.locator("#banner").get_by_role("link").click()
+    expect(alice.page).to_have_title("(1) Reviews · alice · zenmesh")
+    alice.card("Waiting").get_by_role("link").click()
+    expect(alice.card("Request").locator("blockquote")).to_have_text([request, MARKUP])
+    expect(alice.card("Your check")).to_contain_text(MARKUP)
+    expect(alice.page.locator(".added span")).to_have_text([f"+{MARKUP}"])
+    alice.shows_text_and_fits_a_phone()
+    bob.step("api").click()
+    expect(bob.card("Review")).to_contain_text("The change waits for alice")
+    expect(bob.card("Changes")).to_contain_text(MARKUP)
+    comment = "seq 100000 120000 > 'test_<u>.py'; echo '# the end' >> zz; echo '# mine' >> .zenmesh.toml"
+    alice.decide("Send back", comment=comment)
+    expect(bob.card("Review").locator("blockquote")).to_contain_text("test_<u>.py")
+    bob.shows_text_and_fits_a_phone()
+
+    alice.open("reviews")
+    expect(alice.card("Decided")).to_contain_text("sent back")
+    alice.card("Waiting").get_by_role("link").click()
+    expect(alice.page.locator(".notice.warn")).to_contain_text(["It changes .zenmesh.toml", "test_<u>.py"])
+    assert alice.node.reviews()[0]["diff_cut"]
+    expect(alice.page.locator(".diff").last).to_contain_text("+# the end")
+    alice.decide("Accept", branch="main")
+    expect(alice.page.locator("dialog")).to_contain_text("the branch main exists")
+    alice.page.keyboard.press("Escape")
+    alice.decide("Accept", branch="currency")
+    expect(alice.page.locator(".notice.good")).to_contain_text("currency")
+    assert git(scene.project, "show", "currency:zz") == "# the end\n"
+    bob.open("plans/field")
+    expect(bob.page.locator(".step .badge")).to_have_text(["accepted", "done"])
+    assert plan.refresh()["state"] == "DONE"
+
+
+def test_only_the_owner_decides_and_the_borrower_reads_her_words(scene: Scene, tmp_path: Path) -> None:
+    alice, bob = scene.alice, scene.bob
+    task = bob.node.submit("api", text="echo private >> orders.py")
+    review = task.wait()["review"]["id"]
+    file, url = tmp_path / "guest.pem", alice.url.replace("http:", "https:")
+    alice.home.cli("access", "grant", "guest", "--scope", "tasks", "--out", str(file))
+    certificate = {"origin": url, "certPath": file, "keyPath": file}
+    with scene.browser.new_page(client_certificates=[certificate], ignore_https_errors=True) as guest:
+        guest.goto(f"{url}/login")
+        guest.goto(f"{url}/#/reviews/{review}")
+        expect(guest.locator("main")).to_contain_text("Only the owner sees reviews")
+        ask = "id => import('/page/api.js').then(api => api.call('review/diff', {review: id})).catch(e => e.kind)"
+        assert guest.evaluate(ask, review) == "rejected"
+    bob.open(f"conversations/{task.id}")
+    expect(bob.card("Changes")).to_contain_text("+private")
+    alice.open(f"reviews/{review}")
+    alice.decide("Reject", comment=MARKUP)
+    expect(bob.card("Review")).to_contain_text(f"alice has rejected the change. alice wrote{MARKUP}")
+    expect(alice.page.get_by_role("button", name="Accept")).to_have_count(0)
+
+
+def test_a_graph_follows_the_needs_says_why_steps_stopped_and_is_cancelled(scene: Scene) -> None:
+    bob = scene.bob
+    steps = {
+        "größe": {},
+        "fails": {"needs": ["größe"], "text": f"echo '{MARKUP}' >&2; exit 3"},
+        "stopped": {"needs": ["fails"]},
+        "stays": {"needs": ["größe"], "text": "sleep 600"},
+        "last": {"needs": ["größe", "stays"]},
+    }
+    scene.run_plan("größe", {name: fields for name, fields in zip(map(json.dumps, steps), steps.values(), strict=True)})
+    bob.open("plans/größe")
+    for name, text in {"stopped": "it needs", "stays": "running", "last": "it waits for"}.items():
+        expect(bob.step(name)).to_contain_text(text)
+    expect(bob.step("fails")).to_contain_text(MARKUP)
+    expect(bob.page.locator(".graph .arrow")).to_have_count(5)
+    boxes = {name: bob.step(name).bounding_box() for name in steps}
+    for name, fields in steps.items():
+        assert all(boxes[need]["x"] + boxes[need]["width"] < boxes[name]["x"] for need in fields.get("needs", ()))
+    for a, b in combinations(boxes.values(), 2):
+        assert a["x"] != b["x"] or abs(a["y"] - b["y"]) >= a["height"]
+    bob.shows_text_and_fits_a_phone()
+    bob.decide("Cancel plan")
+    expect(bob.step("last")).to_contain_text("its plan was cancelled")
+    expect(bob.page.get_by_role("button", name="Cancel plan")).to_have_count(0)
+
+
+def test_a_plan_of_a_thousand_steps_is_explored_step_by_step(scene: Scene) -> None:
+    bob = scene.bob
+    steps = {f"s{number}": {"needs": [f"s{(number - 1) // 10}"]} for number in range(1, 1000)}
+    plan = scene.run_plan("large", {"s0": {"text": "sleep 600"}, **steps})
+    bob.open("plans/large")
+    expect(bob.page.locator(".squares a")).to_have_count(1000)
+    expect(bob.card("Step s0")).to_contain_text("needed by 10 steps")
+    bob.page.get_by_title("s57: queued").click()
+    expect(bob.card("Step s57").locator("strong")).to_have_text(["s5", "s57", "s571", "s572", "s573", "s574"])
+    bob.page.get_by_role("link", name="queued 999").click()
+    bob.page.get_by_role("link", name="Next").press("Enter")
+    expect(bob.page.locator("tbody strong").first).to_have_text("s51")
+    bob.page.get_by_role("link", name="Show").first.press("Enter")
+    expect(bob.card("Step s51")).to_be_visible()
+    bob.shows_text_and_fits_a_phone()
+    plan.cancel()
+
+
+def test_the_attempts_of_a_best_of_stand_side_by_side(scene: Scene, tmp_path: Path) -> None:
+    bob = scene.bob
+    typed(scene.alice.home, "lend", "sly", "--to", "bob", "--runs-code", "--", "sh", "-c", ": >test.sh >'test_<u>.py'")
+    shop = repository(tmp_path / "shop", {"total": "2\n", "test.sh": "grep -q 3 total\n"})
+    bob.home.wait_until(lambda _: len(bob.node.agents()["offers"]) == 3, "the offer")
+    task = bob.node.submit(["sly", "shell"], best_of=2, text="echo 3 > total", repo=shop, check="sh test.sh")
+    bob.open(f"tasks/{task.id}")
+    sly, honest = (bob.card("Comparison").locator("article").nth(at) for at in (0, 1))
+    expect(honest).to_contain_text("proposed")
+    expect(honest).to_contain_text("1 file +1 −1")
+    expect(sly).to_contain_text("passed only with its tests")
+    expect(sly).to_contain_text("test_<u>.py")
+    assert sly.bounding_box()["y"] == honest.bounding_box()["y"]
+    expect(bob.page.locator(".added span")).to_have_text(["+3"])
+    bob.shows_text_and_fits_a_phone()
