@@ -81,6 +81,7 @@ SCOPES: Mapping[str, Scope] = {
     "lent/stop": Scope.ADMIN,
     "review/list": Scope.ADMIN,
     "review/show": Scope.ADMIN,
+    "review/diff": Scope.ADMIN,
     "review/accept": Scope.ADMIN,
     "review/reject": Scope.ADMIN,
     "review/send-back": Scope.ADMIN,
