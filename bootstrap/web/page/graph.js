@@ -8,20 +8,10 @@ import { badge, tone, withQuery } from "./widgets.js";
 // In pixels. `along` is the direction of the lines: to the right, and on a phone downwards.
 const WIDE = { along: 264, across: 106, between: 56, gap: 16, down: false };
 const NARROW = { along: 140, across: 148, between: 36, gap: 10, down: true };
-const REVIEWED = { waiting: "in review", sent_back: "sent back" };
+const REVIEWED = { waiting: "in review", accepted: "accepted", rejected: "rejected", expired: "expired" };
 
-/** The state of a step in words. The agent of a step may be done while its change is not accepted. */
-export function stateOf({ state, review }) {
-    return review && state === "DONE" ? (REVIEWED[review] ?? review) : state.toLowerCase();
-}
-
-/** Why a step waits or has stopped. */
-export function reasonOf(step) {
-    const review = stateOf(step) === "in review" ? `its change waits for ${step.swarm}` : null;
-    const reason = step.reason ?? review;
-    return reason && visible(reason);
-}
-
+export const stateOf = ({ state, review }) => REVIEWED[review] ?? state.toLowerCase();
+export const reasonOf = ({ reason }) => reason && visible(reason);
 export const costOf = ({ usd }) => (usd > 0 ? dollars(usd) : null);
 
 export function graph(steps, chosen) {
@@ -37,7 +27,7 @@ export function graph(steps, chosen) {
         const tip = `M${xy(end, b - 4)}L${xy(end + 6, b)} ${xy(end, b + 4)}Z`;
         return svg(
             "g",
-            { class: to.step?.state === "RUNNING" ? "busy" : tone(stateOf(source)) === "good" ? "good" : "idle" },
+            { class: to.step && stateOf(to.step) === "running" ? "busy" : tone(stateOf(source)) === "good" ? "good" : "idle" },
             svg("path.need", { d: to.step ? curve : `${curve}L${xy(end + along, b)}` }),
             to.step && svg("path.arrow", { d: tip }),
         );
