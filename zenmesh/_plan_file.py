@@ -58,6 +58,7 @@ STEP_FIELDS: Mapping[str, Rule] = {
     "swarm": _LIST,
     "repo": _DIRECTORY,
     "needs": _LIST,
+    "before_acceptance": _FLAG,
     "setup": _COMMAND,
     "check": _COMMAND,
     "check_rounds": _number(0, 20),

@@ -415,6 +415,7 @@ class PlanStepInfo(TypedDict):
     swarm: str | None
     reason: Annotated[str | None, _doc("why it waits, or why it has failed")]
     usd: float
+    review: NotRequired[Annotated[ReviewState | None, _doc("of its change to a lender's project")]]
 
 
 class PlanInfo(PlanSummary):

@@ -156,7 +156,7 @@ def _is_open(step: Result) -> bool:
 
 def _news(step: Result) -> str:
     where = f" at {step['swarm']}" if step["swarm"] else ""
-    why = f": {step['reason']}" if step["reason"] and step["state"] != "RUNNING" else ""
+    why = f": {step['reason']}" if step["reason"] and (step["state"] != "RUNNING" or step.get("review")) else ""
     return f"{step['state'].lower()}{where}{why}"
 
 

@@ -123,11 +123,12 @@ class Dependencies(Service):
         """Return the turns that a task needs. Raises Stopped if the change of one will never be accepted."""
         turns = [self._outcome(id_) for id_ in task.after]
         for turn in () if task.before_acceptance else turns:
-            if turn.review is not None and (why := self._unaccepted(turn.at, turn.review)):
+            if turn.review is not None and (why := self.unaccepted(turn.at, turn.review)):
                 raise Stopped(f"it needs the change of {turn.label}, which {why}")
         return turns
 
-    def _unaccepted(self, owner: str, review: Review) -> str:
+    def unaccepted(self, owner: str, review: Review) -> str:
+        """Say why a change will never be accepted, to follow the word "which". Empty if it is, or may be."""
         if review.state is ReviewState.WAITING and self._context.swarm_of(PeerId(review.lender)) is None:
             return f"waits for {owner}, who has left the federation"
         why = {

@@ -2,12 +2,14 @@
 
 The tasks do the waiting (`dependencies.py`). A PLAN record says which task each step has. It is written when the plan
 is run and when it has ended; a restart in between reads the states of the steps from their tasks.
+
+A step that changes a lender's project is RUNNING until the owner has decided, and fails unless she accepts.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
 from msgspec import Struct
@@ -20,12 +22,13 @@ from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import USD, dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
-from mesh.protocol.work.borrower.notices import TaskEnded
+from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task import ENDED, SUMMARY, Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import ReviewState
 from mesh.protocol.work.plan_commands import CancelPlan, ListPlans, RunPlan, ShowPlan
 from mesh.protocol.work.plans.dependencies import Dependencies, Stopped
 from wire import cbor
@@ -40,7 +43,7 @@ LEAST_MICRO_USD = 100  # that a step can start with
 class Step(Struct, array_like=True, kw_only=True):
     """One step. The fields from `state` on are set when its task has ended.
 
-    If words came too late for that task, the turn that has them becomes the step's task.
+    If words came too late for that task, or its change is sent back, the next turn becomes the step's task.
     """
 
     name: str
@@ -54,6 +57,8 @@ class Step(Struct, array_like=True, kw_only=True):
     error: str = ""
     micro_usd: Natural = 0
     earlier_micro_usd: Natural = 0  # of the turns before its task
+    change: str = ""  # the last of its turns that has a review
+    review: ReviewState | None = None  # of that turn
 
 
 class Plan(Struct, array_like=True, kw_only=True):
@@ -96,6 +101,7 @@ class Plans(Service):
         self._submission = submission
         self._plans: dict[str, Plan] = {}
         self._open: dict[str, dict[str, Step]] = {}  # by plan and task
+        self._unaccepted = dependencies.unaccepted
         dependencies.on_release = self._limit
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -108,7 +114,7 @@ class Plans(Service):
         return {kind: refusable(handle) for kind, handle in table.items()}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {TaskEnded: self._on_ended}
+        return {TaskEnded: self._on_ended, TaskReviewed: self._on_reviewed}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.PLAN:
@@ -122,12 +128,12 @@ class Plans(Service):
         for plan in self._plans.values():
             for step in plan.open:
                 if self._store.active(step.task) is None:
-                    with suppress(StoreError):
-                        if (task := self._store.get(step.task)) is not None:
-                            self._note_end(step, task)
-                    if step.state not in ENDED and self._store.active(step.task) is None:
-                        step.state, step.error = TaskState.FAILED, "its task was removed"
+                    self._read_end(step)
             self._open[plan.name] = {step.task: step for step in plan.open}
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """The owner that a step waits for may have left."""
+        self._look_at(lambda step: step.review is ReviewState.WAITING, now, out)
 
     def _keep(self, plan: Plan) -> None:
         self._plans[plan.name] = plan
@@ -178,7 +184,14 @@ class Plans(Service):
         plan = self._find(operation.name)
         if not plan.open:
             raise Refused(FailureKind.REJECTED, f"the plan {plan.name} has ended already")
-        self._stop(plan.open, "its plan was cancelled", now, out)
+        why = "its plan was cancelled"
+        in_review = [step for step in plan.open if step.review is ReviewState.WAITING]
+        self._stop(plan.open, why, now, out)
+        for step in in_review:  # the change stays with its owner
+            step.state, step.error, step.review = TaskState.CANCELLED, why, None
+            self._open[plan.name].pop(step.task, None)
+        if in_review:
+            self._save(plan, now, out)
         self._answers.reply(request_id, self._row(plan), now, out)
 
     def _stop(self, steps: list[Step], why: str, now: Instant, out: Outbox) -> None:
@@ -190,22 +203,60 @@ class Plans(Service):
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         task = notice.task
-        if (step := self._open.get(task.in_plan, {}).pop(task.id, None)) is not None:
+        if (step := self._open.get(task.in_plan, {}).get(task.id)) is not None:
             self._note_end(step, task)
-            if step.task != task.id:
-                self._open[task.in_plan][step.task] = step
-            elif not self._open[task.in_plan]:
-                self._save(self._plans[task.in_plan], now, out)
+            self._file(task.in_plan, task.id, now, out)
+        elif task.works_on:  # the borrower's own later turn may have replaced the change of a step
+            self._look_at(lambda step: step.task == task.id, now, out)
+
+    def _on_reviewed(self, notice: TaskReviewed, now: Instant, out: Outbox) -> None:
+        self._look_at(lambda step: step.change == notice.task, now, out)
+
+    def _look_at(self, is_meant: Callable[[Step], bool], now: Instant, out: Outbox) -> None:
+        found = [(name, *row) for name, steps in self._open.items() for row in steps.items() if is_meant(row[1])]
+        for name, task, step in found:
+            self._read_end(step)
+            self._file(name, task, now, out)
+
+    def _file(self, name: str, task: str, now: Instant, out: Outbox) -> None:
+        """Keep the step that had `task` under its present task, or drop it if it has ended."""
+        steps = self._open[name]
+        if (step := steps.pop(task)).state not in ENDED:
+            steps[step.task] = step
+        elif not steps:
+            self._save(self._plans[name], now, out)
+
+    def _read_end(self, step: Step) -> None:
+        with suppress(StoreError):
+            if (task := self._store.get(step.task)) is not None:
+                self._note_end(step, task)
+                return
+        step.state, step.error, step.review = TaskState.FAILED, "its task was removed", None
 
     def _note_end(self, step: Step, task: Task) -> None:
         if step.task == task.id:
-            *before, last = self._store.with_next_turns(task)
+            *before, last = turns = self._store.with_next_turns(task)
+            step.change = next((turn.id for turn in reversed(turns) if turn.review), step.change)
+            step.review = None
             step.task = last.id
             step.earlier_micro_usd += sum(turn.usage.micro_usd for turn in before)
             if last.ended:
                 doubt = last.warning if last.comparison or last.merges else ""  # about its check
                 step.state, step.swarm, step.error = last.state, last.at, (last.error or doubt)[: 3 * SUMMARY]
                 step.micro_usd = last.usage.micro_usd + last.subtask_micro_usd
+            if last.state is TaskState.DONE and step.change:
+                self._note_review(step, last if last.review else self._store.get(step.change))
+
+    def _note_review(self, step: Step, turn: Task | None) -> None:
+        if turn is None or turn.review is None:
+            step.state, step.error = TaskState.FAILED, "its task was removed"
+        elif why := self._unaccepted(turn.at, turn.review):
+            step.state, step.error = TaskState.FAILED, f"it made a change, which {why}"
+            step.review = None if turn.is_open else turn.review.state
+        else:
+            step.review = turn.review.state
+            if turn.is_open:
+                step.state, step.error = TaskState.RUNNING, f"its change waits for the review of {turn.at}"
 
     # the budget
 
@@ -220,12 +271,12 @@ class Plans(Service):
             return
         free, later, beside = plan.max_micro_usd - plan.earlier_micro_usd, set[str](), 1
         for step in plan.steps:
-            other = self._store.active(step.task)
-            if other is None:
+            other = None if step.state in ENDED else self._store.get(step.task)
+            if other is None or not other.is_open:  # a change that waits may be sent back, so it holds its part
                 free -= self._spent_by(step)
             elif not other.blocked:
                 free -= step.earlier_micro_usd + max(other.max_micro_usd or 0, other.usage.micro_usd)
-            elif other is task or not later.isdisjoint(step.needs):
+            elif other is task or not (later.isdisjoint(step.needs) or other.before_acceptance):
                 later.add(step.name)
             elif not step.merge:
                 beside += 1
@@ -246,7 +297,8 @@ class Plans(Service):
         return self._plans[name]
 
     def _show(self, request_id: int, operation: ShowPlan, now: Instant, out: Outbox) -> None:
-        last = [task for step in self._find(operation.name).open[-1:] if (task := self._store.active(step.task))]
+        open_ = self._find(operation.name).open
+        last = [task for step in open_[-1:] if (task := self._store.active(step.task))]
 
         def row(_: Instant) -> Row:
             plan = self._find(operation.name)
@@ -256,7 +308,10 @@ class Plans(Service):
             return self._row(plan)
 
         answer = self._answers.later(request_id, row)
-        self._tasks.waiters.add(request_id, last, now + operation.wait_s * SECOND, answer, now, out)
+        if operation.wait_s and open_ and not last:  # it waits for a review
+            self._context.timers.set(("plan", request_id), now + SECOND, answer)
+        else:
+            self._tasks.waiters.add(request_id, last, now + operation.wait_s * SECOND, answer, now, out)
 
     def _list(self, request_id: int, _: ListPlans, now: Instant, out: Outbox) -> None:
         plans = sorted(self._plans.values(), key=lambda plan: -plan.started_ms)
@@ -296,4 +351,5 @@ class Plans(Service):
             "swarm": (step.swarm if task is None else task.at) or None,
             "reason": (step.error or None) if task is None else self._answers.reason(task),
             "usd": self._spent_by(step) / USD,
+            "review": step.review and step.review.value,
         }
