@@ -96,7 +96,7 @@ def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[s
                     story.type(swarms[0], _RUN_PLAN, quiet=True)
             ready({"directory": str(directory), "steps": story.steps, "swarms": [*map(_row, swarms)], **links})
             for _ in work.turns(swarms, directory / "packages"):
-                has_plan = has_plan and _follow_plan(story, swarms[0])
+                has_plan = has_plan and _follow_plan(story, *swarms[:2])
                 time.sleep(TURN_S)
 
 
@@ -120,14 +120,15 @@ def _prepare_plan(story: _Story, swarms: list[Swarm]) -> bool:
     return True
 
 
-def _follow_plan(story: _Story, bob: Swarm) -> bool:
+def _follow_plan(story: _Story, bob: Swarm, alice: Swarm) -> bool:
     """Make the branches once the plan is done. Return True until then."""
     if bob.ask("plan/show", name=projects.PLAN).get("state") != "DONE":
         return True
     with story.step("the plan is done, and each project has a tested branch"):
         story.type(bob, f"{_RUN_PLAN} --wait")
         for name in projects.FILES:
-            story.type(bob, f"git -C {name} log --oneline --decorate --branches")
+            owner = alice if name == projects.SERVICE else bob
+            story.type(owner, f"git -C {name} log --oneline --decorate --branches")
     return False
 
 

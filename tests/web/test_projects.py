@@ -174,7 +174,9 @@ def test_a_graph_follows_the_needs_says_why_steps_stopped_and_is_cancelled(scene
         "stays": {"needs": ["größe"], "text": "sleep 600"},
         "last": {"needs": ["größe", "stays"]},
     }
-    scene.run_plan("größe", {name: fields for name, fields in zip(map(json.dumps, steps), steps.values(), strict=True)})
+    scene.run_plan(
+        "größe", {name: fields for name, fields in zip(map(json.dumps, steps), steps.values(), strict=True)}
+    )
     bob.open("plans/größe")
     for name, text in {"stopped": "it needs", "stays": "running", "last": "it waits for"}.items():
         expect(bob.step(name)).to_contain_text(text)
@@ -211,7 +213,9 @@ def test_a_plan_of_a_thousand_steps_is_explored_step_by_step(scene: Scene) -> No
 
 def test_the_attempts_of_a_best_of_stand_side_by_side(scene: Scene, tmp_path: Path) -> None:
     bob = scene.bob
-    typed(scene.alice.home, "lend", "sly", "--to", "bob", "--runs-code", "--", "sh", "-c", ": >test.sh >'test_<u>.py'")
+    typed(
+        scene.alice.home, "lend", "sly", "--to", "bob", "--runs-code", "--", "sh", "-c", ": >test.sh >'test_<u>.py'"
+    )
     shop = repository(tmp_path / "shop", {"total": "2\n", "test.sh": "grep -q 3 total\n"})
     bob.home.wait_until(lambda _: len(bob.node.agents()["offers"]) == 3, "the offer")
     task = bob.node.submit(["sly", "shell"], best_of=2, text="echo 3 > total", repo=shop, check="sh test.sh")
