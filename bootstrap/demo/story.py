@@ -32,6 +32,7 @@ NAMES = ("bob", "alice", "carol", "dave", "erin", "frank", "grace", "heidi")
 STEP_S = 60.0
 POLL_S = 0.05
 TURN_S = 1.5
+AGAIN_TURNS = 10  # until a plan that has stopped runs again
 LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns")
 _SCRIPTED = "--mode acp -- python3 ../scripted.py"
 _RUN_PLAN = f"zenmesh plan run {projects.PLAN}.toml"
@@ -95,8 +96,9 @@ def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[s
                 with story.step("bob runs a plan: a new field in alice's service, then a change in both clients"):
                     story.type(swarms[0], _RUN_PLAN, quiet=True)
             ready({"directory": str(directory), "steps": story.steps, "swarms": [*map(_row, swarms)], **links})
+            following = _follow_plan(story, *swarms[:2]) if has_plan else iter(())
             for _ in work.turns(swarms, directory / "packages"):
-                has_plan = has_plan and _follow_plan(story, *swarms[:2])
+                next(following, None)
                 time.sleep(TURN_S)
 
 
@@ -120,16 +122,19 @@ def _prepare_plan(story: _Story, swarms: list[Swarm]) -> bool:
     return True
 
 
-def _follow_plan(story: _Story, bob: Swarm, alice: Swarm) -> bool:
-    """Make the branches once the plan is done. Return True until then."""
-    if bob.ask("plan/show", name=projects.PLAN).get("state") != "DONE":
-        return True
+def _follow_plan(story: _Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
+    """Look at the plan once in each turn. Run it again after a rejection, and make the branches at its end."""
+    while (state := bob.ask("plan/show", name=projects.PLAN).get("state")) != "DONE":
+        if state in ("FAILED", "CANCELLED"):
+            yield from [None] * AGAIN_TURNS
+            with contextlib.suppress(Unavailable), story.step("the plan has stopped, so bob runs it again"):
+                story.type(bob, _RUN_PLAN, quiet=True)
+        yield
     with story.step("the plan is done, and each project has a tested branch"):
         story.type(bob, f"{_RUN_PLAN} --wait")
         for name in projects.FILES:
             owner = alice if name == projects.SERVICE else bob
             story.type(owner, f"git -C {name} log --oneline --decorate --branches")
-    return False
 
 
 def _make_repository(owner: Swarm, directory: str, files: Mapping[str, str], subject: str) -> None:

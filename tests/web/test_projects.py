@@ -66,7 +66,7 @@ class Scene:
         with file.open("w") as out:
             for step, fields in steps.items():
                 rows = {"type": "shell", "text": "true", "retries": 0, **fields}.items()
-                out.write(f"[steps.{step}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in rows))
+                out.write(f'[steps."{step}"]\n' + "".join(f"{key} = {json.dumps(value)}\n" for key, value in rows))
         return self.bob.node.run_plan(file)
 
 
@@ -122,7 +122,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     bob.step("api").click()
     expect(bob.card("Review")).to_contain_text("The change waits for alice")
     expect(bob.card("Changes")).to_contain_text(MARKUP)
-    comment = "seq 100000 120000 > 'test_<u>.py'; echo '# the end' >> zz; echo '# mine' >> .zenmesh.toml"
+    comment = "seq -f %045g 3100 > 'test_<u>.py'; echo '# the end' >> zz; echo '# mine' >> .zenmesh.toml"
     alice.decide("Send back", comment=comment)
     expect(bob.card("Review").locator("blockquote")).to_contain_text("test_<u>.py")
     bob.shows_text_and_fits_a_phone()
@@ -174,9 +174,7 @@ def test_a_graph_follows_the_needs_says_why_steps_stopped_and_is_cancelled(scene
         "stays": {"needs": ["größe"], "text": "sleep 600"},
         "last": {"needs": ["größe", "stays"]},
     }
-    scene.run_plan(
-        "größe", {name: fields for name, fields in zip(map(json.dumps, steps), steps.values(), strict=True)}
-    )
+    scene.run_plan("größe", steps)
     bob.open("plans/größe")
     for name, text in {"stopped": "it needs", "stays": "running", "last": "it waits for"}.items():
         expect(bob.step(name)).to_contain_text(text)

@@ -38,6 +38,7 @@ function candidate(one, proposed) {
         more > 0 && `and ${number(more)} more`,
         one.deleted_tests > 0 && `(${number(one.deleted_tests)} deleted)`,
     ];
+    const runs = one.checks.length > 1 ? ["with its tests", "with your tests"] : ["output"];
     const refuted = one.verdict === "failed" && one.lender_says_passed;
     return h(
         "article.panel",
@@ -54,7 +55,7 @@ function candidate(one, proposed) {
             Change: one.files > 0 && size(one.files, one),
             "Touched tests": one.files > 0 && (tests.filter(Boolean).join(" ") || "none"),
             "Est. cost": cost(one),
-            Check: one.checks.length > 0 && one.checks.map((id, at) => [link(id, at ? "with your tests" : "output"), " "]),
+            Check: one.checks.length > 0 && one.checks.map((id, at) => h("p", {}, link(id, runs[at]))),
         }),
         refuted && h("small.problem", {}, "Its lender said that it passed."),
         one.why && h("small.muted", {}, visible(one.why)),

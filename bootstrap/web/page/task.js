@@ -39,6 +39,7 @@ export async function task({ id, memo }) {
                 {},
                 askedReview(task),
                 result !== null &&
+                    result !== "" &&
                     card("Result", null, h("pre", { tabindex: 0 }, shorten(plain(pretty(result)), MAX_RESULT))),
                 task.output_files &&
                     notice(
