@@ -18,7 +18,17 @@ if TYPE_CHECKING:
     from zenmesh.results import Agents
 
 RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge broke. Keep every task's work."
-_AS_THEY_ARE = ("setup", "check", "check_rounds", "model", "effort", "max_usd", "retries", "best_of", "before_acceptance")
+_AS_THEY_ARE = (
+    "setup",
+    "check",
+    "check_rounds",
+    "model",
+    "effort",
+    "max_usd",
+    "retries",
+    "best_of",
+    "before_acceptance",
+)
 
 
 @dataclass(frozen=True)
