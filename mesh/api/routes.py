@@ -153,8 +153,8 @@ def _explain(field: _Field, raw: bytes, error: Exception) -> str:
     message = next((one.extra["message"] for one in field.constraints if one.extra), None)
     if message is None or not re.match(r"Expected `\w+` (<|>|matching|of length)", str(error)):
         return f"{field.name}: {error}"
-    value = msgspec.json.decode(raw)
-    return str(message).format(name=field.name, value=value, json=raw.decode(), length=len(str(value)))
+    value = msgspec.json.decode(text := raw.decode(errors="replace"))
+    return str(message).format(name=field.name, value=value, json=text, length=len(str(value)))
 
 
 def _check_depth(raw: bytes) -> None:
