@@ -1,4 +1,4 @@
-"""What every test run shares: how hypothesis searches, what is skipped here, how one test is run again.
+"""Settings for all tests: Hypothesis profiles, skipped tests, and the command that repeats a failed test.
 
 A run is deterministic unless `ZENMESH_SOAK=1` asks for the full counts: then hypothesis draws many fresh examples
 and the tests marked `soak` run too. `make check` draws few examples: `pytest --hypothesis-profile quick`.
@@ -40,7 +40,7 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup, where node
 
 SOAK = os.environ.get("ZENMESH_SOAK") == "1"
 
-# Every setting is named: what is not comes from hypothesis's own default, and that is another one where $CI is set.
+# Set everything explicitly, because the defaults of Hypothesis differ when $CI is set.
 _UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}  # the machine may be loaded
 settings.register_profile("sampled", max_examples=50, derandomize=True, database=None, print_blob=False, **_UNTIMED)
 settings.register_profile("quick", settings.get_profile("sampled"), max_examples=10)
@@ -50,7 +50,7 @@ settings.load_profile("soak" if SOAK else "sampled")
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """Something a test wants of its surroundings; `missing` says what is not there, None when all is."""
+    """A requirement of a test. `missing` says what the machine lacks, or returns None."""
 
     what: str
     how: str
@@ -132,7 +132,7 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Who changes the code for a test needs worlds that came about with that change."""
+    """A test that patches the code must not use worlds that were cached without the patch."""
     images.Memory.wanted = "monkeypatch" not in getattr(item, "fixturenames", ())
 
 
@@ -153,7 +153,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[Any]:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Name each thing this machine lacks, with the number of tests that it cost."""
+    """List each requirement that this machine lacks, with the number of skipped tests."""
     counts = Counter(
         note
         for report in terminalreporter.stats.get("skipped", ())

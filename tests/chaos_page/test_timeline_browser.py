@@ -1,6 +1,6 @@
-"""The timeline page in a real browser: a lane per host, arrows and the violation drawn, nothing on the console.
+"""The timeline page in a real browser: it draws lanes, arrows and the violation, and logs no error.
 
-The script tells on the canvas how much it drew; a screenshot, decoded here, shows that pixels agree.
+The script notes on the canvas how much it drew. The tests compare that with a screenshot.
 """
 
 from __future__ import annotations
@@ -38,14 +38,13 @@ FAULTS: tuple[Action, ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What the browser made of a page."""
+    """A page as the browser rendered it."""
 
     dom: str
     console: list[str]
     picture: Path
 
     def drawn(self, what: str) -> int:
-        """How much of `what` the script says that it drew."""
         found = re.search(rf'<canvas[^>]* data-{what}="(\d+)"', self.dom)
         assert found, f"the script never drew: {self.console}"
         return int(found[1])
@@ -139,7 +138,7 @@ def rows(picture: Path) -> Iterator[bytes]:
 
 
 def unfiltered(way: int, row: bytearray, above: bytearray, step: int) -> bytearray:
-    """A row of a PNG as it was before its filter."""
+    """Undo the PNG filter of one row."""
     for place in range(len(row)):
         left = row[place - step] if place >= step else 0
         corner = above[place - step] if place >= step else 0

@@ -30,7 +30,7 @@ def iterations_by_hash(tree: ast.Module) -> Iterator[tuple[int, str]]:
 
 
 def _taken_from(node: ast.AST, harmless: set[int]) -> Iterator[ast.expr]:
-    """The expressions whose order `node` takes."""
+    """Yield the expressions that `node` iterates over."""
     match node:
         case ast.For(iter=taken):
             yield taken

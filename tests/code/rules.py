@@ -1,9 +1,6 @@
-"""Tidiness as a table of rules: each reads one file and yields what is wrong there.
+"""Style rules that the linter cannot check: useful docstrings, no hash order, and no paths of a developer's machine.
 
-The linter holds what a linter can (unused code, commented-out code, `print`, relative imports, missing docstrings).
-Here is the rest: docstrings that say something, no iteration whose order depends on hashing, no trace of the machine
-a file was written on. A rule is a function from a file to its findings, and a row of `RULES` with the files that it
-judges.
+A rule is a function from a file to its findings. Its row in `RULES` names the files that it checks.
 """
 
 from __future__ import annotations
@@ -18,12 +15,12 @@ from tests.code.sources import PURE, Source
 
 MIN_DOCSTRING_CHARS = 30
 
-Finding = tuple[int, str]  # line, what is wrong
+Finding = tuple[int, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """`check` yields the findings of a file, if the rule `judges` it."""
+    """`check` yields the findings of each file that `judges` selects."""
 
     judges: Callable[[Source], bool]
     check: Callable[[Source], Iterator[Finding]]
@@ -37,13 +34,13 @@ def module_docstring(source: Source) -> Iterator[Finding]:
 
 
 def leftovers(source: Source) -> Iterator[Finding]:
-    """What is left to do lies in the tracker, not in the code."""
+    """Open work belongs in the issue tracker, not in the code."""
     words = "|".join(("TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"))
     yield from _matches(source, re.compile(rf"\b(?:{words})\b"), "left over")
 
 
 def traces_of_a_machine(source: Source) -> Iterator[Finding]:
-    """No path of anyone's machine and no package registry: those who clone this have others."""
+    """No file names a local path or a package registry, because these differ between machines."""
     paths = r"(?<![\w.~*])/(?:work|root|home|Users)/(?!agent\b)[\w.-]+"  # /home/agent is in the sandbox
     hosts = "|".join(map(re.escape, ("pypi" + ".org", "python" + "hosted.org", "npm" + "js.org", "npm" + "js.com")))
     yield from _matches(source, re.compile(paths), "a path of one machine")
@@ -51,7 +48,7 @@ def traces_of_a_machine(source: Source) -> Iterator[Finding]:
 
 
 def real_sleep(source: Source) -> Iterator[Finding]:
-    """A test waits for conditions: it may poll in a loop, never hope that a while is long enough."""
+    """A test may poll for a condition, but must not sleep for a fixed time."""
     polls = {id(inner) for node in ast.walk(source.tree) if isinstance(node, ast.While) for inner in ast.walk(node)}
     for node in ast.walk(source.tree):
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep" and id(node) not in polls:

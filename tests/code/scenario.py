@@ -1,8 +1,8 @@
-"""A life of three swarms in the simulator, and the digest of every effect that their nodes had.
+"""Simulates three swarms, and prints a digest of all effects of their nodes.
 
-`python -m tests.code.scenario SEED` prints the digest, and one of the code that it ran. Two runs of one seed must
-agree to the last bit, in whatever process and under whatever PYTHONHASHSEED they happen: replaying and shrinking a
-failure rest on it. `--planted` lets the order of a set reach the nodes, to show that such a thing is seen.
+`python -m tests.code.scenario SEED` also prints a digest of the code. Runs with the same seed must be identical in
+any process and with any PYTHONHASHSEED, because replay and shrinking depend on it. `--planted` passes the order of a
+set to the nodes, to show that the test detects this.
 """
 
 from __future__ import annotations
@@ -22,16 +22,15 @@ KEYS = [f"key{number}" for number in range(6)]
 
 
 def code() -> str:
-    """A digest of the sources as they are now: edited between two runs, they may well have two histories."""
     sources = sorted(path for folder in (*PACKAGES, "tests/support") for path in (ROOT / folder).rglob("*.py"))
     return sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()
 
 
-CODE = code()  # when this module was imported, and all that it runs
+CODE = code()  # computed at import, with the code that runs
 
 
 def digest_of_a_life(seed: int, *, planted: bool = False) -> tuple[int, str]:
-    """How many effects there were, and their digest: forming, writes, loss, a partition, a crash, the way back."""
+    """Run writes, loss, a partition, a crash and recovery. Return the number of effects and their digest."""
     sim = SimFederation(*NAMES, seed=seed)
     digest, effects = sha256(), 0
 
@@ -46,7 +45,6 @@ def digest_of_a_life(seed: int, *, planted: bool = False) -> tuple[int, str]:
 
 
 def live(sim: SimFederation, keys: list[str]) -> None:
-    """The scenario."""
     alpha, beta, gamma = (sim[name] for name in NAMES)
     sim.form()
     sim.world.lose(0.1)

@@ -1,4 +1,4 @@
-"""The project's own files as values for the tests of the code itself: everything that git tracks or would track."""
+"""Lists the project's files for tests of the code itself: all that git tracks or would track."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos", "zenmesh")
 PURE = ("wire", "crdt", "consensus", "mesh/protocol")
 
-# Made by tools, or someone else's interface: nothing of style to judge there.
+# These are generated or follow another project's interface, so their style is not checked.
 _FOREIGN = ("packaging/fastecdsa-shim/",)
 _MADE_BY_TOOLS = ("package-lock.json", "requirements.lock", "requirements-dev.lock", ".tar.gz", ".png")
 
@@ -26,7 +26,6 @@ class Source:
 
     @property
     def is_python(self) -> bool:
-        """Whether it is a module."""
         return self.path.endswith(".py")
 
     @property
@@ -36,11 +35,9 @@ class Source:
 
     @functools.cached_property
     def tree(self) -> ast.Module:
-        """The module's syntax."""
         return ast.parse(self.text, self.path)
 
     def within(self, *folders: str) -> bool:
-        """Whether it lies below one of `folders`."""
         return any(PurePosixPath(self.path).is_relative_to(folder) for folder in folders)
 
 

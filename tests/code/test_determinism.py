@@ -1,4 +1,4 @@
-"""One seed, one history: the same digest of every effect, whatever process, whatever PYTHONHASHSEED."""
+"""The same seed gives the same effects, in any process and with any PYTHONHASHSEED."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HASH_SEEDS = ("0", "4242")
 
 
 def in_a_process(hash_seed: str, *arguments: str) -> tuple[int, str]:
-    """What the scenario prints in an interpreter of its own."""
+    """Run the scenario in a new interpreter, and return its output."""
     ran = subprocess.run(
         [sys.executable, "-m", "tests.code.scenario", *arguments],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},

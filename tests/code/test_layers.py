@@ -1,4 +1,4 @@
-"""The import contract, which `make check` checks, names every package; and what is imported stays small."""
+"""The import contract names every package, and imports load few modules."""
 
 from __future__ import annotations
 

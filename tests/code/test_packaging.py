@@ -1,4 +1,4 @@
-"""What is installed is what is declared: dependencies, locks, and everything that belongs into the wheel."""
+"""The wheel, the dependencies and the lock files match their declarations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The code is as tidy as its rules say, and every rule bites: it finds what is wrong in a bad sample."""
+"""The code follows the style rules, and each rule finds the fault in a bad sample."""
 
 from __future__ import annotations
 

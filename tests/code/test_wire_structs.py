@@ -1,7 +1,7 @@
-"""Every typed message has one spelling: positional, frozen, and nowhere a type that two machines could write apart.
+"""Every message has exactly one encoding: its struct is positional, frozen, and has no ambiguous type.
 
-Floats round differently, sets have no order, `Any` lets everything in, times carry zones: none of them stands in a
-message, at any depth. The structs are found, not listed, so that a new one is judged from its first day.
+Floats round differently, sets have no order, `Any` allows everything, and times have zones. No message may contain
+them at any depth. The structs are discovered, so a new one is checked automatically.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ SEAM = tuple(
     )
 )
 
-# What its node changes in memory, and writes to its own disk alone.
+# These are mutable, and are written only to the node's own disk.
 KEPT = ("mesh.protocol.work.borrower.task", "mesh.protocol.work.comparison", "mesh.protocol.work.plans.plans")
 
 
@@ -59,7 +59,7 @@ def parts(value: Any) -> Iterator[inspect.Type]:
 
 
 def inexact(struct: type[Struct]) -> list[str]:
-    """The types within `struct` that have more than one spelling."""
+    """The types within `struct` that have more than one encoding."""
     return [type(part).__name__ for part in parts(inspect.type_info(struct)) if not isinstance(part, EXACT)]
 
 

@@ -65,12 +65,12 @@ def test_the_commands_that_are_only_mentioned_exist(document: Document) -> None:
 
 @cache
 def all_commands() -> Any:
-    """Building them takes longer than all that is asked of them."""
+    """Build the commands once, because that takes longer than the tests."""
     return get_command(build())
 
 
 def spoken(words: list[str]) -> bool:
-    """Whether a command line names a command and options that exist; `a|b` stands for either."""
+    """Whether the command and options of a command line exist. `a|b` means either."""
     node = all_commands()
     while words and hasattr(node, "commands"):
         if words[0].startswith("-"):

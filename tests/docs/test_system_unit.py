@@ -35,7 +35,7 @@ def test_the_service_waits_for_readiness_and_comes_back() -> None:
 
 
 def test_the_service_lets_agents_live_in_their_sandbox() -> None:
-    """Each of these keeps bubblewrap from starting, or ends the node with an agent."""
+    """Each of these settings stops bubblewrap from starting, or ends the node together with an agent."""
     settings = dict(re.findall(r"^(\w+)=(.*)$", SERVICE.read_text(), re.MULTILINE))
     assert settings.keys().isdisjoint({"RestrictNamespaces", "ProtectKernelTunables", "ProtectKernelLogs"})
     assert settings.keys().isdisjoint({"ProtectHostname", "RestrictSUIDSGID"})

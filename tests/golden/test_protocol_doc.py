@@ -1,7 +1,7 @@
-"""The protocol's documents say what the code does: tables, layouts and the worked example are compared with it.
+"""The tables, layouts and worked example of the protocol's documents match the code.
 
-After a change of the protocol, `python -m tests.support.protocol_doc` writes the blocks anew; the words around them
-are the author's to mend.
+After a protocol change, `python -m tests.support.protocol_doc` generates the blocks again. Update the text around
+them by hand.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def test_the_worked_example_is_what_the_code_makes() -> None:
     assert EXAMPLE.read_text() == example(), "run `python -m tests.support.protocol_doc`"
 
 
-# What the words say, followed to the letter with nothing but CBOR, SHA-256 and Ed25519.
+# These tests follow the documents, and use only CBOR, SHA-256 and Ed25519.
 
 
 def items(raw: bytes) -> list[Any]:

@@ -1,4 +1,4 @@
-"""Limits and times that stand in the sentences of the protocol's pages are those of the code."""
+"""The limits and times in the text of the protocol's pages match the code."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The published vectors are what the code makes, and whoever reads what comes out finds what went in.
+"""The published vectors match the code, and each output decodes to its input.
 
-The second is asked of each vector apart from how it was made: what can be decoded is decoded and compared with `in`;
-hashes and signatures are made again from what the documents say, with nothing but CBOR, SHA-256 and Ed25519. What is
-to be refused is refused, for the reason given. `python -m tests.support.vectors --write` writes the files anew.
+The second check is independent of the generator. It compares decoded outputs with `in`, and computes hashes and
+signatures from the documents with only CBOR, SHA-256 and Ed25519. Invalid inputs must be refused for the stated
+reason. `python -m tests.support.vectors --write` generates the files.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def h(*parts: bytes) -> str:
 
 
 def signed(seed: str, federation: str, envelope: str) -> bytes:
-    """The payload of an envelope that the key of `seed` signed, taken apart by hand."""
+    """Check by hand that the key of `seed` signed an envelope, and return its payload."""
     raw = b(envelope)
     assert raw[0] == 0xD2
     protected, unprotected, payload, signature = cbor2.loads(raw[1:])
@@ -126,7 +126,7 @@ def signed(seed: str, federation: str, envelope: str) -> bytes:
 
 
 def typed(value: Json) -> object:
-    """A value of the notation for values of no stated type."""
+    """Convert a value from the vectors' notation for untyped values."""
     match value:
         case {"bytes": text}:
             return b(text)
@@ -137,9 +137,6 @@ def typed(value: Json) -> object:
         case list():
             return [typed(item) for item in value]
     return value
-
-
-# What comes out, read.
 
 
 def read_key(given: Json, out: Json) -> None:
@@ -289,7 +286,7 @@ def read_commit(given: Json, out: Json) -> None:
 
 
 def opened(given: Json, holder: Json) -> tuple[blocks.Core, list[int]]:
-    """The certificate in `holder`; of a commit, unless another type of content is named."""
+    """Decode the certificate in `holder`. The default content type is a commit."""
     validators = [keys.PublicKey(b(key)) for key in given["validators"]]
     content = ContentType(given.get("content_type", ContentType.COMMIT))
     return blocks.open_certificate(b(holder["certificate"]), validators, b(given["federation"]), keys.verify, content)
@@ -365,9 +362,6 @@ READERS: dict[tuple[str, str], Callable[[Json, Json], None]] = {
     ("mdns", "responses"): read_response,
     ("mdns", "heard"): read_heard,
 }
-
-
-# What is refused, tried.
 
 
 def refuse_frame(given: Json) -> object:

@@ -60,7 +60,7 @@ def _fetch_packages(directory: Path) -> None:
 
 
 def install(config: pytest.Config, directory: Path) -> Path:
-    """The program in `directory`, ready to run."""
+    """Install the program in `directory`."""
     digest = hashlib.sha256((SOURCES / "package-lock.json").read_bytes()).hexdigest()[:16]
     packages = Path(config.cache.mkdir(f"js_peer-{digest}"))  # type: ignore[union-attr]
     with _locked(packages / "lock"):
@@ -123,7 +123,6 @@ class JsPeer:
             self._heard.notify_all()
 
     def tell(self, command: Event) -> None:
-        """Write one line to it."""
         self._process.stdin.write(json.dumps(command) + "\n")
         self._process.stdin.flush()
 

@@ -38,7 +38,7 @@ class Conversation:
         assert f"+{self.words[-1]}-noted" in typed(self.bob, "task", "diff", self.id).out
 
     def expect_a_look(self):
-        """Have the next attempt or turn say what its history and its tree lack."""
+        """Make the next attempt or turn report what its history and its tree lack."""
         lacks = []
 
         def look(request):

@@ -1,8 +1,8 @@
-"""A peer in another language, written from the documents alone, is a member like any other.
+"""A JavaScript peer, written from the documents alone, works as an ordinary member.
 
-`js_peer/` is that peer: js-libp2p underneath, and above it what docs/protocol says. Here two real nodes are a
-federation that has written already when the peer redeems a ticket of the first. One such company serves all tests but
-that of mDNS. Its creator governs: the peer knows the chain, and takes no part in consensus.
+The peer is in `js_peer/` and uses js-libp2p. It joins by ticket a federation of two real nodes that already has data.
+All tests except that of mDNS share this federation. Its creator governs: the peer reads the chain, but takes no part
+in consensus.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.support.processes import Federation, Home, Status, patiently, zenmesh
 
 DOCS = Path(__file__).parents[2] / "docs"
 PLAN = {"goal": "ship"}
-REWRITES, FILLER = 12, "x" * 8000  # so much rewritten that the state is shorter than the batches that led to it
+REWRITES, FILLER = 12, "x" * 8000  # enough rewrites to make the state smaller than its batches
 ACTIVE_AT = 4  # beta's JOIN and PROMOTE are blocks 1 and 2, gamma's 3 and 4
 OFFER = {"worker_types": ["python", "review"], "max_workers": 4, "memory_available": 512 * 1024 * 1024}
 
@@ -45,7 +45,6 @@ def program(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 def offer(home: Home) -> None:
-    """Let the node announce `OFFER`."""
     path = home.directory / "config.toml"
     fields = {"worker_types": '["python", "review"]', "max_workers": "4", "memory_mib": "512"}
     text = path.read_text()
@@ -73,7 +72,7 @@ def company(program: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 
 def told(program: Path, script: str, documents: Path) -> list[Event]:
-    """What a script of the peer, run over a folder of documents, says in its lines."""
+    """Run a script of the peer on a folder of documents, and return its output lines."""
     done = subprocess.run(["node", str(program / script), str(documents)], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
@@ -234,7 +233,7 @@ def test_on_a_lan_each_finds_the_other_by_mdns(program: Path, tmp_path: Path) ->
             seeker.do({"do": "join", "ticket": node.invite(), "address": f"{address}/p2p/{alpha}"})
             seeker.wait_for("established", lambda event: event["peer"] == alpha)
 
-        # The same peer at another place, of which nobody was told. It dials nobody, so a link is the node's doing.
+        # The peer restarts at an unannounced address. It dials nobody, so the node must make the link.
         with JsPeer(program, tmp_path / "gamma", listen=everywhere, mdns=True, launch=partial(lan.exec, 2)) as sought:
             (place,) = [each for each in sought.wait_for("ready")["addresses"] if f"/{lan.ipv4(2)}/" in each]
             dialled = {

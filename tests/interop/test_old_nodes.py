@@ -1,4 +1,4 @@
-"""Real nodes from before resting links, among so many of today's that links rest.
+"""Old nodes that predate idle links, in a federation that is large enough for links to rest.
 
 The tests share one federation. The last one kills members.
 """
@@ -49,7 +49,7 @@ def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
 
 @pytest.fixture
 def homes(formed: Homes) -> Homes:
-    """The federation, when all are well and links rest."""
+    """The federation, once all members are healthy and links rest."""
     for home in formed.values():
         home.wait_until(all_well, "all members linked and well", PATIENCE_S)
     deadline = time.monotonic() + PATIENCE_S
@@ -100,7 +100,7 @@ def links_rest(probes: dict[str, int]) -> bool:
 
 
 def wait_noticed(homes: Homes, lost: list[str]) -> None:
-    """Wait until all others miss these members, and no others."""
+    """Wait until all others report exactly these members as missing."""
     for name, home in homes.items():
         if name in lost:
             continue

@@ -21,7 +21,7 @@ API = {
 
 
 def options_of_the_guide(repo):
-    """The options of its `lend`, but for the agent and its key."""
+    """The options of the guide's `lend` command, without the agent and its key."""
     (guide,) = (one for one in documents() if one.name == "docs/guides/reviews.md")
     command = next(command.text for block in guide.blocks() for command in block.commands())
     words = shlex.split(command.replace("~/api", str(repo)))

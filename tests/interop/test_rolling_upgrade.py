@@ -23,7 +23,7 @@ MORE = 4  # writes that each swarm gets through in every stage
 
 
 def found(federation: Federation, earlier: Earlier) -> list[Home]:
-    """Four homes and nodes of the earlier version, in one federation whose queens approve of everything."""
+    """Start four nodes of the earlier version, in a federation whose queens approve every proposal."""
     homes = [federation.home(name, earlier.launch) for name in NAMES]
     alpha = homes[0]
     for home in homes:
@@ -48,7 +48,7 @@ def takes_part(status: Status) -> bool:
 
 
 def decide(home: Home, target: str) -> str:
-    """A decision that is asked for at this node; its id."""
+    """Get a decision through this node, and return its id."""
     details = {"kind": "task", "target": target, "priority": "high"}
     asked = {"subject": "PRIORITY_CHANGE", "action": "set_priority", "details": details, "deadline_s": 60}
     proposal = str(home.call("propose", asked)["proposal"])

@@ -1,4 +1,4 @@
-"""Laws of the chain: whoever gets the same blocks, however they arrive, holds the same chain, and nothing else."""
+"""Replicas that get the same blocks hold the same chain, however the blocks arrive."""
 
 from __future__ import annotations
 
@@ -30,7 +30,6 @@ chains = deeds.map(lambda story: live(story))
 
 
 def transaction(builder: ChainBuilder, deed: Deed) -> bytes | None:
-    """The transaction of a deed, None where it may not be done now."""
     what, name = deed
     past = builder.chain.state.membership.everyone.get(swarm(name))
     member = builder.chain.member(swarm(name))
@@ -47,7 +46,7 @@ def transaction(builder: ChainBuilder, deed: Deed) -> bytes | None:
 
 
 def live(story: list[Deed]) -> ChainBuilder:
-    """A chain builder in which everything of `story` that may be done was done, one block each."""
+    """Return a chain builder with one block for each valid step of `story`."""
     builder = ChainBuilder()
     for deed in story:
         tx = transaction(builder, deed)

@@ -1,4 +1,4 @@
-"""One spelling per value; and hostile bytes: what decodes is valid and canonical, all else is a RemoteError."""
+"""Each value has one encoding. Hostile bytes either decode to a valid, canonical value or raise RemoteError."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def places(plain: Any) -> Iterator[tuple[list[Any], int]]:
 
 
 def accept_or_refuse(type_: type[Any], raw: bytes) -> None:
-    """`raw` raises a RemoteError, or is a value like any other: spelled so alone, and fit to be joined."""
+    """`raw` either raises RemoteError, or is the canonical encoding of a value that can be joined."""
     with suppress(RemoteError):
         value = type_.decode(raw)
         assert value.encode() == raw

@@ -1,4 +1,4 @@
-"""Version vectors and causal contexts against what they stand for: plain sets of dots."""
+"""Version vectors and causal contexts behave like plain sets of dots."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Three copies and a bad network: deltas come late, twice, in any order, grouped or never; states mend the rest.
+"""Three replicas converge although deltas are late, repeated, reordered, grouped or lost.
 
-After every step each copy shows what the naive log of operations says, told from the operations that reached it. When
-all have exchanged states, all are equal, down to the bytes, and nothing is lost.
+After each step, each replica matches a naive log of the operations that reached it. After all have exchanged states,
+their bytes are equal and nothing is lost.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ class World:
         self.sent: list[tuple[bytes, int]] = []
 
     def act(self, replica: int, action: Any) -> None:
-        """A user of this copy does something; the delta is sent, and may arrive."""
         state, number = self.states[replica], len(self.log)
         before = state.encode()
         delta = self.subject.mutate(state, ACTORS[replica], action)
@@ -44,7 +43,6 @@ class World:
         self.sent.append((delta.encode(), number))
 
     def deliver(self, replica: int, picks: list[int]) -> None:
-        """Some of the deltas sent so far arrive as one group."""
         group = self.subject.type_()
         for pick in picks if self.sent else []:
             raw, number = self.sent[pick % len(self.sent)]
@@ -53,7 +51,6 @@ class World:
         self.states[replica] = self.states[replica].join(group)
 
     def sync(self, replica: int, source: int) -> None:
-        """The whole state of one copy arrives at another."""
         state = self.subject.type_.decode(self.states[source].encode())
         self.states[replica] = self.states[replica].join(state)
         self.known[replica] |= self.known[source]

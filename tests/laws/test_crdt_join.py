@@ -1,4 +1,4 @@
-"""Every replicated type is a join semilattice, over all values that a decoder would take, honest or not."""
+"""Every replicated type is a join semilattice over all values that the decoder accepts."""
 
 from __future__ import annotations
 

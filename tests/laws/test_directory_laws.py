@@ -67,7 +67,6 @@ contents = st.builds(lambda size, seed: (seed * (size // len(seed) + 1))[:size],
 
 @st.composite
 def trees(draw: st.DrawFn) -> Tree:
-    """Up to a dozen entries below each other."""
     tree: Tree = {}
     directories = [b""]
     for _ in range(draw(st.integers(0, 12))):

@@ -18,7 +18,7 @@ RULES = {".gitignore": ".env\ncache/\n", "lib/.gitignore": "local\n", "zen": "pr
 IGNORED = (".env", "cache/key", "lib/local", "private", "notes")
 EXCLUDED = "conf"
 DECOYS = (*IGNORED, EXCLUDED)
-SPARSE = "far/tracked"  # git has it, and the disk has not
+SPARSE = "far/tracked"
 PLAIN = ("a.txt", "lib/b.txt", "new.txt", "lib/new.txt")
 DECOY = "the decoy of "
 

@@ -1,4 +1,4 @@
-"""What is kept to be asked often equals what a look through everything would find."""
+"""Cached answers equal the results of a full scan."""
 
 from __future__ import annotations
 

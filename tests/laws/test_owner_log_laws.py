@@ -1,4 +1,4 @@
-"""A log's state is a function of its prefix: whatever came after, a cut leads back to exactly what it was."""
+"""A log's state depends only on its prefix: a cut restores exactly the earlier state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STATE = slice(3, 6)  # of a picture: entries, their size, the root
 
 
 def grown(writer: LogWriter) -> tuple[OwnerLog, list[tuple[object, ...]]]:
-    """The log of all that was written, with its picture after each batch."""
+    """Return the full log, and its `picture` after each batch."""
     log = OwnerLog(writer.author, Limits())
     pictures = [picture(log)]
     for batch in writer.batches:
@@ -50,7 +50,7 @@ def test_however_much_was_forgotten_a_cut_is_right_or_says_that_it_cannot_be(
     if known:
         assert picture(log)[STATE] == pictures[seq][STATE]
         assert log.seq == seq
-    else:  # nothing is left that was written later, and nothing is lost that no later batch touched
+    else:  # the cut removes all later writes, and keeps every entry that no later batch touched
         before, after = pictures[seq][3], pictures[acked][3]
         assert isinstance(before, dict)
         assert isinstance(after, dict)
@@ -83,7 +83,7 @@ def test_after_a_cut_another_branch_grows_as_if_the_first_had_never_been(story: 
     assert picture(log) == grown(twin)[1][-1]
 
 
-CAPPED = Limits(entries_per_owner=15, bytes_per_owner=2_000)  # no story comes near it
+CAPPED = Limits(entries_per_owner=15, bytes_per_owner=2_000)  # no test reaches these limits
 LIES: dict[str, tuple[list[Op | bytes], dict[str, object]]] = {
     "too many entries": ([put(f"filler {number}") for number in range(16)], {}),
     "too many bytes": ([put("filler", b"x" * 2_000)], {}),

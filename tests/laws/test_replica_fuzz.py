@@ -1,7 +1,7 @@
-"""Hostile bytes: what is not accepted raises RemoteError, and leaves everything as it was.
+"""Bytes that a replica refuses raise RemoteError and change nothing.
 
-Three kinds of hostility: bytes that are noise, good bytes with a few changed, and well-formed statements that an
-author itself signed though they break a rule. The last is what a member of the federation can do.
+The inputs are random bytes, valid bytes with a few changes, and well-formed statements that break a rule but have the
+author's signature. Any member can send the last kind.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def holding_two() -> Replica:
 
 
 def accept_or_refuse(name: str, raw: bytes, good: bytes | None = None) -> None:
-    """Only the good bytes, or a value that was there to be read, pass without a RemoteError; nothing else changes."""
+    """Only the original bytes or another valid value pass without a RemoteError. Nothing else changes."""
     parser, _ = PARSERS[name]
     replica = holding_two()
     before = whole_picture(replica)
@@ -135,12 +135,9 @@ def same_state(raw: bytes, good: bytes) -> bool:
     return False
 
 
-# what an author itself signed
-
-
 @st.composite
 def by_the_author(draw: st.DrawFn) -> bytes:
-    """The next batch of the author, one field of the header or one op of which is not what it should be."""
+    """Sign the author's next batch with one invalid header field or op."""
     writer = ONE.twin(2)
     ops = [encode_op(put("e")), encode_op(add("s", b"e")), encode_op(delete("b"))]
     place = draw(st.integers(-1, len(ops) - 1))

@@ -1,7 +1,7 @@
-"""Replicas and a bad network: batches come late, twice, in any order, or not at all; then everything is sent again.
+"""Replicas converge although batches are late, repeated, reordered, or lost and sent again.
 
-All end equal, whatever came first: also where an author forked its log, and the chain closed its term meanwhile.
-At every moment, two replicas that stand at the same batch of a log that nobody has cut hold the same state.
+This also holds if an author forks its log while the chain closes its term. Two replicas at the same batch of an uncut
+log always hold the same state.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CHANGES = (ReceiptStatus.APPLIED, ReceiptStatus.FORKED)
 
 
 def receive(replica: Replica, batch: bytes) -> ReceiptStatus:
-    """One arrival: what it does is what its receipt says."""
+    """Deliver one batch, and check that its effect matches its receipt."""
     before = whole_picture(replica)
     status = replica.receive(batch).status
     assert (whole_picture(replica) != before) is (status in CHANGES)
@@ -66,9 +66,6 @@ def test_all_converge_whatever_arrived_first(first: Story, second: Story, other:
         assert replica.root() == replicas[0].root()
         for writer in (older, newer, neighbour):
             assert replica.logs[writer.author].entries == writer.log.entries
-
-
-# forks and closes
 
 
 @given(forked=forked_logs(), data=st.data())
@@ -139,9 +136,6 @@ def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
     assert replica.logs[one.author].entries == (one.twin(seq - 1).log.entries if seq > 1 else {})
     assert list(replica.proofs) == [one.author]
     assert replica.logs[neighbour.author].flag is Flag.LIVE
-
-
-# snapshots
 
 
 @given(forked=forked_logs(), data=st.data())

@@ -1,4 +1,4 @@
-"""What is read agrees with a naive log of all writes, at every moment; and what was removed does not return.
+"""Reads always match a naive log of all writes, and removed values never return.
 
 The model keeps every op that a replica holds and looks at all of them: no entries, no trie, no order of arrival.
 """
@@ -43,7 +43,6 @@ class Write(NamedTuple):
 
 
 def writes_held(replica: Replica, scribes: list[LogWriter]) -> list[Write]:
-    """Every op of every batch that a replica has applied."""
     found = []
     for writer in scribes:
         head = replica.head(writer.author)
@@ -65,7 +64,7 @@ def register(writes: list[Write], key: str) -> bytes | None:
 
 
 def elements(writes: list[Write], key: str) -> list[bytes]:
-    """What was added and not removed by somebody who had seen it, or something later of its author."""
+    """Return the added elements. A removal counts if it saw the addition, or a later write of the same author."""
     ours = [w for w in writes if (w.op.collection, w.op.key) == (SETS, key)]
     removals = [w for w in ours if w.op.kind is OpKind.RM]
     return sorted(
@@ -101,7 +100,7 @@ def plain_register(writes: list[Write], key: str) -> bytes | None:
 
 
 def successive(terms: list[Story]) -> list[LogWriter]:
-    """One writer a term, each having read all before it."""
+    """Each term has one writer, which has read all earlier terms."""
     ring = Ring()
     scribes: list[LogWriter] = []
     for term, story in enumerate(terms, start=1):
@@ -130,7 +129,7 @@ def test_reading_agrees_with_a_log_of_all_writes(terms: list[Story], data: st.Da
 
 @given(first=stories, second=stories, other=stories, data=st.data())
 def test_what_was_removed_never_returns(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
-    """Not when older batches come late, nor when a fork cuts them off: the newer term has seen it go."""
+    """This holds even if older batches arrive late or a fork cuts them off: the newer term saw the removal."""
     older = write_all(LogWriter(Ring()), [*first, [add("a", b"x"), put("a")]])
     twin = write_all(older.twin(data.draw(st.integers(0, len(first)))), other)
     newer = LogWriter(older.ring, term=2)

@@ -1,4 +1,4 @@
-"""Replicas that heard different parts of an affair settle it by sync sessions alone, and none blames the other."""
+"""Replicas with different views of a fork converge through sync sessions alone, and do not blame each other."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Laws of the safety rules: whatever they are asked, whenever they are killed, what they said convicts nobody."""
+"""The safety rules never sign conflicting statements, for any requests and any crashes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ epochs = st.lists(st.lists(votes | changes | happenings, max_size=24), min_size=
 
 
 class Queen:
-    """Safety rules with a disk, driven by whoever asks for whatever; what left them is kept for ever."""
+    """Safety rules with a disk. Every statement that they release is recorded."""
 
     def __init__(self) -> None:
         self.epoch, self.height = 0, 1  # the height that is to be decided
@@ -39,7 +39,7 @@ class Queen:
         self.said: list[Signed] = []
 
     def live(self, what: object, view: int | None, block: bytes | None) -> None:
-        """One event; a request that breaks a rule is refused and changes nothing."""
+        """Apply one event. A request that breaks a rule is refused and changes nothing."""
         standing = self.standing()
         try:
             signed = self._happens(what, view or 0, block or b"")
@@ -93,7 +93,7 @@ class Queen:
         assert self.rules.lock == before[2], "a lock outlives the process"
 
     def envelopes(self) -> list[bytes]:
-        """What it signed, as anyone would present it, in the order in which it was signed."""
+        """The signed statements as envelopes, in signing order."""
         return list(dict.fromkeys(envelope(signed) for signed in self.said if signed.message in STATEMENTS))
 
 

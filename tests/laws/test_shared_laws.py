@@ -1,7 +1,7 @@
-"""The laws of shared values: every replica that has all logs shows the same, and what it shows follows from who had
-seen what. Logs arrive in any order and in parts, nodes start anew from what they saved, full logs are tidied.
+"""Replicas with all logs show the same shared values, and these follow from what each writer had seen.
 
-The model remembers each change, and which changes its author had seen. It knows neither entries nor how they merge.
+Logs arrive in any order and in parts, nodes restart from saved state, and full logs are compacted. The model records
+only each change and the changes that its author had seen.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ELEMENTS = (b"1", b"2", b"3")
 
 @dataclass(frozen=True)
 class Change:
-    """Something that was done, `where` it stands among the stamps, and the numbers of the changes seen before it."""
+    """A change, its timestamp order `where`, and the numbers of the changes that its author had seen."""
 
     what: str
     value: bytes | int
@@ -47,7 +47,7 @@ class ClockedWriter:
         return self.replica.shared
 
     def write(self, make: Callable[[int], list[Op]], at: Op, clock: int) -> int:
-        """Write as a node does, above all that is seen where `at` writes; the stamp."""
+        """Write as a node does, with a stamp above all that are visible at `at`. Return the stamp."""
         head = self.replica.head(self.author)
         stamp = max(clock, (head.hlc if head else 0) + 1, self.shared.newest([at], 1 << 63) + 1)
         ops = make(stamp)
@@ -81,14 +81,13 @@ class ClockedWriter:
                 return self.write(lambda stamp: [op], op, clock)
 
     def tidy(self) -> None:
-        """What the writer drops from a full log changes nothing that anyone sees here."""
+        """Compact the log, and check that no visible value changes."""
         before, ops = picture(self.replica), list(self.shared.waste(self.author, 1 << 63))
         for op in ops:
             self.write(lambda stamp, op=op: [op], op, 0)  # type: ignore[misc]
         assert picture(self.replica) == before
 
     def restart(self) -> None:
-        """Only what was saved is left."""
         before, saved = picture(self.replica), [encode_snapshot(self.replica, one) for one in self.replica.logs]
         self.replica = replica_of(self.ring)
         for blob in saved:
@@ -121,7 +120,7 @@ stories = st.lists(st.tuples(st.integers(0, 3), changes, st.integers(0, 40)), ma
 
 
 def play(story: list[tuple[int, tuple[str, bytes | int], int]]) -> tuple[list[ClockedWriter], list[Change]]:
-    """Act it out; the writers, and what they did."""
+    """Run the steps. Return the writers and their changes."""
     ring = Ring()
     writers = [ClockedWriter(ring, name, term) for name, term in AUTHORS]
     history: list[Change] = []
@@ -166,7 +165,7 @@ def test_all_replicas_show_the_same_in_the_end(
         (1, ("read", 0), 9),
         (1, ("add", b"3"), 0),
         (0, ("read", 1), 9),
-        (0, ("tidy", 0), 0),  # its own addition is not needed, as long as the other one stands
+        (0, ("tidy", 0), 0),  # its own addition is not needed while the other one exists
         (3, ("read", 1), 9),
         (3, ("clear", 0), 0),
     ]
@@ -189,7 +188,7 @@ def test_what_shows_follows_from_what_was_seen(story: list[tuple[int, tuple[str,
 
 
 def _check_count(shared: Shared, history: list[Change]) -> None:
-    """Each addition counts, unless somebody removed the count who had seen it."""
+    """Each addition counts, unless a removal of the counter had seen it."""
     removed = {number for change in history if change.what == "uncount" for number in change.seen}
     left = [c.value for number, c in enumerate(history) if c.what == "count" and number not in removed]
     assert shared.count(KEY) == sum(value for value in left if isinstance(value, int))
@@ -198,7 +197,7 @@ def _check_count(shared: Shared, history: list[Change]) -> None:
 def _check_place(
     changes: list[Change], write: str, removals: list[str], shows: Callable[[bytes | int], bool], nothing: bool
 ) -> None:
-    """The last writer wins; where every write was seen and removed, nothing shows."""
+    """The last writer wins. The value is absent if every write was seen and removed."""
     about = [change for change in changes if change.what in (write, *removals)]
     newest = max(about, key=lambda change: change.where, default=None)
     if newest is None:

@@ -1,4 +1,4 @@
-"""Laws of leaping: who begins in the middle of a chain, wherever that is, is from there on where all are."""
+"""A node that uses state sync from any height reaches the same state as a node that replays every block."""
 
 from __future__ import annotations
 
@@ -27,8 +27,6 @@ creators = st.lists(
 
 
 class Told(Story):
-    """A governed chain with so many decisions in each of its epochs."""
-
     def __init__(self, epochs: list[int]) -> None:
         super().__init__(epochs=0, calm=0)
         for number, calm in enumerate(epochs):
@@ -47,7 +45,7 @@ def hashes(chain: Chain) -> dict[int, bytes]:
 
 
 def follows(chain: Chain, source: Chain, spacing: int, start: int) -> None:
-    """From `start` on, block by block or by leaps: at each height that it stands on it holds what replay leads to."""
+    """Advance from `start` by blocks or by state sync. The state at each height must equal that of a replay."""
     source.checkpoints.spacing = spacing
     seen = Chain.from_genesis(source.genesis.raw)
     seen.checkpoints.spacing = spacing

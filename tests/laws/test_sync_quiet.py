@@ -1,4 +1,4 @@
-"""Two nodes that open, hear and give up sessions in any order fall silent once neither opens another one."""
+"""Two nodes open and abandon sync sessions in any order. They fall silent once neither opens another."""
 
 from __future__ import annotations
 
@@ -17,9 +17,7 @@ from wire.frame import unpack_message
 from wire.time import SECOND
 
 STEPS = ("open", "hear", "hear", "hear", "wait")
-LAST_WORDS = (
-    16  # two sessions at most are under way, and nobody has anything to fetch: HELLO twice and BYE of each side
-)
+LAST_WORDS = 16  # at most two sessions run, with nothing to fetch: each side sends HELLO twice and BYE
 
 
 @functools.cache
@@ -81,7 +79,7 @@ def test_nobody_goes_on_alone(steps: list[tuple[str, bool]]) -> None:
             case "hear":
                 pair[side].hear(now)
             case _:
-                now += 31 * SECOND  # who made no progress gives up, and opens another session
+                now += 31 * SECOND  # a side without progress gives up, and opens another session
                 pair[side].tick(now)
     heard = 0
     while pair[0].hear(now) or pair[1].hear(now):

@@ -1,4 +1,4 @@
-"""Directories arrive whole, whatever happens on the way, and a transfer always ends."""
+"""Directories arrive complete despite faults, and a transfer always ends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The root is a function of the entries alone, however they came about; every view agrees with a naive definition."""
+"""The root depends only on the entries, not on their history. Every view matches a naive definition."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PREFIXES = ["", "a", "ab", "abc0def", "abc0def1"]  # the last one is MAX_DEPTH n
 
 
 def crowded_paths() -> list[bytes]:
-    """As many as a bucket holds, with a few prefixes in common; and more than that with the longest that counts."""
+    """Draw paths with common prefixes: up to a full bucket, and more than that at the maximum depth."""
     spread = [prefix + sha256(f"{prefix} {n}".encode()).hexdigest() for prefix in PREFIXES for n in range(SPLIT)]
     crammed = [f"{PREFIXES[-1]}{n:056x}" for n in range(SPLIT)]
     return sorted(bytes.fromhex(digits[:64]) for digits in spread + crammed)
@@ -94,7 +94,7 @@ def test_any_way_to_the_same_entries_leads_to_the_same_root(entries: Entries, or
 @given(entries=maps, target=maps)
 def test_many_changes_at_once_lead_to_the_same_as_one_by_one(entries: Entries, target: Entries) -> None:
     trie = Trie(entries.items())
-    assert trie.root == naive_hash(entries)  # fills what is kept
+    assert trie.root == naive_hash(entries)  # fills the cache
     trie.update({at: target.get(at) for at in [*entries, *target]})
     agree(trie, target)
 
@@ -136,7 +136,7 @@ def test_kept_hashes_never_outlive_a_change(
 ) -> None:
     trie, model = Trie(entries.items()), dict(entries)
     for at, new in changes:
-        assert trie.hash_below(prefix) == hash_of(naive_node(model, prefix))  # fills what is kept
+        assert trie.hash_below(prefix) == hash_of(naive_node(model, prefix))  # fills the cache
         trie.put(at, new)
         model[at] = new
         assert trie.root == naive_hash(model)

@@ -1,4 +1,4 @@
-"""Stamps of one author only ever advance, whatever wall clocks say; named streams of randomness never meet."""
+"""An author's timestamps always increase, whatever the wall clock shows. Named random streams are independent."""
 
 from __future__ import annotations
 
@@ -46,10 +46,8 @@ def test_stamps_compare_as_wall_time_and_then_counter(one: int, other: int) -> N
     assert (one < other) == (divmod(one, 1 << 16) < divmod(other, 1 << 16))
 
 
-# randomness
-
 seeds = st.integers() | st.binary(max_size=40)
-names = st.text("ab/", max_size=4)  # few letters: paths that could be taken for each other
+names = st.text("ab/", max_size=4)  # few letters, so that paths look alike
 paths = st.lists(names, max_size=4)
 draws = st.lists(st.sampled_from(["random", "randbelow", "bytes", "shuffled", "split"]), max_size=12)
 

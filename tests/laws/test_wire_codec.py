@@ -1,4 +1,4 @@
-"""CBOR, frames and envelopes on any value and any bytes: what goes in comes out, and has one spelling alone."""
+"""CBOR, frames and envelopes round-trip any value, and each value has exactly one encoding."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def same(one: Any, other: Any) -> bool:
 
 
 def accept_or_refuse(raw: bytes) -> None:
-    """Bytes are refused as a peer's fault, or are the one spelling of their value."""
+    """Bytes are either refused as a peer's fault, or are the canonical encoding of their value."""
     with suppress(RemoteError):
         assert cbor.encode(cbor.decode(raw)) == raw
 
@@ -94,8 +94,6 @@ def test_no_part_of_a_spelling_is_one(value: Any, data: st.DataObject) -> None:
         cbor.decode(raw[: data.draw(st.integers(0, len(raw) - 1))])
 
 
-# frames
-
 messages = st.lists(st.binary(max_size=300), min_size=1, max_size=20)
 
 
@@ -129,9 +127,6 @@ def test_changed_frames_raise_only_remote_errors(messages: list[bytes], data: st
 def test_noise_in_frames_raises_only_remote_errors(flag: bytes, noise: bytes) -> None:
     with suppress(RemoteError):
         decode_frame(flag + noise)
-
-
-# envelopes
 
 
 @given(content=st.text(max_size=50), payload=st.binary(max_size=100), seed=seeds, federation=federations)

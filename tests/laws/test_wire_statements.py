@@ -1,7 +1,7 @@
-"""Signed statements of every content type, read as nodes read them: hostile bytes raise RemoteError and nothing else.
+"""Hostile bytes in a signed statement of any content type raise only RemoteError.
 
-Four kinds of hostility: noise; a good statement with a few bytes changed; well-formed nonsense that the rightful key
-signed itself; and a good statement under the name of another type, or made for another federation.
+The inputs are random bytes, valid statements with a few bytes changed, well-formed nonsense signed by the right key,
+and valid statements of another type or federation.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ for_each_type = settings(max_examples=max(5, settings().max_examples // 2))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statement:
-    """A good statement: who seals which payload for whom, and what reads it."""
+    """A valid statement: its signer, payload, federation and reader."""
 
     key: SigningKey
     payload: bytes
@@ -81,14 +81,12 @@ class Statement:
     federation: bytes = FEDERATION
 
     def sealed(self, kind: ContentType, payload: bytes | None = None, federation: bytes | None = None) -> bytes:
-        """It, or something else that its key signed."""
         body = self.payload if payload is None else payload
         return cose.seal(kind, body, self.key, self.federation if federation is None else federation)
 
 
 @cache
 def chain(height: int) -> Chain:
-    """The creator alone; and with a learner."""
     grown = Chain.from_genesis(genesis().raw)
     if height:
         grown.append(raw("block", "block 1"), raw("block", "commit certificate of block 1"))
@@ -96,7 +94,6 @@ def chain(height: int) -> Chain:
 
 
 def in_block(height: int, made: Callable[[bytes], bytes | TxBody]) -> Callable[[bytes], object]:
-    """Reads a statement as part of a transaction of the next block."""
 
     def read(envelope: bytes) -> None:
         tx = made(envelope)
@@ -106,7 +103,6 @@ def in_block(height: int, made: Callable[[bytes], bytes | TxBody]) -> Callable[[
 
 
 def announced(code: MessageType, kind: ContentType, body: type[Any]) -> Callable[[bytes], object]:
-    """Reads an announcement."""
 
     def read(envelope: bytes) -> object:
         opened = cose.open_as(envelope, kind, FEDERATION, limit=REGISTRY[code].limit)
@@ -127,7 +123,7 @@ def read_commit(envelope: bytes) -> None:
 
 
 def read_takeover(envelope: bytes) -> None:
-    """In the certificate of a block by which the creator, alone, takes over from itself."""
+    """Read it from the certificate of a takeover block, in a federation that has only its creator."""
     signed = cose.open_as(envelope, ContentType.TAKEOVER, FEDERATION, limit=1024)
     block = draft_takeover(chain(0), {SWARM: SUPPORT})
     certificate = cbor.encode_struct(Certificate(signed.payload, b"\1", (signed.signature,)))
@@ -176,7 +172,6 @@ def body(value: Any) -> bytes:
 
 @cache
 def two() -> Chain:
-    """The creator and a member with its weight."""
     grown = chain(1).copy(keys.verify)
     grown.append(*grown.propose([raw("block", "transaction of block 2")], NOW_MS + 2, QUEEN))
     return grown
@@ -184,21 +179,19 @@ def two() -> Chain:
 
 @cache
 def governed() -> Chain:
-    """The creator alone, governing as the only queen."""
     grown = chain(0).copy(keys.verify)
     grown.append(*grown.propose([encode_tx(GovernTx(()))], NOW_MS + 3, QUEEN))
     return grown
 
 
 def read_ballot(envelope: bytes) -> None:
-    """On a proposal that is in the same block."""
+    """The ballot's proposal is in the same block."""
     step = governed().next_step(NOW_MS + 4)
     step.transact(encode_tx(ProposalTx(PROPOSAL)))
     step.transact(encode_tx(BallotTx(envelope)))
 
 
 def read_vote(phase: bft.Phase) -> Callable[[bytes], object]:
-    """Votes travel as core and signature; the key is the voter's."""
 
     def read(envelope: bytes) -> None:
         vote = cose.open_as(envelope, bft.CONTENT[phase], FEDERATION, limit=1024)
@@ -209,7 +202,6 @@ def read_vote(phase: bft.Phase) -> Callable[[bytes], object]:
 
 
 def elections() -> ViewChangeRules:
-    """Among the creator alone, in epoch 0."""
     return ViewChangeRules(chain(0).validators(), FEDERATION, keys.verify)
 
 
@@ -399,7 +391,7 @@ def test_a_statement_is_for_one_federation(kind: ContentType) -> None:
             statement.read(statement.sealed(kind, federation=federation))
 
 
-# Of an announcement the signer is who it says; whether that is the swarm's queen is for the chain to say.
+# An announcement names its own signer. Only the chain can tell whether that is the swarm's queen.
 OF_ONE_KEY = [kind for kind in ContentType if kind not in (ContentType.HEARTBEAT, ContentType.DISCOVERY)]
 
 

@@ -90,7 +90,8 @@ async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path
         run = driver.begin("indexer-1", {"lang": "de"}, key="k", files=pack(corpus, driver.chunks))
         await driver.heard(RunProgress, note="1.txt")
         assert "apfel" in json.loads(read.read_text())
-        read.write_text('{"planted": [0]}')  # as no text has it: who reads the text again does not find it
+        # no text has this word, so an agent that reads the text again does not find it
+        read.write_text('{"planted": [0]}')
         work = str(kept.parents[1] / "work")
         [agent] = (one for one in psutil.Process().children(recursive=True) if one.as_dict(["cwd"])["cwd"] == work)
         agent.kill()
@@ -107,7 +108,8 @@ async def test_an_indexer_that_moved_goes_on_where_it_was(tmp_path: Path) -> Non
     kept = tmp_path / "left" / "state" / "kept"
     kept.mkdir(parents=True)
     read = kept / sha256((corpus / "0.txt").read_bytes()).hexdigest()
-    read.write_text('{"planted": [0]}')  # as no text has it: who reads the text again does not find it
+    # no text has this word, so an agent that reads the text again does not find it
+    read.write_text('{"planted": [0]}')
     async with examples(tmp_path, "indexer") as driver:
         shutil.copytree(corpus, tmp_path / "left" / "task")
         _, found = await index(driver, corpus, tmp_path / "index", checkpoint=pack(tmp_path / "left", driver.chunks))

@@ -1,4 +1,4 @@
-"""Whatever a task does to its files or writes, it reaches nothing else, and the next task gets a working place."""
+"""A task's files and output cannot affect anything else, and the next task gets a usable directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Agents do not see the node's home, and those that execute what others send see nothing private at all."""
+"""Agents cannot see the node's home. Agents that run other people's code see no private files at all."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("bwrap") is None, reason="needs bubblewrap"),
 ]
 
-# What an agent can read, write and reach of what its input names.
+# The agent reports which paths and ports of its input it can read, write and reach.
 LOOK = """
 import json, os, socket, sys
 asked = json.load(sys.stdin)
@@ -45,14 +45,13 @@ print(json.dumps({
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """Somebody who listens on this machine."""
+    """A listening port on this machine."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         yield server.getsockname()[1]
 
 
 @pytest.fixture(scope="module")
 def program() -> str | None:
-    """Bubblewrap, where it runs."""
     sandbox = find_sandbox()
     if sandbox.problem:
         pytest.skip(sandbox.problem)
@@ -60,7 +59,7 @@ def program() -> str | None:
 
 
 async def look(tmp_path: Path, program: str | None, port: int, *, runs_code: bool) -> dict[str, Any]:
-    """What such an agent reports; of a home with a key, a program beside it, and a private file elsewhere."""
+    """Return the agent's report on a home with a key, a program beside it, and a private file elsewhere."""
     home, private = tmp_path / "home", tmp_path / "private"
     key, script = home / "node.key", home / "agents" / "look.py"
     script.parent.mkdir(parents=True)
@@ -86,7 +85,7 @@ async def test_code_of_others_sees_the_system_alone(tmp_path: Path, program: str
 
 
 async def test_without_a_sandbox_everything_is_seen(tmp_path: Path, port: int) -> None:
-    """Else the tests above would prove nothing."""
+    """Without this control, the tests above would prove nothing."""
     seen = await look(tmp_path, None, port, runs_code=True)
     assert seen == {
         "reads": ["key", "private", "script", "system"],
@@ -131,7 +130,7 @@ async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("closed", [False, True])
 async def test_no_pool_reads_a_key_file_or_the_home(tmp_path: Path, closed: bool) -> None:
-    """Also where `readable` shows the directory around them, by another name."""
+    """This also holds if `readable` exposes their parent directory under another name."""
     user, link = tmp_path / "user", tmp_path / "link"
     home, key = user / "node", user / "model.key"
     home.mkdir(parents=True)
@@ -155,7 +154,7 @@ async def test_a_key_file_that_is_replaced_is_hidden_again(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("closed", [False, True])
 async def test_no_agent_sees_the_files_or_sockets_of_another(tmp_path: Path, closed: bool) -> None:
-    """Also a standby, which keeps the agent's own files when it takes over."""
+    """This includes a standby, which keeps the agent's own files when it takes over."""
     pools = shell(Mode.LINES, standby=1, count=2, closed=closed), shell(type="other")
     work = "/proc/$PPID/cwd"
     async with working(tmp_path, *pools, sandbox=bubblewrap(tmp_path)) as driver:
@@ -193,7 +192,7 @@ async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Pat
 
 @pytest.mark.parametrize("closed", [False, True])
 async def test_a_key_can_be_changed_unseen_while_a_task_runs(tmp_path: Path, closed: bool) -> None:
-    """In the home by any means, and elsewhere by writing into the file."""
+    """A key in the home may be changed in any way. A key elsewhere must be written in place."""
     home, outer, new = tmp_path / "node", tmp_path / "model.key", tmp_path / "new"
     home.mkdir()
     for file in (inner := home / "model.key", outer, new):

@@ -1,4 +1,4 @@
-"""Nothing of an agent outlives it, its supervisor or its node, whatever it starts and however they end."""
+"""No process of an agent outlives the agent, its supervisor or its node."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def marked(mark: str) -> list[int]:
 
 
 async def there_are(count: int, mark: str) -> None:
-    """Wait until so many are there; on a machine with time to spare that takes milliseconds."""
+    """Wait until this many marked processes exist."""
     with trio.fail_after(PATIENCE_S):
         while len(marked(mark)) != count:  # noqa: ASYNC110
             await trio.sleep(0.005)
@@ -88,7 +88,7 @@ async def test_no_descendant_outlives_a_killed_process(tmp_path: Path, mark: str
 
 
 async def test_a_process_that_forks_for_ever_is_caught(tmp_path: Path) -> None:
-    """Each parent ends at once, so that whoever reads the table of processes comes too late for most of them."""
+    """Each parent exits at once, so a scan of the process table misses most of them."""
     code = """
 for line in heard():
     if line["op"] == "task":
@@ -122,7 +122,7 @@ runpy.run_path({program!r}, {{"open": open}}, run_name="__main__")
 async def test_where_there_are_no_subreapers_the_tree_is_walked(
     tmp_path: Path, mark: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever left both its parent and its session escapes there, and only there."""
+    """On such systems only, a process escapes if it leaves both its parent and its session."""
     program = tmp_path / "elsewhere.py"
     program.write_text(ELSEWHERE.format(program=supervisor.__file__, path=sys.path))
     monkeypatch.setattr(supervisor, "__file__", str(program))

@@ -14,7 +14,6 @@ pytestmark = pytest.mark.processes
 
 
 def state_of(home: Home, swarm: str) -> tuple[str, int, str]:
-    """(state, term, peer id) of a member, as this node sees it."""
     rows = {row["swarm"]: row for row in home.call("members")["members"]}
     return rows[swarm]["state"], rows[swarm]["term"], rows[swarm]["peer_id"]
 

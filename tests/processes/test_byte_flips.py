@@ -1,7 +1,7 @@
-"""Any byte of any file of a stopped home may have turned: the node starts with less, or says which file to mend.
+"""After any byte of a stopped home is corrupted, the node starts with less data or names the file to repair.
 
-What it never does: serve what nobody wrote, or go on signing behind what it forgot. The home is made by real
-processes; then each flipped copy is opened as the daemon opens it, up to the point where the network would begin.
+It never serves data that nobody wrote, and never signs after it has lost records. Real processes make the home. Each
+corrupted copy is opened as the daemon opens it, without the network.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Real nodes far behind: one that was away for long, and one that joins late, leap to a checkpoint and go on."""
+"""A long-absent node and a late joiner catch up by state sync, and then continue."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMES = ("alpha", "beta", "gamma")
 
 
 def decide(home: Home, until_height: int) -> None:
-    """Proposals by the control socket, as many as it takes: a command for each would take minutes."""
+    """Propose through the control socket, because one command per proposal would take minutes."""
     number = 0
     while home.call("status")["height"] < until_height:
         for _ in range(8):

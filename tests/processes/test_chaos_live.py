@@ -1,4 +1,4 @@
-"""`zenmesh chaos live` with few swarms for a short time: what it tells, what it finds, and that it leaves nothing."""
+"""Short runs of `zenmesh chaos live`: its output, its findings, and its clean-up."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from tests.support.processes import ZENMESH, patiently, zenmesh
 
 pytestmark = pytest.mark.processes
 
-PATIENCE_S = 300.0  # of a run that waits for many processes, each of which has patience of its own
+PATIENCE_S = 300.0  # a run waits for many processes, each with its own timeout
 
 
 def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
-    """The result of a run that held and left nothing."""
+    """Run the command, check that it passed and cleaned up, and return its result."""
     env = {"TMPDIR": str(tmp_path)}
     ran = zenmesh("chaos", "live", *arguments, "--json", check=False, env=env, patience_s=PATIENCE_S)
     assert ran.code == 0, ran
@@ -77,7 +77,7 @@ def test_several_lans_without_namespaces_are_refused(tmp_path: Path) -> None:
 
 @pytest.mark.netns
 def test_a_run_that_is_killed_leaves_nothing(tmp_path: Path) -> None:
-    """After `kill -9` nobody of it can clean up: the keeper ends the nodes and removes homes and namespaces."""
+    """After `kill -9`, the watchdog ends the nodes and removes homes and namespaces."""
     command = [*ZENMESH, "chaos", "live", "lans", "--swarms", "4", "--for", "1h", "--root"]
     run = subprocess.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.DEVNULL)
     for _ in patiently(60.0):
@@ -95,7 +95,7 @@ def test_a_run_that_is_killed_leaves_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT], ids=lambda how: how.name)
 def test_a_run_that_is_ended_leaves_nothing(tmp_path: Path, how: signal.Signals) -> None:
-    """Ended while nodes run: the command's exit code says so, and neither process nor file stays."""
+    """The run is ended while nodes run. Its exit code says so, and no process or file remains."""
     command = [*ZENMESH, "chaos", "live", "happy-path", "--swarms", "2", "--for", "1h", "--no-root"]
     run = subprocess.Popen(
         command,

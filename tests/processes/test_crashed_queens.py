@@ -1,8 +1,8 @@
-"""Crash points with real processes, one for each row of the write-ahead table: a queen dies there by SIGKILL.
+"""A real queen is killed at each crash point of the write-ahead table.
 
-Four real nodes decide and write. At each point the first of them that comes by ends itself: with a record written
-and not synced yet, or with it durable and nothing sent that rests on it (`tests.support.crashing_node`). The others
-decide on, it starts again and votes with them, nobody equivocates, and what was acknowledged is in every log.
+Four nodes decide and write. The first to reach the crash point kills itself, either before the record's fsync or
+before any dependent message is sent (`tests.support.crashing_node`). The others continue, and it restarts and votes
+again. No node equivocates, and every log has all acknowledged data.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from wire.errors import ZenmeshError
 pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
-SILENT = ("VIEW_CHANGE", "NEW_VIEW")  # the leader hangs, so that it comes to these
+SILENT = ("VIEW_CHANGE", "NEW_VIEW")  # these are only sent if the leader hangs
 
 
 class Cluster:
@@ -44,7 +44,7 @@ class Cluster:
 
     @contextmanager
     def silent(self, row: str) -> Iterator[Home | None]:
-        """The leader hangs, if it takes that."""
+        """Pause the leader, if this crash point needs that."""
         who = self.leader() if row in SILENT else None
         if who is not None:
             who.pause()
@@ -55,11 +55,10 @@ class Cluster:
                 who.resume()
 
     def victim(self) -> Home | None:
-        """Who has died."""
         return next((home for home in self.homes if home.process and home.process.poll() is not None), None)
 
     def strike(self, row: str, moment: Moment) -> None:
-        """Somebody dies there, and starts again."""
+        """Let one node die at the crash point, and restart it."""
         with self.silent(row) as hangs:
             self.crash_point.strike(row, moment)
             asked = next(home for home in self.homes if home is not hangs)
@@ -78,18 +77,19 @@ class Cluster:
         assert len(self.polls.acknowledged) == number + 1, f"nobody decided\n{asked.log()}"
 
     def _wait_for_death(self, row: str) -> None:
-        """Until somebody has died."""
         for _ in patiently(PATIENCE_S):
             if self.victim() is not None:
                 return
             if row == "BATCH":
-                with suppress(ZenmeshError, OSError):  # whoever is asked may be the one
+                with suppress(ZenmeshError, OSError):  # the node that is asked may be the one that dies
                     self.homes[0].put("plan", row)
             elif row == "refutation":
                 self._accuse_one()
 
     def _accuse_one(self) -> None:
-        """One that neither leads nor is asked hangs until it is accused, and goes on while its links still stand."""
+        """Pause a node until it is accused, and resume it before its links close. It is not the leader or the asked
+        node.
+        """
         witness, *others = self.homes
         leads = self.leader()
         hangs = next(home for home in others if home is not leads)

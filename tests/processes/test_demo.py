@@ -1,4 +1,4 @@
-"""`zenmesh demo`: the story comes true, told line by line or as one object at the end, and leaves nothing behind."""
+"""`zenmesh demo` succeeds with text and with JSON output, and leaves nothing behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queens of real nodes decide: by policy, by hand, by a program; without one of them, and never one alone."""
+"""Real queens decide by policy, by hand and by a hook. They can decide with one missing, but never alone."""
 
 from __future__ import annotations
 
@@ -33,13 +33,12 @@ def propose(home: Home, *options: str, target: str = "t1", check: bool = True) -
 
 
 def answers(home: Home) -> float:
-    """How many answers its hook gave; two of three queens may have decided before the third one's has said a word."""
+    """Count the hook's answers. Two of three queens may decide before the third hook answers."""
     counted = home.metrics()
     return counted.get("hook_votes_total", 0) + counted.get("hook_overtaken_total", 0)
 
 
 def health(status: Status, name: str) -> dict[str, Any]:
-    """A member's health, as a status shows it."""
     (found,) = (row["health"] for row in status["members"] if row["swarm"] == name)
     return dict(found)
 

@@ -39,7 +39,7 @@ def test_all_take_part_at_once_and_the_others_decide_who_votes(tmp_path: Path) -
         shown = five.cli_text("status")
         assert "five takes part without a vote: one has brought in 3 members that vote" in shown
         for home in homes[:3]:
-            if home is not first:  # who does not know of a proposal yet makes another one
+            if home is not first:  # a node that does not know the proposal yet would make another one
                 home.wait_until(lambda status: status["consensus"]["open_proposals"], "what the first one proposed")
             conforms(home.cli("federation", "admit", "five").json, "federation-admit")
         five.wait_until(lambda status: status["consensus"]["voting"], "the vote that it was given", 60.0)

@@ -1,7 +1,7 @@
-"""Real nodes against a hostile process: whatever it does, it is counted under its name, and honest writes go on.
+"""Real nodes count each attack against its sender, and honest writes continue.
 
-Three honest nodes stand for all rows. Each row starts one attacker against the first of them: a stranger, or a member
-whose keys are in the wrong hands. Meanwhile the honest ones write and read. Then the victim is asked what it counted.
+All cases share three honest nodes. Each case starts one attacker against the first node: a stranger, or a peer with a
+member's stolen keys. The honest nodes write and read meanwhile. Then the test reads the victim's counters.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class HonestNodes:
 
     @contextmanager
     def attacked(self, attack: str, *, member: bool) -> Iterator[str]:
-        """The attack goes on inside of the block; the attacker's first peer id."""
+        """Run the attack during the block. Yield the attacker's first peer id."""
         command = [sys.executable, "-m", "tests.support.hostile_peer", attack, self.victim.addresses()[0]]
         command += [self.victim.invite()] if member else []
         ours, its = socket.socketpair()  # it goes on until its standard input ends
@@ -101,7 +101,7 @@ class HonestNodes:
             reader.wait_for("news", {writer.name: [writer.name, number] for writer in self.homes}, PATIENCE_S)
 
     def wait_counted(self, before: dict[str, float], names: tuple[str, ...]) -> None:
-        """Until the victim has counted all of `names`; the honest write on meanwhile."""
+        """Keep writing until the victim has counted all of `names`."""
         for _ in patiently(PATIENCE_S):
             self.write_and_read()
             now = self.victim.metrics()
@@ -111,7 +111,7 @@ class HonestNodes:
         raise AssertionError(f"not counted: {missing}; counted: {grown(before, now)}\n{self.victim.log()}")
 
     def wait_scored(self, peer: str) -> None:
-        """Until the victim thinks badly of `peer`."""
+        """Wait until the victim has penalized `peer`."""
         for _ in patiently(PATIENCE_S):
             scores = {row["peer_id"]: row["score"] for row in self.victim.call("peers")["peers"]}
             if scores.get(peer, 0) < 0:

@@ -1,9 +1,8 @@
-"""kill -9 in the middle of decisions, one queen after the other: nobody votes twice, and what is decided stays so.
+"""Queens are killed in turn during decisions. None votes twice, and no decision changes.
 
-Four real nodes decide all the time. In each round another one is killed while a decision is under way: as soon as its
-journal has grown by so many bytes, which the seed draws, so that the kill comes behind another record each time. It
-starts again at once, and the next round does not wait for it. Whatever it had signed is in its journal before it
-leaves; so the journals, read after each kill, hold every vote that anyone can have heard.
+Four real nodes decide continuously. Each round kills one once its journal has grown by a random number of bytes, so
+that the kill follows a different record each time. It restarts at once, and the next round does not wait for it.
+Votes are saved before they are sent, so the journals hold every vote that any node has received.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from tests.support.processes import Federation, Home, agree
 pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
-MOST_BYTES = 4_000  # of a journal, from a proposal to the kill: about what a decision writes
+MOST_BYTES = 4_000  # journal growth between a proposal and the kill: about one decision
 
 
 def grown(home: Home, since: int, by: int) -> bool:

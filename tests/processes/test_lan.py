@@ -116,7 +116,7 @@ def test_a_member_whose_address_changed_is_failed_for_nobody(tmp_path: Path) -> 
 
 
 def add_interface(lan: Lan, number: int, name: str, address: str) -> None:
-    """One that leads to no other node."""
+    """Add an interface that leads to no other node."""
     command("ip", "-n", lan.names[number], "link", "add", name, "type", "bridge")
     command("ip", "-n", lan.names[number], "addr", "add", address, "dev", name)
     command("ip", "-n", lan.names[number], "link", "set", name, "up")
@@ -142,7 +142,7 @@ def test_a_ticket_leads_over_a_cable_without_dhcp(tmp_path: Path) -> None:
 
 
 def test_who_is_online_elsewhere_is_met_over_its_cable(tmp_path: Path) -> None:
-    """A laptop on Wi-Fi, and a small machine that hangs on its cable. Tickets name the Wi-Fi's address alone."""
+    """A laptop is on Wi-Fi, and a small machine is connected to it by cable. Tickets name only the Wi-Fi address."""
     with Lan(2, dhcp=False) as lan, Federation(tmp_path) as federation:
         add_interface(lan, 0, "wlan0", "192.0.2.9/24")
         command("ip", "-n", lan.names[0], "route", "add", "default", "dev", "wlan0")

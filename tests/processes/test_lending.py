@@ -1,4 +1,4 @@
-"""Agents of other swarms, on real nodes: whoever is killed, every task ends, and what must happen once does."""
+"""Real nodes lend agents. Whichever process is killed, every task ends and each effect happens once."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.processes import Federation, patiently
 
 pytestmark = pytest.mark.processes
 KILLS = 50 if os.environ.get("ZENMESH_SOAK") else 6
-LETTERS = 4  # of a task
+LETTERS = 4
 
 
 def agents(home: str = "") -> list[int]:

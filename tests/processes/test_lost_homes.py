@@ -47,7 +47,7 @@ def test_without_an_archive_the_members_say_which_term_is_over(tmp_path: Path) -
 
 
 def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
-    """Nobody could confirm its new term: each step says what to do next, and the root key confirms it."""
+    """No other member can confirm its new term, so the root key does. Each step names the next one."""
     with Federation(tmp_path) as federation:
         alpha = federation.govern("alpha")[0]
         alpha.put("plan", 1)
@@ -81,7 +81,7 @@ def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
 
 
 def test_the_only_member_goes_on_after_damage_to_its_disk(tmp_path: Path) -> None:
-    """Its votes may be lost with the records, and nobody could tell it: the next term has none to lose."""
+    """Its votes may be lost, and no other member can report them. A new term has no earlier votes."""
     with Federation(tmp_path) as federation:
         alpha = federation.govern("alpha")[0]
         for number in range(6):

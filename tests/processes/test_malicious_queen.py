@@ -1,7 +1,7 @@
-"""One queen of four lies with all her might: the others decide on, agree, and send her where she does no harm.
+"""One of four real queens is Byzantine. The others keep deciding, agree, and remove its vote.
 
-Four real nodes. One ends in order and starts again as a liar (`tests.support.malicious_queen`): with its own keys, on
-its own home. It is the one that leads the first view of every height, so that nothing is decided past it for free.
+One node restarts as `tests.support.malicious_queen`, with its own keys and home. It leads the first view of every
+height, so it can affect every decision.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
 PROVABLE = ("two-proposals", "two-ballots")
-STORIES = (("withholds", "boasts", "two-proposals"), ("two-ballots",))  # the last one of each is its last
+# each sequence ends with the fault that gets the queen convicted
+STORIES = (("withholds", "boasts", "two-proposals"), ("two-ballots",))
 
 
 def propose(home: Home, target: str) -> dict[str, Any]:
-    """A decision, as it is printed."""
     details = json.dumps({"kind": "task", "target": target, "priority": "critical"})
     asked = ("PRIORITY_CHANGE", "--action", "set_priority", "--details", details, "--wait")
     decided: dict[str, Any] = home.cli("propose", *asked).json
@@ -43,13 +43,13 @@ def decisions(home: Home) -> dict[str, tuple[Any, ...]]:
 
 
 def leader_of(homes: list[Home]) -> Home:
-    """Who leads view 0, as long as the chain is short: the swarm with the smallest id."""
+    """Return the leader of view 0 on a short chain: the swarm with the smallest id."""
     ids = {row["swarm"]: row["swarm_id"] for row in homes[0].call("members")["members"]}
     return min(homes, key=lambda home: str(ids[home.name]))
 
 
 def turn(liar: Home, lie: str, honest: list[Home]) -> None:
-    """It ends, and starts again as a liar; the others have it among them again."""
+    """Restart the node as a Byzantine one, and wait until the others are linked to it."""
     assert liar.stop() == 0
     liar.launch = launching("tests.support.malicious_queen", lie)
     liar.run()
@@ -85,7 +85,7 @@ def test_every_lie_is_told() -> None:
 
 
 def all_agree(homes: list[Home], proposals: list[str]) -> None:
-    """Every node has the same of everything that was decided."""
+    """Every node has the same decisions."""
     for _ in patiently(20.0):
         known = [decisions(home) for home in homes]
         if all(set(proposals) <= set(one) for one in known):
@@ -95,7 +95,7 @@ def all_agree(homes: list[Home], proposals: list[str]) -> None:
 
 
 def anyone_can_convict(liar: Home, witness: Home, proposal: str, directory: Path) -> None:
-    """A decision that came later holds the block with the evidence: who has the genesis needs nobody's word."""
+    """A later decision includes the block with the evidence, so the genesis is enough to verify it."""
     genesis, file = directory / "genesis", directory / "decision.json"
     witness.cli("federation", "genesis", "--out", str(genesis))
     witness.cli("decisions", "--id", proposal, "--output", str(file))

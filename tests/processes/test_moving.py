@@ -1,5 +1,6 @@
-"""A node or a link fails at a step of a move, and the task ends as if nothing had been: with the result of an
-undisturbed run, each of its effects once, and never two processes at work on it."""
+"""A node or link fails at each step of a move. The result is unchanged, each effect happens once, and only one
+process works on the task at a time.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +27,12 @@ from tests.support.processes import QUICK, Federation, Home, Launch, Process, ag
 
 pytestmark = pytest.mark.processes
 
-KILLS = {("source", Step.RELEASE), ("destination", Step.TRANSFER)}  # the others with the full counts
+KILLS = {("source", Step.RELEASE), ("destination", Step.TRANSFER)}  # `make soak` runs the others
 CUTS = {("silent", Step.RELEASE), ("closed", Step.TRANSFER)}
 ROOT = Path(__file__).parents[2]
 SHARE = 0.2  # of the work that is done when the agent begins to move
 SLOW = Way(delay_ms=50)  # between source and destination, so that each step lasts long enough to be seen
-BROKEN = {"silent": CUT, "closed": Way(loss=1.0)}  # nothing comes through; whoever says something gets a reset
+BROKEN = {"silent": CUT, "closed": Way(loss=1.0)}  # drop all traffic, or answer it with a reset
 NAMES = ("office", "laptop", "tower")
 AWAY_S = 5.0
 PATIENCE_S = 60.0
@@ -39,14 +40,14 @@ PATIENCE_S = 60.0
 
 @dataclass(frozen=True)
 class Pair(Network):
-    """All ways are clear but the one between the two `worse` nodes."""
+    """Only the link between the two `worse` nodes is degraded."""
 
     def between(self, one: int, other: int) -> Way:
         return self.way if self.worse == {one, other} else CLEAR
 
 
 class Lines(Relays):
-    """Relays for the nodes, where the way between two can be changed alone."""
+    """Relays between the nodes. The conditions of each link can be set separately."""
 
     def __init__(self) -> None:
         super().__init__(len(NAMES))
@@ -104,7 +105,7 @@ class Scene:
         home.run(listen=(self.lines.listen(self.homes.index(home)),))
 
     def change(self, way: Way) -> None:
-        """Make the way between source and destination like that."""
+        """Set the conditions of the link between source and destination."""
         self.lines.change(frozenset((1, 2)), way)
 
     def shown(self) -> dict[str, Any]:
@@ -127,7 +128,6 @@ class Scene:
         raise AssertionError(f"it does not come to {step}: {row}")
 
     def moved(self) -> dict[str, Any]:
-        """How the move ended."""
         self.source.wait_until(
             lambda _: self._row()["state"] in ("DONE", "ABORTED"), "the end of the move", PATIENCE_S
         )
@@ -138,7 +138,7 @@ class Scene:
         return dict(row)
 
     def check(self) -> None:
-        """The task ends as if nothing had been, and both agents are free again."""
+        """Check that the task ends with the normal result, and that both agents are free again."""
         self.office.wait_until(lambda _: self.shown()["state"] == "DONE", "the end", 90.0)
         files = sorted(path.name for path in self.corpus.iterdir())
         notes = [f"{number} of {len(files)} files" for number, _ in enumerate(files, 1)]
@@ -148,7 +148,6 @@ class Scene:
         self.wait_free(2)
 
     def wait_free(self, count: int) -> None:
-        """Wait until so many agents are free."""
 
         def are_free(_: object) -> bool:
             return sum(offer["free"] for offer in self.office.call("agents")["offers"]) == count
@@ -242,7 +241,6 @@ def other_python(tmp_path: Path) -> str:
 
 @pytest.mark.soak
 def test_an_agent_moves_between_versions_of_python(tmp_path: Path, other_python: str) -> None:
-    """There and back."""
     with scene(tmp_path, other_python) as it:
         for source, destination in ((it.source, it.destination), (it.destination, it.source)):
             it.wait_free(1)

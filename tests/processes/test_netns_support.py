@@ -1,4 +1,4 @@
-"""The namespaces that other tests stand on: they connect, partition, lose, heal and change addresses as promised."""
+"""The test namespaces connect, partition, lose packets, heal and change addresses as documented."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def reaches(lan: netns.Lan, source: int, address: str) -> bool:
 
 
 def comes_to_reach(lan: netns.Lan, source: int, address: str) -> bool:
-    """As `reaches`, where it was not to be reached before: a host asks for a neighbour only once a second."""
+    """Like `reaches`, but retry: a host asks for an unreachable neighbour only once a second."""
     return any(reaches(lan, source, address) for _ in patiently(PATIENCE_S))
 
 

@@ -1,4 +1,4 @@
-"""Homes of a version in which queens could not decide yet: they open, are the same, and come to govern themselves.
+"""Homes from a version without consensus open with their data intact, and hand over to the queens.
 
 Their nodes have a clock of their own.
 """
@@ -31,21 +31,22 @@ def homes(tmp_path: Path) -> Iterator[list[Home]]:
 
 @pytest.fixture
 def aged(tmp_path: Path) -> Iterator[list[Home]]:
-    """The homes, of which nobody took care for more than a year."""
+    """The homes after more than a year without maintenance."""
     with Federation(tmp_path) as federation:
         federation.homes += unpack(tmp_path, days=400)
         yield federation.homes
 
 
 def start(home: Home, *others: Home) -> Home:
-    """Run a node that is told where others are: on one loopback their old addresses mean nothing. Its operator is
-    asked about what it would approve by itself."""
+    """Run a node with the others' new addresses, because their old ones are invalid here. The node asks its operator
+    instead of approving automatically.
+    """
     home.configure(voting={"rules": {"set_priority": "ask"}})
     return home.run(*(word for other in others for word in ("--bootstrap", other.addresses()[0])))
 
 
 def is_as_it_was(home: Home, newcomer: str | None = None) -> None:
-    """The same federation with the same members, but for one, and all that was ever written."""
+    """Check that the federation has the same members and data as before, apart from `newcomer`."""
     told, status = expected(), home.status()
     assert status["federation_id"] == told["federation_id"]
     rows = [row for row in status["members"] if row["swarm"] != newcomer]
@@ -60,7 +61,7 @@ def governed(home: Home) -> None:
 
 
 def decide(home: Home, *voters: Home) -> str:
-    """Propose something, have these operators say yes, and see that everyone knows it to be decided; its id."""
+    """Propose, let these operators approve, and wait until all nodes have the decision. Return its id."""
     proposal = home.cli(*PROPOSAL, "--deadline", "10m").json["proposal"]
     for voter in voters:
         voter.wait_until(lambda status: status["consensus"]["open_proposals"] == 1, "the proposal")
@@ -71,7 +72,7 @@ def decide(home: Home, *voters: Home) -> str:
 
 
 def hand_over(homes: list[Home]) -> None:
-    """All start, the creator first, and govern themselves; what they were is still theirs."""
+    """Start all nodes, the creator first. Check that the queens govern and that their data is intact."""
     creator, *others = homes
     start(creator).wait_until(lambda status: status["addresses"], "its address")
     for home in others:
@@ -82,7 +83,7 @@ def hand_over(homes: list[Home]) -> None:
 
 
 def ends(home: Home) -> list[str]:
-    """What a node warns of certificates."""
+    """Return a node's warnings about certificates."""
     return [line for line in home.status()["warnings"] if "certificate" in line]
 
 
@@ -92,7 +93,7 @@ def test_each_opens_alone(homes: list[Home], number: int) -> None:
     start(home).wait_until(lambda status: status["height"] > 0, "its node")
     is_as_it_was(home)
     handover = home.status()["consensus"]["handover"]
-    others = "waiting for beta, gamma to be ready"  # of whom one is enough, after a minute
+    others = "waiting for beta, gamma to be ready"  # after a minute, one of them is enough
     assert handover["reason"] == (others if number == 0 else "waiting for alpha to hand over, which is out of reach")
 
 
@@ -131,7 +132,7 @@ def test_while_the_creator_is_down_the_others_work_and_say_whom_they_wait_for(ho
 
 
 def test_members_whose_certificates_ended_before_have_time_to_renew(aged: list[Home]) -> None:
-    """All were past their ends, which nobody had enforced: the handover takes nobody's vote."""
+    """All certificates had expired, which the old version ignored. The handover removes no vote."""
     alpha, beta, gamma = aged
     hand_over(aged)
     decide(gamma, alpha, beta)
@@ -146,7 +147,7 @@ def test_members_whose_certificates_ended_before_have_time_to_renew(aged: list[H
 
 @pytest.fixture
 def four(homes: list[Home]) -> list[Home]:
-    """The three, and delta, which alpha let in before it came to an end; none of them runs."""
+    """The three homes and delta, which alpha admitted before it was lost. No node runs."""
     alpha, beta, gamma = homes
     start(alpha.configure(govern=False)).wait_until(lambda status: status["addresses"], "its address")
     delta = Home(alpha.directory.with_name("delta"), "delta", alpha.launch).init(project="elders")
@@ -166,7 +167,7 @@ def four(homes: list[Home]) -> list[Home]:
 
 
 def carry(request: Path, *signers: Home) -> list[str]:
-    """Have root keys sign, each where it is kept; the files with the signatures."""
+    """Sign with each root key in its own location. Return the signature files."""
     files: list[str] = []
     for home in signers:
         key, file = home.directory / "keys" / "root.key", request.with_name(f"{home.name}.signed")

@@ -1,6 +1,6 @@
-"""A node runs where the system has nothing of what Linux alone offers, such as on macOS: all of it is taken away.
+"""A node runs without the features that only Linux has, as on macOS.
 
-This takes the real command: a fork would have an interpreter that knows Linux.
+The test starts the real command, because a forked interpreter has already detected Linux.
 """
 
 from __future__ import annotations

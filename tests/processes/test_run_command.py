@@ -1,4 +1,4 @@
-"""`zenmesh run` as a process: one id from start to end, stopped in order by each signal, deaf to its directory.
+"""`zenmesh run` keeps one process id, stops cleanly on each signal, and ignores its working directory.
 
 This is about the real command, with an interpreter of its own for each node.
 """
@@ -53,7 +53,7 @@ def test_one_home_one_process(home: Home) -> None:
 
 
 def test_json_says_once_where_the_node_is(home: Home, tmp_path: Path) -> None:
-    """And modules that lie in the working directory of an installed `zenmesh` are nobody's business."""
+    """An installed `zenmesh` also ignores modules in its working directory."""
     (tmp_path / "trio.py").write_text("raise SystemExit('imported from the working directory')\n")
     script = Path(sys.executable).with_name("zenmesh")
     command = [str(script), "run", "--home", str(home.directory), "--json", "--no-mdns", "--listen", LOOPBACK]
@@ -74,7 +74,7 @@ def test_a_log_for_machines_has_nothing_else_in_it(home: Home) -> None:
 
 
 def test_a_home_may_lie_anywhere_and_a_node_needs_no_streams(tmp_path: Path) -> None:
-    """Not where a path is UTF-8 or one line, nor where somebody reads what the node says."""
+    """The path need not be UTF-8 or a single line, and the node's output need not have a reader."""
     home = Home(tmp_path / os.fsdecode(b"caf\xe9\n'\"% s"), "alpha").init()
     home.create_federation()
     command = [*ZENMESH, "run", "--home", str(home.directory), "--no-mdns", "--listen", LOOPBACK]

@@ -18,12 +18,12 @@ from wire.errors import ZenmeshError
 pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
-AGENTS = 5  # of each swarm
+AGENTS = 5
 PATIENCE_S = 120.0
 
 
 class Agent(threading.Thread):
-    """Counts what it has done, each piece under a name of its own, and says it again until the node has it."""
+    """Counts each piece of work under its own name, and retries until the node acknowledges it."""
 
     def __init__(self, swarm: Swarm, number: int, over: threading.Event) -> None:
         super().__init__(daemon=True)
@@ -34,7 +34,7 @@ class Agent(threading.Thread):
         self.repeated = 0
 
     def run(self) -> None:
-        sure = True  # a call that failed may have counted: then it is said again, also at the end
+        sure = True  # a failed call may have counted, so it is repeated, even at the end
         while not (sure and self._over.is_set()):
             try:
                 self._swarm.call("shared/increment", key="done", id=f"{self._name}-{self.counted}")

@@ -1,4 +1,4 @@
-"""A directory goes with a task to an agent of another swarm, and what the agent made of it comes home."""
+"""A directory goes with a task to another swarm's agent, and the agent's changes come back."""
 
 from __future__ import annotations
 
@@ -39,4 +39,5 @@ def test_a_directory_travels_with_its_task(tmp_path: Path) -> None:
         assert sorted(path.name for path in results.rglob("*")) == ["ONE", "copy", "texts"]  # what it made
         assert (results / "texts" / "ONE").read_text() == "ONE WORD"
         assert (results / "copy").read_bytes() == LARGE
-        assert office.metrics()["node_chunk_bytes_received_total"] < MIB  # what it had already did not come back
+        # chunks that it already had were not sent back
+        assert office.metrics()["node_chunk_bytes_received_total"] < MIB

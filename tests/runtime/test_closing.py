@@ -1,4 +1,4 @@
-"""Closing a broken link leaves alone what the peer connects meanwhile."""
+"""Closing a broken link does not affect the peer's new connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The mDNS service on a simulated LAN in virtual time: who hears of whom, when, and what a hostile host achieves."""
+"""The mDNS service on a simulated LAN: nodes find each other in time, even with a hostile host."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ async def test_a_legacy_asker_is_answered_directly() -> None:
 
 
 async def test_who_asks_from_another_port_and_listens_to_the_group_hears_the_answer() -> None:
-    """As rust-libp2p does: it never reads the port that it asks from."""
+    """rust-libp2p does this: it never reads from the port that it asks from."""
     lan = FakeLan()
     asker = lan.host("asker", "10.0.0.7")
     listening, asking = asker.stranger(), asker.stranger(40_000)

@@ -1,4 +1,4 @@
-"""A relay carries for those who show its token, within its limits, and dials back only to the asker."""
+"""A relay serves only clients with its token, keeps its limits, and dials back only to the requester."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def state_of(endpoint: Endpoint, relay: RelayAddress) -> RelayState:
 
 
 async def use(endpoint: Endpoint, *relays: RelayAddress) -> RelayState:
-    """How the attempt at the last address ended."""
+    """Return the outcome of the attempt at the last address."""
     endpoint.network.relays.use(UseRelays(relays=relays))
     await until(lambda: state_of(endpoint, relays[-1]) != RelayState(relays[-1]))
     return state_of(endpoint, relays[-1])

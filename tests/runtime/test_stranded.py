@@ -1,4 +1,4 @@
-"""Connections from an address that this machine has no more are closed at once, and no others."""
+"""Only the connections from an address that this machine has lost are closed at once."""
 
 from __future__ import annotations
 

@@ -152,7 +152,7 @@ print(json.dumps(said))
 
 @asynccontextmanager
 async def echo_host(environment: dict[str, str]) -> AsyncIterator[str]:
-    """The address of a lean host in a process of its own, which lives to the end. How it closes is the library's."""
+    """Yield the address of a lean host in its own process, which must stay alive. Its shutdown is not checked."""
     process = await trio.lowlevel.open_process(
         [sys.executable, "-c", ECHO_HOST], stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, env=environment
     )

@@ -12,7 +12,7 @@ PEER, OTHER = PeerId("peer"), PeerId("other")
 
 
 class Streams:
-    """Visits under way: which were read, and how each that is over ended."""
+    """Records which gossip streams were read, and how each ended."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.forgotten: list[PeerId] = []

@@ -1,4 +1,4 @@
-"""Whoever has the address of another now is told to the node: it may be a member that is missed as well."""
+"""The node learns which peer answers at another peer's address, because it may be a missing member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A conversation of a scenario outlives its lender and a liar, and the checker sees each way to spoil it."""
+"""A simulated conversation survives the loss of its lender and a liar, and the checker detects each corruption."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Crash points, one for each row of the write-ahead table: the power goes before, between and behind what it orders.
+"""The power fails at each crash point of the write-ahead table.
 
-In each run the first process that is about to keep a record of the row's kind is cut off from power there: before the
-record is durable, when it is and nothing that rests on it has left, or once all has. It starts again, and every
-checker watches: nothing was said that is forgotten, nothing is said in two ways, and all go on.
+Each run cuts the power of the first process that writes a matching record: before the record is durable, before
+dependent messages are sent, or after that. The process restarts. The checkers verify that no sent statement is
+forgotten or contradicted, and that all nodes make progress.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ HOSTS = ("s1", "s2", "s3", "s4")
 
 
 class Moment(StrEnum):
-    """Where the power goes."""
+    """The moment of the power cut."""
 
     BEFORE = "before it is durable"
     BETWEEN = "durable, and nothing has left"
@@ -35,7 +35,7 @@ class Moment(StrEnum):
 
 
 class CutAt(Rules):
-    """The first commit with a record of a row is the last thing of its process, as far as it comes."""
+    """Cuts the power during the first commit that has a matching record."""
 
     def __init__(self, row: str, moment: Moment) -> None:
         super().__init__(Rng(1))
@@ -63,8 +63,9 @@ def propose(at_ms: int, host: str) -> Propose:
 
 
 def story(false_accusations: bool) -> Scenario:
-    """All write and propose; each in turn is cut off for as long as it takes a view to fail; in the end one
-    accuses the others falsely, if that is wanted."""
+    """All hosts write and propose. Each is cut off in turn until a view fails. Optionally, one then accuses the
+    others falsely.
+    """
     actions: list[AnyAction] = [Start(at_ms=at, host=host) for at in range(2_000, 60_000, 2_000) for host in HOSTS]
     for number, host in enumerate(HOSTS):
         at, others = 8_000 + 11_000 * number, tuple(other for other in HOSTS if other != host)
@@ -73,7 +74,7 @@ def story(false_accusations: bool) -> Scenario:
         actions += [propose(at, HOSTS[at // 500 % 4]), Write(at_ms=at + 100, host=HOSTS[at // 500 % 4], key="plan")]
     actions.append(
         Cut(at_ms=52_500, sources=("s1",), targets=("s2",), for_ms=6_000)
-    )  # both hear what is said of them
+    )  # both receive the accusations against them
     if false_accusations:
         actions.append(Deceive(at_ms=52_000, host="s4", lie=ByzantineFault.ACCUSES, for_ms=3_000))
     ordered = tuple(sorted(actions, key=lambda action: action.at_ms))

@@ -1,7 +1,7 @@
-"""Every planted fault is caught: in the scenario that is kept for it, and by a hunt.
+"""The checkers catch every planted fault, in its stored scenario and by a search.
 
-With the full counts all are hunted, and the search for a short scenario goes on until nothing can be spared. Else
-only those are for which no scenario is kept, and the search ends when there are few enough actions.
+`make soak` searches for all faults, and minimizes each scenario fully. Other runs search only for faults without a
+stored scenario, and stop at a small number of actions.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def test_a_canary_is_caught_explained_and_replayed(name: str) -> None:
 
 
 class Misfit(Rules):
-    """Reaches for something that the node does not have."""
+    """Patches an attribute that the node does not have."""
 
     def booted(self, process: Process) -> None:
         process.node.no_such_part.clear()

@@ -16,7 +16,7 @@ KILLED_MS = 10_000
 
 
 def story(*actions: AnyAction, swarms: int = 4, backed: str = "s2", **fields: object) -> Scenario:
-    """Some seconds of a federation that governs itself, in which one queen has a backup; all is healed in the end."""
+    """A short scenario of a governed federation in which one queen has a backup. All faults heal at the end."""
     everyone = (*(f"s{number}" for number in range(1, swarms + 1)), f"{backed}b")
     told = {"faults_s": 40, "core": everyone, "backups": (backed,), **fields}
     ordered = tuple(sorted(actions, key=lambda action: action.at_ms))

@@ -1,4 +1,4 @@
-"""Worlds whose queens govern: stories by hand, about votes that are forgotten, doubled, late or in the way."""
+"""Hand-written scenarios of governed federations, with forgotten, doubled, late and conflicting votes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def propose(at_ms: int, host: str, number: int) -> Propose:
 
 
 def story(*actions: AnyAction, swarms: int = 4, **fields: object) -> Scenario:
-    """Some seconds of a federation that governs itself, all of which is healed in the end."""
+    """A short scenario of a governed federation. All faults heal at the end."""
     ordered = tuple(sorted(actions, key=lambda action: action.at_ms))
     everyone = tuple(f"s{number}" for number in range(1, swarms + 1))
     told = {"faults_s": 30, "core": everyone, "govern": True, **fields}
@@ -72,8 +72,9 @@ AGAIN = (Crash(at_ms=13_000, host="s2"), Start(at_ms=14_000, host="s2"))
 def test_who_forgot_its_votes_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its disk is taken back to before two decisions. What others hold of its own log gives that away, once: by a
-    second start it has its whole log again, and still has to know that it may have forgotten votes."""
+    """Its disk is rolled back by two decisions. The others' copies of its log reveal that only once. At the second
+    start its log is complete again, and it must still remember that votes may be missing.
+    """
     amnesia = story(
         *restarts,
         Crash(at_ms=2_000, host="s2"),
@@ -98,8 +99,7 @@ def test_who_forgot_its_votes_abstains_until_the_next_epoch(
 
 
 def taken_back(*actions: AnyAction) -> Scenario:
-    """Two of four are cut off, so that nothing is decided; meanwhile the disk of another one is taken back, and lacks
-    nothing of its own log. Then all go on."""
+    """Cut off two of four hosts to stop decisions. Roll back another's disk, but not its own log. Then heal."""
     return story(
         Crash(at_ms=2_000, host="s2"),
         Start(at_ms=3_000, host="s2"),
@@ -116,7 +116,7 @@ def taken_back(*actions: AnyAction) -> Scenario:
 def test_who_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It looks whole, and others heard it call for other views: it says nothing else on that height, or that view."""
+    """Its disk looks complete, but others received its view changes. It signs no more for that height or view."""
     amnesia = taken_back(
         *restarts,
         propose(16_000, "s1", 2),
@@ -130,7 +130,7 @@ def test_who_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch
 
 
 class Rotted(Rules):
-    """Who ended in order finds its votes rotted away, the marker of its clean end behind them unharmed."""
+    """Corrupts the votes of a host that stopped cleanly, but not its shutdown marker."""
 
     def opened(self, found: Recovered) -> Recovered:
         votes = [record for record in found.records if record.kind == RecordKind.VOTE]
@@ -142,7 +142,7 @@ class Rotted(Rules):
 
 @pytest.mark.parametrize("restarts", [(), AGAIN], ids=["once", "and starts again"])
 def test_a_clean_end_vouches_for_no_vote(restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch) -> None:
-    """The marker names what the node wrote last into its own log. What it voted may be lost all the same."""
+    """The marker names only the last write to the node's own log. Votes may still be lost."""
     tired = story(
         *restarts,
         propose(6_000, "s1", 1),
@@ -162,7 +162,7 @@ def test_a_clean_end_vouches_for_no_vote(restarts: tuple[AnyAction, ...], monkey
 
 
 class CutShort(Rules):
-    """Every start finds the last write cut: by a power cut, which nobody was told of, or by rot."""
+    """Truncates the last write at every start, like an unreported power cut or disk corruption."""
 
     torn = True
 
@@ -179,7 +179,7 @@ class Rotten(CutShort):
 def test_all_go_on_after_the_power_was_cut_in_the_middle_of_their_writes(
     swarms: int, rules: type[Rules], decided: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A write that was torn was told to nobody: it is no reason to abstain, or nobody could ever vote again."""
+    """A torn write was never sent, so it is no reason to abstain. Otherwise no node could vote again."""
     with witnessed(monkeypatch) as (_, worlds):
         held(run(story(propose(5_000, "s1", 1), swarms=swarms), rules=rules))
     world = worlds[0]
@@ -206,13 +206,12 @@ def test_a_leader_with_a_twin_cannot_make_two_decisions_of_one(monkeypatch: pyte
 
 
 def leader(world: World) -> str:
-    """Who proposes in view 0 of the last epoch."""
     voters = world.ledger.chain.validators()
     return world.owner(voters.leader(0, world.ledger.height + 1).swarm).name
 
 
 def test_members_change_while_the_view_does() -> None:
-    """The first leader goes down; the next block, of another view, lets one in; another takes a second member out."""
+    """The first leader goes down. The next block, in another view, admits a member. A later block removes one."""
     first = leader(World(story(swarms=6, late=("s6",))))
     others = [host for host in ("s1", "s2", "s3", "s4", "s5") if host != first]
     scenario = story(
@@ -255,7 +254,7 @@ def test_the_creator_hands_over_and_all_go_on(handover: bool) -> None:
 def test_certificates_end_while_queens_decide(
     ends: dict[str, int], expired: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As many lose their votes as the others can do without; the rest keep theirs, and decisions go on."""
+    """As many queens lose their votes as the quorum allows. The rest keep deciding."""
     size = 7 if "s7" in ends else 4
     motions = [propose(2_000 + 3_000 * number, f"s{1 + number % size}", number) for number in range(8)]
     scenario = story(*motions, swarms=size, expire_s=tuple(ends.items()))
@@ -270,8 +269,9 @@ def test_certificates_end_while_queens_decide(
 
 @pytest.mark.parametrize("every", [4, 10])
 def test_who_was_away_leaps_to_what_the_others_decided(every: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One host is down for most of the time, another one's disk is lost in between; both hold in the end what replay
-    leads to, as the checkers see to."""
+    """One host is down most of the time, and another loses its disk. The checkers verify that both reach the replayed
+    state.
+    """
     motions = [propose(1_500 + 900 * number, f"s{1 + number % 2}", number) for number in range(30)]
     down = Crash(at_ms=2_000, host="s4"), Start(at_ms=29_000, host="s4")
     again = Crash(at_ms=30_000, host="s4"), Start(at_ms=31_000, host="s4")

@@ -1,4 +1,4 @@
-"""The scenarios with names: each holds, and each does to the federation what its name says."""
+"""Each named scenario passes, and causes the faults that its name says."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from chaos.trace import Kind
 from mesh.protocol.node.node import Node
 from wire.errors import UsageError
 
-# With how many swarms, beside the number that a scenario has by itself, for how long.
+# Additional federation sizes for each scenario, with their durations.
 SIZES: dict[str, dict[int, int]] = {
     "happy-path": {3: 60},
     "partition": {2: 30, 3: 30, 5: 30, 7: 60},

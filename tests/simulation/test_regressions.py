@@ -1,6 +1,6 @@
-"""Scenarios that once broke an invariant, each with the reason why it is kept: what was mended stays mended.
+"""Scenarios that once broke an invariant still pass. Each file says why it is kept.
 
-A file with a canary is the other way round: the fault that it plants must be seen.
+A file with a canary must fail instead: the checkers must detect its planted fault.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""One scenario, one history: the same digest in any process, under any PYTHONHASHSEED, by the command line as a user
-has it, and from the file that a run left behind."""
+"""A scenario has the same digest in any process, with any PYTHONHASHSEED, from the command line, and from its saved
+file.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ HASH_SEEDS = ("0", "4242")
 
 
 def digests(*arguments: str) -> set[str]:
-    """What `--json` says in interpreters with different hash seeds."""
+    """Return the `--json` digests from interpreters with different hash seeds."""
     ran = [
         zenmesh("chaos", *arguments, "--json", env={"PYTHONHASHSEED": hash_seed}, check=False)
         for hash_seed in HASH_SEEDS

@@ -1,7 +1,7 @@
-"""An agent moves from s1 to s2, and at each step something happens to one of them: no checker has anything to say.
+"""A fault strikes at each step of a move from s1 to s2, and no checker reports a violation.
 
-A step is a message between the two. Right after it has left, one side crashes, loses its disk, is cut off from the
-other one, or begins to lie. In the end s3, whose task it is, has its result.
+A step is a message between the two. Right after it is sent, one side crashes, loses its disk, is cut off, or begins
+to lie. The borrower s3 still gets its result.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from wire.frame import code_of
 from wire.rng import Rng
 from wire.types import MessageType
 
-# The messages of a move, in their order; which of its kind each is.
+# The messages of a move in order, each with its occurrence number.
 STEPS = {
     "request": (MessageType.MOVE_REQUEST, 1),
     "accept": (MessageType.MOVE_ANSWER, 1),
@@ -51,14 +51,13 @@ def lies(host: str) -> list[AnyAction]:
 
 
 class Strike(Rules):
-    """Once a message has left for the given time, this happens."""
+    """Injects a fault after the given occurrence of a message."""
 
     def __init__(self, message: MessageType, count: int, actions: Iterable[AnyAction]) -> None:
         self._message, self.left, self._actions = message, count, actions
         self._process: Process | None = None
 
     def begin(self, rng: Rng) -> Rules:
-        """These are the rules of a world."""
         super().__init__(rng)
         return self
 

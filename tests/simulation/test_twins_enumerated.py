@@ -1,6 +1,6 @@
-"""Twins enumerated: four queens, one of them doubled, and all that may happen to them; no mutant hides there.
+"""Exhaustive Twins runs with four queens, one of them duplicated. They pass, and they detect each mutant.
 
-How much there is to see is in `tests.support.explored`, which the documents show, too.
+`tests.support.explored` has the expected counts, which the documents also show.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ APART: DeliveryPattern = tuple(1 << 2 if process == 2 else _ALL - (1 << 2) for p
 
 
 def all_of(views: int, grain: Grain, late: bool) -> list[tuple[int, int]]:
-    """Nothing breaks; how much that was, queen by queen."""
+    """Check that no invariant breaks. Return the counts for each queen."""
     found = [explore(Plan(views=views, grain=grain, late=late, doubled=queen)) for queen in range(QUEENS)]
     assert [(one.violation, one.path) for one in found] == [(None, ())] * QUEENS
     return [(one.schedules, one.states) for one in found]
@@ -43,7 +43,7 @@ def test_nothing_breaks_in_all_that_can_happen(views: int, grain: Grain, late: b
 
 
 def test_there_is_no_other_way() -> None:
-    """Sixteen cuts in two, and thirty-two kinds of deafness, of which one is neither."""
+    """There are 16 two-way partitions and 32 patterns of one-way loss. One of those loses nothing."""
     assert (len(CUTS), len(PATTERNS), len(set(PATTERNS))) == (16, 47, 47)
     assert all(way[process] >> process & 1 for way in CUTS for process in range(PROCESSES))
     assert spelled(APART) == "0<0134 1<0134 2<2 3<0134 4<0134"

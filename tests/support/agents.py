@@ -38,7 +38,7 @@ Body = TypeVar("Body", bound=msgspec.Struct)
 
 PATIENCE_S = 30.0
 
-# The beginning of an agent in JSON lines: `say` writes a line, `tasks` yields what the node says.
+# A prelude for agents in JSON lines: `say` writes a line, and `tasks` yields the node's messages.
 SPEAKER = """
 import json, os, sys, time
 def say(op, **members): print(json.dumps({"op": op, **members}), flush=True)
@@ -54,7 +54,7 @@ def python(code: str, **settings: Any) -> Pool:
 
 
 def speaker(code: str, **settings: Any) -> Pool:
-    """The same, with `SPEAKER` before."""
+    """Like `python`, with `SPEAKER` as a prelude."""
     return python(SPEAKER + code, mode=Mode.LINES, **settings)
 
 
@@ -103,7 +103,6 @@ class AgentDriver:
         self._runs = 0
 
     def report(self, body: msgspec.Struct) -> None:
-        """Take a report."""
         self.reports.append(body)
         self.history.append(body)
         self._more.set()
@@ -124,14 +123,13 @@ class AgentDriver:
                 await self._more.wait()
 
     def begin(self, agent: str, value: object = None, **fields: Any) -> str:
-        """Give a free agent a task; the name of the run."""
+        """Give a free agent a task. Return the run's name."""
         self._runs += 1
         names = {"run": f"r{self._runs}", "task": f"t{self._runs}", "key": f"k{self._runs}"}
         self.order(RunTask(**{"agent": agent, "input": msgspec.json.encode(value), **names, **fields}))
         return names["run"]
 
     async def ended(self, run: str) -> RunEnded:
-        """How a run ended."""
         return await self.heard(RunEnded, run=run)
 
     async def work(self, agent: str, value: object = None, **fields: Any) -> RunEnded:
@@ -146,7 +144,7 @@ class AgentDriver:
         return msgspec.json.decode(ended.value)
 
     async def start(self, agent: str, value: object = None, **fields: Any) -> str:
-        """Wait until an agent is free now, whatever it said before, and give it a task; the name of the run."""
+        """Wait for a new report of a free agent, and give it a task. Return the run's name."""
         self.reports.clear()
         self.order(ReportAgents())
         await self.heard(AgentReady, agent=agent)
@@ -157,20 +155,19 @@ class AgentDriver:
         return await self.ended(await self.start(agent, input=text.encode(), raw=True, **fields))
 
     async def printed(self, text: str, agent: str = "test-1", **fields: Any) -> str:
-        """The same, for a script that succeeds: what it printed."""
+        """Run a script that must succeed, and return its output."""
         ended = await self.script(text, agent, **fields)
         assert ended.value is not None, ended
         return str(msgspec.json.decode(ended.value))
 
     async def freeze(self, run: str) -> bytes:
-        """Stop a run for a move; its checkpoint."""
+        """Stop a run for a move, and return its checkpoint."""
         self.order(FreezeRun(run=run))
         copied = await self.heard(RunCopied, run=run, final=True)
         assert not copied.error, copied
         return copied.root
 
     def stop(self, run: str) -> None:
-        """Cancel the run."""
         self.order(StopRun(run=run))
 
 

@@ -10,7 +10,6 @@ from wire.frame import MAX_BODY, MAX_MESSAGES
 
 
 def framed(body: bytes) -> bytes:
-    """Prefix any `body` with its length."""
     return len(body).to_bytes(4, "big") + body
 
 

@@ -40,7 +40,7 @@ class BareHost:
 
     @property
     def address(self) -> str:
-        """Where it listens, with its peer id."""
+        """The listening address, with the peer id."""
         return str(self.host.get_addrs()[0])
 
     async def connect(self, address: str) -> ID:
@@ -70,7 +70,7 @@ def within(seconds: float) -> Iterator[None]:
 
 @asynccontextmanager
 async def bare_host(keys: KeyPair, listen: str = "/ip4/127.0.0.1/tcp/0") -> AsyncIterator[BareHost]:
-    """A running host that listens at `listen`; Noise and Yamux only, and otherwise as the library comes."""
+    """Run a stock host with only Noise and Yamux, listening at `listen`."""
     host = libp2p.new_host(
         key_pair=keys,
         sec_opt={NOISE: Noise(keys, noise_privkey=create_x25519_key_pair().private_key)},

@@ -51,7 +51,6 @@ class FaultyGroup:
         return self.voters.certify(core, signed)
 
     def rules(self, number: int = -1) -> SafetyRules:
-        """The safety rules of one queen."""
         home = self.home if number < 0 else [h for h in self.homes.values() if h is not self.home][number]
         rules = SafetyRules(home.queen, self.fed, home.swarm)
         rules.begin_epoch(self.chain.epoch)
@@ -85,7 +84,7 @@ class FaultyGroup:
         return ViewChangeRules(self.voters, self.fed, keys.verify)
 
     def vote(self, message: bytes) -> tuple[Core, bytes]:
-        """(what is voted on, the vote as anyone can verify it)."""
+        """Return the subject of a vote, and the vote in verifiable form."""
         phase = {MessageType.PRE_PREPARE: Phase.PRE_PREPARE, MessageType.PREPARE: Phase.PREPARE}.get(
             MessageType(code_of(message)), Phase.COMMIT
         )
@@ -95,10 +94,8 @@ class FaultyGroup:
 
 
 def packed(signed: Signed) -> bytes:
-    """A message as it leaves."""
     return pack_message(signed.message, signed.body)
 
 
 def opened(message: bytes, kind: type[StructT]) -> StructT:
-    """The body of a message."""
     return cbor.decode_as(unpack_message(message)[1], kind, 4 * 1024 * 1024)

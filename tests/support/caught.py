@@ -27,7 +27,6 @@ class Enough(Exception):
 
 
 def scenario_of(name: str) -> Scenario:
-    """The stored scenario of a planted fault."""
     return load((FOLDER / f"{name}.json").read_bytes())
 
 
@@ -38,7 +37,7 @@ def enough(search: Minimizer) -> None:
 
 
 def write(name: str) -> None:
-    """Hunt for a planted fault, and store what shows it."""
+    """Search for a scenario that exposes a planted fault, and store it."""
     catch = hunt(CANARIES[name])
     if catch is None:
         raise SystemExit(f"{name}: no seed shows it")

@@ -55,7 +55,7 @@ def swarm(name: str) -> SwarmId:
 
 
 def certificate(federation: bytes | None, name: str, /, term: int = 1, **changes: Any) -> bytes:
-    """The certificate of a swarm's term; `changes` replace what it says."""
+    """The certificate of a swarm's term. `changes` override its fields."""
     says: dict[str, Any] = {
         "name": name,
         "project": "demo",
@@ -84,7 +84,7 @@ class ChainBuilder:
         self._tickets = 0
 
     def order(self, *txs: bytes) -> tuple[bytes, bytes]:
-        """The next block and its certificate, a second later, appended."""
+        """Append the next block and its certificate, one second later."""
         self.now_ms += 1000
         block, proof = self.chain.propose(txs, self.now_ms, self.governor)
         assert self.chain.append(block, proof)
@@ -94,7 +94,7 @@ class ChainBuilder:
         """Raise if `tx` is invalid in the next block."""
         self.chain.check_transaction(tx, self.now_ms)
 
-    # what blocks are made of
+    # transactions
 
     def certificate(self, name: str, /, term: int = 1, **changes: Any) -> bytes:
         return certificate(self.federation, name, **{"term": term, **changes})
@@ -103,7 +103,7 @@ class ChainBuilder:
         return parse_member_cert(self.certificate(name, term, **changes), self.federation)
 
     def ticket(self, inviter: str = CREATOR, **changes: Any) -> Ticket:
-        """A fresh ticket; `changes` replace what it is made of."""
+        """A new ticket. `changes` override its fields."""
         self._tickets += 1
         member = self.chain.member(swarm(inviter))
         term = member.term if member else 1
@@ -127,7 +127,7 @@ class ChainBuilder:
         return join_tx(ticket.grant, proof, seal_join(ticket, proof))
 
     def approve(self, name: str, /, term: int = 1, **changes: Any) -> bytes:
-        """An admission by the governor's yes."""
+        """An admission approved by the governor."""
         return join_tx(None, self.certificate(name, term, **changes), None, approved=True)
 
     def promote(self, name: str, term: int = 1) -> bytes:

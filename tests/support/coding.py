@@ -66,7 +66,7 @@ def typed(home: Home, *arguments: object, path: str = "", check: bool = True) ->
 
 
 def submit(home: Home, prompt: str, *options: object) -> dict[str, Any]:
-    """`zenmesh task submit --text PROMPT`; the task, whatever became of it."""
+    """Run `zenmesh task submit --text PROMPT`. Return the task, even if it failed."""
     task: dict[str, Any] = typed(home, "task", "submit", "--text", prompt, *options, "--json", check=False).json
     assert "id" in task, task
     return task

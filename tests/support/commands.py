@@ -35,7 +35,6 @@ SCHEMAS = files("bootstrap") / "schemas"
 
 
 def command(*arguments: str) -> Ran:
-    """Run one command line."""
     out, err = io.StringIO(), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         code = main(arguments)
@@ -52,7 +51,7 @@ class Machine:
         return command(*arguments, "--home", str(self.home.path))
 
     def json(self, *arguments: str) -> Any:
-        """The one object that it prints with `--json`, which conforms to its schema."""
+        """Return the `--json` output, after checking it against its schema."""
         ran = self(*arguments, "--json")
         assert ran.code == 0, ran
         value = ran.json

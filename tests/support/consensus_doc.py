@@ -81,7 +81,7 @@ CONSENSUS_TABLES: dict[str, Callable[[], str]] = {
 
 
 def _four(state: MemberState) -> tuple[Membership, SwarmId]:
-    """Four members, of whom the first has this standing."""
+    """Four members. The first has this state."""
     everyone = {SwarmId(bytes([n]) * 16): _member(n, MemberState.ACTIVE) for n in range(1, 5)}
     first = SwarmId(bytes([1]) * 16)
     everyone[first] = replace(everyone[first], state=state)

@@ -61,7 +61,7 @@ class CrashPoint:
             return None
         try:
             self._file.unlink()
-        except FileNotFoundError:  # somebody else was quicker
+        except FileNotFoundError:  # another node claimed it first
             return None
         return Moment(moment)
 
@@ -71,7 +71,7 @@ def _die(*arguments: object) -> None:
 
 
 def doomed(crash_point: CrashPoint) -> None:
-    """From now on this process dies where `doom` says."""
+    """Make this process die at the crash point of `doom`."""
     append = Store.append
 
     def appending(store: Store, records: Sequence[Record]) -> None:
@@ -86,7 +86,7 @@ def doomed(crash_point: CrashPoint) -> None:
 
 
 def change(file: str, home: Home) -> None:
-    """Doom the process of a home's node."""
+    """Install the crash point in a home's node."""
     doomed(CrashPoint(Path(file)))
 
 

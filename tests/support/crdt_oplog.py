@@ -43,7 +43,6 @@ class Logged(NamedTuple):
     note: Note
 
     def below(self) -> Logged:
-        """The same operation, as seen from one step down its place."""
         return self._replace(note=self.note._replace(place=self.note.place[1:]))
 
 

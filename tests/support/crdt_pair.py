@@ -28,7 +28,6 @@ def _done(verb: Callable[[Any, Actor, str], Any], what: str) -> Callable[[Any, A
 
 
 def outcome(empty: Any, steps: Iterable[Step | str]) -> Any:
-    """Return the value after `steps` and a final merge."""
     copies = {ALICE: empty, BOB: empty}
     for step in [*steps, MEET]:
         if isinstance(step, str):

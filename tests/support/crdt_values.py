@@ -28,7 +28,7 @@ contexts = st.lists(dots).map(CausalContext.of)
 elements = st.sampled_from([b"", b"x", b"y"])
 g_counters = vectors.map(GCounter)
 
-# What may stand at a dot, by type.
+# The possible payloads of a dot, by type.
 PAYLOADS: dict[type[Causal[Any]], st.SearchStrategy[Any]] = {
     ORCounter: st.integers(-3, 3),
     LWWRegister: st.builds(Write, TINY, TINY, elements),

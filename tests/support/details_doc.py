@@ -1,4 +1,4 @@
-"""The details of each action as `docs/protocol/consensus.md` has them: each field with type, bounds and default."""
+"""Generates the table of action details in `docs/protocol/consensus.md`: each field's type, bounds and default."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SWARM, _HEX = (inspect.type_info(kind) for kind in (SwarmHex, Hex))
 
 
 def details() -> str:
-    """Each action with its fields, as the layouts have theirs."""
+    """Return each action with its fields, in the format of the layouts."""
     return "\n".join(
         ["```text", "\n\n".join(_action(name, action.layout) for name, action in ACTIONS.items()), "```", ""]
     )

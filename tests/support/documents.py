@@ -1,4 +1,4 @@
-"""What documents show people to type: fenced blocks, the commands in them, and what is said to come out.
+"""Parses the manual's fenced blocks into commands and their expected output.
 
     ```console
     alice$ zenmesh invite          a prompt, `$ ` or `NAME$ `: what follows is typed, on the machine NAME
@@ -31,7 +31,8 @@ ROOT = Path(__file__).parents[2]
 
 SHOWN = ("console", "sh")
 OTHER = ("text", "json", "python", "toml", "mermaid", "layout")
-SERVERS = ("zenmesh run ", "zenmesh up ", "zenmesh web ", "zenmesh relay ")  # the commands that do not come back
+# commands that run until they are stopped
+SERVERS = ("zenmesh run ", "zenmesh up ", "zenmesh web ", "zenmesh relay ")
 
 _BLOCK = re.compile(
     r"(?:^<!-- not run: (?P<reason>.+) -->\n)?^```(?P<language>.*)\n(?P<text>(?:.*\n)*?)```$", re.MULTILINE
@@ -51,7 +52,7 @@ class Command:
     machine: str
     text: str
     output: tuple[str, ...]
-    typed: str = ""  # into the command that waits for it: one that ends with ` -`
+    typed: str = ""  # the input of a command that ends with ` -`
 
     @property
     def is_node(self) -> bool:
@@ -70,13 +71,12 @@ class Block:
 
     @property
     def has_decision(self) -> bool:
-        """Run, not run for a reason, or no commands at all."""
+        """Whether the block is run, is skipped with a reason, or has no commands."""
         if self.language in SHOWN:
             return True
         return self.reason is None and self.language in OTHER and not _TYPED.search(self.text)
 
     def commands(self) -> Iterator[Command]:
-        """The commands in order, run or not."""
         lines = self.text.replace("\\\n", "").splitlines()
         if self.language == "sh":
             yield from (Command("", line, ()) for line in lines if line and not line.startswith("#"))
@@ -98,11 +98,10 @@ class Document:
     text: str
 
     def blocks(self) -> list[Block]:
-        """Its fenced blocks."""
         return list(_blocks(self.text))
 
     def commands(self) -> list[Command]:
-        """What is to be run."""
+        """The commands to run."""
         return [command for block in self.blocks() if block.reason is None for command in block.commands()]
 
     def mentions(self) -> list[str]:
@@ -112,7 +111,7 @@ class Document:
         return [match[1] for match in typed if match] + _INLINE.findall(prose)
 
     def strays(self) -> list[str]:
-        """Commands outside of fences, where nobody would run them."""
+        """Commands outside of fenced blocks, which no test runs."""
         return [match.group() for match in _TYPED.finditer(_BLOCK.sub("", self.text))]
 
 

@@ -69,7 +69,7 @@ class Earlier:
         assert done.returncode == 0, f"zenmesh {' '.join(arguments)}: {done.stdout}\n{done.stderr}"
 
     def origin(self) -> str:
-        """Where its code is loaded from."""
+        """The path that its code is loaded from."""
         told = "import bootstrap; print(bootstrap.__path__[0])"
         return subprocess.run(
             [sys.executable, "-c", told], capture_output=True, text=True, check=True, **self._surroundings

@@ -1,4 +1,4 @@
-"""A peer cannot make this node dial: what it says of its addresses is not used when a stream wants a connection."""
+"""A peer cannot make this node dial: opening a stream never uses the addresses that the peer announced."""
 
 from __future__ import annotations
 

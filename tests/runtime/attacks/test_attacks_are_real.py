@@ -1,4 +1,4 @@
-"""What the attacks do to a bare py-libp2p host: without this, surviving them would prove nothing."""
+"""The attacks do harm a stock py-libp2p host. Without this control, the other tests would prove nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Peers that open, push or keep more than they should: what they cost is bounded, and only they pay."""
+"""A peer that floods the node uses bounded resources, and slows down only itself."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PING = "/ipfs/ping/1.0.0"
 
 
 def buffered(endpoint: Endpoint) -> int:
-    """Bytes that the station holds for streams and that nobody has read, over all links."""
+    """The unread bytes that the endpoint buffers for streams, over all links."""
     return sum(len(buffer) for link in endpoint.links() for buffer in link.muxed_conn.stream_buffers.values())
 
 
@@ -36,7 +36,7 @@ async def test_streams_opened_without_end_cost_the_opener_its_link() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
             async with connected_attacker(victim.address) as attacker:
-                with suppress(Exception):  # being thrown out while it goes on is what it deserves
+                with suppress(Exception):  # the victim may disconnect the attacker meanwhile
                     await attacker.flood_streams(1000)
                 await attacker.wait_thrown_out()
 
@@ -119,7 +119,7 @@ async def test_silent_joiners_do_not_keep_others_from_joining() -> None:
                         await attacker.speak(Channel.JOIN)
             async with open_station(80) as newcomer:
                 answered = False
-                while not answered:  # refused while the silent ones have the time that they are given
+                while not answered:  # refused until the silent ones time out
                     newcomer.events.clear()
                     peer = await newcomer.link(victim.address)
                     with trio.move_on_after(1):
@@ -162,7 +162,7 @@ async def test_gossip_in_the_name_of_thousands_does_not_pile_up() -> None:
             assert 0 < kept < 2000
 
 
-# Gossip's own books
+# GossipSub's internal state
 
 
 def weight(thing: object) -> int:

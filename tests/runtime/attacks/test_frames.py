@@ -1,4 +1,4 @@
-"""What a peer may write on a lane: frames, and nothing that only looks like them."""
+"""A lane accepts only well-formed frames."""
 
 from __future__ import annotations
 

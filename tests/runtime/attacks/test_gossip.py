@@ -1,4 +1,4 @@
-"""Gossip of strangers and of members that went bad: who hears it, whom it makes us dial, what reaches the node."""
+"""Gossip from strangers and faulty members: its spread, the dials that it causes, and what reaches the node."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ async def test_topics_that_nobody_asked_for_do_not_arrive() -> None:
 async def heard_by(
     attacker: Attacker, subscription: ISubscriptionAPI, speaker: Endpoint, honest: Endpoint
 ) -> list[bytes]:
-    """What the attacker has read by the time an honest station heard the same and more."""
+    """Return what the attacker has read once an honest endpoint has received the same and more."""
     await honest.converse(speaker.peer)
     speaker.network.publish(TOPIC, b"secret")
     await honest.until(GossipReceived, message=b"secret")

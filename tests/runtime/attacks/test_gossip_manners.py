@@ -1,4 +1,4 @@
-"""Gossip that is forged, or too much: whoever handed it on is named, and waits."""
+"""A peer that forwards forged or excessive gossip is reported and throttled."""
 
 from __future__ import annotations
 

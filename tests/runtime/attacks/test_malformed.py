@@ -1,4 +1,4 @@
-"""Every message of the table, at a network with the whole of libp2p and at a lean one: nobody else notices."""
+"""No malformed message disturbs other peers, with the full or the lean import of libp2p."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ trio.run(main)
 
 @asynccontextmanager
 async def lean_station() -> AsyncIterator[str]:
-    """The address of a station in a process of its own, which has to end well."""
+    """Yield the address of an endpoint in its own process, which must exit cleanly."""
     command = [sys.executable, "-c", LEAN_STATION]
     process = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT)
     assert process.stdin

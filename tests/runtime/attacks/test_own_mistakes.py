@@ -1,4 +1,4 @@
-"""Faults of our own side, or of the library's books, stay where they happen: they are not for a peer to trigger."""
+"""Faults in our code or in the library's state stay contained, and a peer cannot trigger them."""
 
 from __future__ import annotations
 

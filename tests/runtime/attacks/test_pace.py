@@ -1,4 +1,4 @@
-"""What a member may say in a second: far more than an honest one has to, and then it waits."""
+"""A member is throttled above a message rate that is far higher than honest members need."""
 
 from __future__ import annotations
 

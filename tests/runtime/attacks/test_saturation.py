@@ -1,4 +1,4 @@
-"""Both directions of a connection full at once: neither side may wait for the other's reading with its own."""
+"""A connection that is full in both directions does not deadlock: each side keeps reading."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from wire.types import MIB, Channel, MessageType
 
 PATIENCE_S = 120
 LANES = (Channel.MESH, Channel.SYNC)
-ROUNDS, AT_ONCE = 4, 6  # what is under way, with echoes, fits the bounds of a lane
+ROUNDS, AT_ONCE = 4, 6  # the messages in flight and their echoes fit the limits of a lane
 INCOMPRESSIBLE = random.Random(1).randbytes(MIB)
 
 
@@ -34,7 +34,7 @@ async def talk(endpoint: Endpoint, peer: PeerId, lane: Channel) -> None:
 
 
 async def ping(endpoint: Endpoint, peer: PeerId, until: trio.Event) -> None:
-    """Ask for a pong again and again: its answer is written by the task that reads. A write may not be cancelled."""
+    """Ping repeatedly, because the reading task writes each pong. A write must not be cancelled."""
     [link] = endpoint.links(peer)
     while not until.is_set():
         await link.muxed_conn._write_frame(struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_PING, FLAG_SYN, 0, 7))

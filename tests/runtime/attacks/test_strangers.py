@@ -1,4 +1,4 @@
-"""Connections: who gets one, what a handshake may take, and what is left when it is gone."""
+"""Connections are admitted within limits, handshakes time out, and closed connections leave no state."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ async def test_a_handshake_that_stalls_is_ended() -> None:
 
 
 async def test_connections_that_come_and_go_use_nothing_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hundreds that never get to a handshake, and more whole ones than there is room for."""
+    """Hundreds never start a handshake, and more complete one than the limit allows."""
     monkeypatch.setattr(tcp, "MAX_HANDSHAKES", 4)
     room = 4
     with within(PATIENCE_S):
