@@ -93,18 +93,14 @@ class Step:
 class PlanFile:
     """A checked plan. `steps` has each step after those that it needs. Raises UsageError.
 
-    Relative paths in it start at the directory of `path`. With `text`, the file itself is not read.
+    Relative paths in it start at the directory of `path`. With `text`, the file itself is not read. A caller that
+    has no TOML gives the parsed table as `text`, and its faults have no lines.
     """
 
-    def __init__(self, path: Path, text: str | None = None) -> None:
+    def __init__(self, path: Path, text: str | Mapping[str, Any] | None = None) -> None:
         self.path = path
         text = read_toml_text(path, MAX_BYTES) if text is None else text
-        try:
-            table = tomllib.loads(text)
-        except (ValueError, RecursionError) as error:
-            hint = next((f": {why}" for pattern, why in _PASTED.items() if re.search(pattern, text)), "")
-            raise UsageError(f"{path} cannot be read: {error}{hint}") from None
-        self._lines = _lines_of(text)
+        table, self._lines = (_parsed(path, text), _lines_of(text)) if isinstance(text, str) else (text, None)
         self._faults: list[tuple[int, str]] = []
         top = self._checked(table, _PLAN_FIELDS, ())
         self.name: str = top.get("name") or re.sub(r"[^\w.-]+", "-", path.stem).strip(".-")[:48] or "plan"
@@ -119,14 +115,16 @@ class PlanFile:
 
     def fault(self, place: tuple[str, ...], message: str) -> None:
         """Note a fault at a key of the file, or at the nearest table above it."""
-        line = next((self._lines[place[:end]] for end in range(len(place), 0, -1) if place[:end] in self._lines), 1)
+        lines = self._lines or {}
+        line = next((lines[place[:end]] for end in range(len(place), 0, -1) if place[:end] in lines), 1)
         self._faults.append((line, f"step {place[1]}: {message}" if len(place) > 1 else message))
 
     def raise_faults(self) -> None:
         """Raise UsageError if any were noted."""
         faults, self._faults = sorted(self._faults), []
         if faults:
-            rows = [printable(f"{self.path}:{line}: {message}") for line, message in faults[:MAX_FAULTS]]
+            told = (why if self._lines is None else f"{self.path}:{line}: {why}" for line, why in faults[:MAX_FAULTS])
+            rows = list(map(printable, told))
             more = [f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else []
             raise UsageError("\n".join(rows + more))
 
@@ -190,6 +188,14 @@ class PlanFile:
                 if (step.fields.get(key) or None) != (other.fields.get(key) or None):
                     message = f"{key} must be as in step {other.name}, which has the same repository"
                     self.fault(("steps", step.name, key), message)
+
+
+def _parsed(path: Path, text: str) -> dict[str, Any]:
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        hint = next((f": {why}" for pattern, why in _PASTED.items() if re.search(pattern, text)), "")
+        raise UsageError(f"{path} cannot be read: {error}{hint}") from None
 
 
 def _real(start: Path, name: str) -> Path:

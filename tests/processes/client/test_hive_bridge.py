@@ -12,7 +12,7 @@ from bootstrap.hive.bridge import Bridge
 from bootstrap.hive.hives import open_hive
 from bootstrap.hive.journal import Journal
 from tests.support import workshop
-from tests.support.coding import git
+from tests.support.coding import git, repository, typed
 from tests.support.hives import TOKEN, ruflo, store, stored
 from tests.support.processes import Federation, all_vote, patiently
 
@@ -49,9 +49,9 @@ class Attached:
         """Return what the node answered. The bridge never learns it."""
         real = getattr(self.node, method)
 
-        def dying(**fields):
+        def dying(*arguments, **fields):
             delattr(self.node, method)
-            raise Killed(real(**fields))
+            raise Killed(real(*arguments, **fields))
 
         setattr(self.node, method, dying)
         with pytest.raises(Killed) as killed:
@@ -192,3 +192,30 @@ def test_the_command_refuses_a_second_bridge_and_a_role_that_nothing_executes(hi
 
     assert "attached to this node already" in refusal(homes[0])
     assert "nothing would execute the role tester" in refusal(homes[1], "--lend", "tester")
+
+
+def test_a_plan_runs_once_sends_no_files_of_the_hive_and_leaves_the_owners_alone(hive):
+    git(workshop.repository(hive.directory), "add", "-A")
+    first = {"type": "shell", "text": "git ls-files; touch new", "repo": True}
+    steps = {"first": first, "next": {**first, "text": "ls new; exit 3", "needs": ["first"]}}
+    request = {"op": "plan", "steps": steps}
+    ended = hive.kill_after("run_plan", "plan", request).wait(60)
+    answer = hive.ask("plan", request)
+    assert (answer["state"], answer["steps"]["first"]["result"]) == ("FAILED", ".gitignore\napp.py\nunused.py")
+    assert hive.node.plan(answer["plan"]).info == ended
+    assert "did not run" in hive.ask("stop", {"op": "cancel", "plan": "release"})["error"]
+    for step, error in (({"include": [".env"]}, "include"), ({"needs": ["nobody"]}, "step a: there is no step")):
+        assert error in hive.ask("bad", {"op": "plan", "steps": {"a": {**first, **step}}})["error"]
+
+
+def test_a_task_on_a_lenders_project_is_pending_until_she_has_decided(hive, homes, tmp_path_factory):
+    api = repository(tmp_path_factory.mktemp("api"), {"fields": "id\n"})
+    typed(homes[1], "lend", "api-dev", "--works-on", api, "--about", "the API", "--to", "alpha", "--", "sh")
+    assert json.loads(hive.read("federation:agents", "beta:api-dev"))["about"] == "the API"
+    request = {"type": "api-dev", "text": "echo currency >> fields"}
+    store(hive.directory, "federation:requests", "field", request)
+    assert any("waiting" in hive.read("federation:pending", "field") for _ in patiently(60))
+    (review,) = homes[1].call("review/list")["reviews"]
+    homes[1].call("review/reject", {"review": review["id"], "comment": "Not now."})
+    answer = hive.ask("field", request)
+    assert (answer["state"], answer["review"]["comment"]) == ("FAILED", "Not now.")
