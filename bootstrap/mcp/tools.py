@@ -39,10 +39,13 @@ class Tools:
         return quoted(shown)
 
     def find_agents(self, type: str = "") -> str:
-        """List the agents that can take tasks: type, swarm, how many are free, cost an hour. `type` filters them."""
+        """List the agents that can take tasks: type, swarm, how many are free, cost an hour. `type` filters them.
+
+        An agent with `works_on` changes its lender's project, which `about` describes. Give it only text.
+        """
         found = self._node.agents()
         own = [
-            _only(agent, "swarm", "type", "state", "models", "efforts")
+            _only(agent, "swarm", "type", "state", "about", "works_on", "models", "efforts")
             for agent in found["agents"]
             if type in agent["type"]
         ]
@@ -159,7 +162,10 @@ class Tools:
         compared = _only(info, "comparison", "warnings") if info.get("comparison") else {}
         if info["state"] == "DONE":
             changes = " task_diff shows its changes." if info.get("repo") else ""
-            if later := info.get("next_turn"):
+            if review := info.get("review"):
+                changes = " task_diff shows its change to the lender's project. Only the owner decides on it."
+                compared = {"review": _only(review, "state", "comment", "branch"), **_only(info, "next_turn")}
+            elif later := info.get("next_turn"):
                 changes += f" Your last words came too late for it, and are task {later}."
             elif info.get("plan"):
                 changes = " No plan is approved yet: answer_task does that."
@@ -189,6 +195,8 @@ class Tools:
         found = self._node.task(task)
         if not (patch := found.diff()):
             return "The agent changed nothing."
+        if found.info.get("works_on"):
+            return f"This changes the lender's project.\n{quoted(patch.decode(errors='replace'), max(0, offset))}"
         how = f"Review it first. The shell command `zenmesh task apply {found.id}` merges it into your files."
         return f"{how}\n{quoted(patch.decode(errors='replace'), max(0, offset))}"
 
