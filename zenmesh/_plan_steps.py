@@ -96,11 +96,23 @@ def with_types(file: PlanFile, agents: Agents) -> list[Step]:
             offers = f"offers several types: name one of {', '.join(types)}" if types else "offers no agents now"
             others = "" if types else suggestion(swarms[0], sorted(dict(offered)))
             file.fault(("steps", step.name, "swarm"), f"{' or '.join(swarms)} {offers}{others}")
+        for key in ("repo", "setup", "check") if _works_on(step, types, agents) else ():
+            if key in step.fields:
+                file.fault(
+                    ("steps", step.name, key), f"its agent works on its lender's project, so it takes no {key}"
+                )
         steps.append(
             step if "type" in step.fields or not types else replace(step, fields={**step.fields, "type": types[0]})
         )
     file.raise_faults()
     return steps
+
+
+def _works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
+    """Return True if agents are on offer for this step, and all of them work on their lenders' projects."""
+    types, swarms = several(step.fields.get("type")) or types, step.fields.get("swarm")
+    rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]
+    return {bool(one.get("works_on")) for one in rows if not swarms or one["swarm"] in swarms} == {True}
 
 
 def step_fields(session: Session, steps: Sequence[Step]) -> list[dict[str, object]]:

@@ -1,11 +1,13 @@
 """Plan files are checked as a whole, and the steps of each repository end in one."""
 
+import json
+
 import pytest
 
 from tests.support.trees import repository
 from zenmesh import UsageError
 from zenmesh._plan import _check_branches
-from zenmesh._plan_draft import _check, _file_in
+from zenmesh._plan_draft import _check, _file_in, _offers
 from zenmesh._plan_file import PlanFile
 from zenmesh._plan_steps import with_merges, with_types
 
@@ -98,3 +100,11 @@ def test_two_directories_of_one_repository_cannot_replace_each_others_branch(tmp
 def test_a_pasted_file_is_told_its_fault(tmp_path, text, cause):
     with pytest.raises(UsageError, match=cause):
         PlanFile(tmp_path / "p", text)
+
+
+def test_a_draft_knows_what_each_offer_is_about_and_sends_no_files_to_a_lenders_project(tmp_path):
+    offer = {"swarm": "alice", "type": "api-dev", "about": "the orders API", "works_on": True}
+    agents = {"agents": [{"swarm": "bob", "type": "zenmesh-check"}], "offers": [offer]}
+    assert json.loads(_offers(agents)) == offer
+    with pytest.raises(UsageError, match="p:4: step a: its agent works on its lender's project, so it takes no repo"):
+        _check(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"\nrepo = "."', agents)
