@@ -98,9 +98,7 @@ def with_types(file: PlanFile, agents: Agents) -> list[Step]:
             file.fault(("steps", step.name, "swarm"), f"{' or '.join(swarms)} {offers}{others}")
         for key in ("repo", "setup", "check") if _works_on(step, types, agents) else ():
             if key in step.fields:
-                file.fault(
-                    ("steps", step.name, key), f"its agent works on its lender's project, so it takes no {key}"
-                )
+                file.fault(("steps", step.name, key), f"its agent works on its lender's project: remove {key}")
         steps.append(
             step if "type" in step.fields or not types else replace(step, fields={**step.fields, "type": types[0]})
         )

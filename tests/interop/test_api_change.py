@@ -1,4 +1,4 @@
-"""Follows docs/guides/api-change.md on three nodes, with git, pytest, Claude Code and Codex. The model is scripted."""
+"""Follows docs/guides/api-change.md on three nodes, with git, pytest and real agents on a scripted model."""
 
 import os
 import shlex

@@ -106,5 +106,5 @@ def test_a_draft_knows_what_each_offer_is_about_and_sends_no_files_to_a_lenders_
     offer = {"swarm": "alice", "type": "api-dev", "about": "the orders API", "works_on": True}
     agents = {"agents": [{"swarm": "bob", "type": "zenmesh-check"}], "offers": [offer]}
     assert json.loads(_offers(agents)) == offer
-    with pytest.raises(UsageError, match="p:4: step a: its agent works on its lender's project, so it takes no repo"):
+    with pytest.raises(UsageError, match="p:4: step a: its agent works on its lender's project: remove repo"):
         _check(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"\nrepo = "."', agents)
