@@ -181,7 +181,7 @@ def test_what_a_user_puts_arrives_in_chained_batches_with_the_root_they_sign(com
 
 
 def writes(key: str, event: Event) -> bool:
-    """Does this batch, new to the peer, begin with an op on the key?"""
+    """Whether the peer applied this batch, and its first op is on the key."""
     return event["outcome"] == "applied" and event["ops"][0]["key"] == key
 
 

@@ -56,7 +56,7 @@ def writes_held(replica: Replica, scribes: list[LogWriter]) -> list[Write]:
 
 
 def register(writes: list[Write], key: str) -> bytes | None:
-    """The greatest write wins. A deletion that observed nothing older only takes back what its own term wrote."""
+    """The greatest write wins. A deletion that observed no older write only undoes the writes of its own term."""
     ours = sorted((w for w in writes if (w.op.collection, w.op.key) == (REGISTERS, key)), key=lambda w: w[:3])
     while ours and ours[-1].op.kind is OpKind.DEL and not ours[-1].op.observed:
         ours = [w for w in ours if w.term != ours[-1].term]

@@ -80,7 +80,7 @@ async def test_no_descendant_outlives_a_killed_process(tmp_path: Path, mark: str
         agent, parent = msgspec.json.decode(ended.value)
         await there_are(3, mark)
         os.kill(VICTIMS[victim](agent, parent), signal.SIGKILL)
-        if victim != "keeper":  # without it the agent goes on, and its supervisor with it
+        if victim != "keeper":  # without the watchdog, the agent and its supervisor keep running
             await driver.heard(AgentGone)
             assert marked(mark) == [], "the agent has gone when all of it has"
         assert (await driver.work("test-1", mark)).value, "it works again"

@@ -62,7 +62,7 @@ def test_four_decide_and_what_they_decided_holds_for_anyone(tmp_path: Path) -> N
         for home, file in files.items():
             home.cli("decisions", "--id", decided["proposal"][:8], "--output", str(file))
     assert files[homes[3]].read_text() == printed
-    for file in files.values():  # each with the certificates that its node has seen: any quorum will do
+    for file in files.values():  # each has the certificates that its node saw: any quorum is valid
         ran = zenmesh("verify", str(file), "--genesis", str(genesis), "--json", env={"ZENMESH_HOME": "/nowhere"})
         conforms(ran.json, "verify")
         assert (ran.json["status"], ran.json["proposer"], len(ran.json["signers"])) == ("APPROVED", "delta", 3)

@@ -107,7 +107,7 @@ def meet(net: Lans, one: int, other: int) -> bool:
 
 
 def part(net: Lans, one: int, other: int) -> bool:
-    """Whether a node reaches another at neither address."""
+    """Whether a node can reach neither address of another."""
     return all(net.exec(one, ["python3", "-c", _CONNECT, at]).wait() != 0 for at in net.addresses(other))
 
 

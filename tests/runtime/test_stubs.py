@@ -166,7 +166,7 @@ async def echo_host(environment: dict[str, str]) -> AsyncIterator[str]:
 
 
 async def speaks(bare: BareHost, address: str) -> None:
-    """Noise, yamux, identify, ping and gossip in both directions."""
+    """Check Noise, Yamux, identify, ping and gossip in both directions."""
     subscription = await bare.pubsub.subscribe(TOPIC)
     peer = await bare.connect(address)
     await bare.pubsub.wait_for_mesh(peer, TOPIC)

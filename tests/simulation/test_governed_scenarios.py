@@ -39,7 +39,7 @@ def story(*actions: AnyAction, swarms: int = 4, **fields: object) -> Scenario:
 
 @contextmanager
 def witnessed(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[list[Vote], list[World]]]:
-    """Every vote that leaves a host, and the world."""
+    """Record every vote that a host sends, and the world."""
     votes: list[Vote] = []
     worlds: list[World] = []
     release = World.release

@@ -1,7 +1,7 @@
-"""A node's network layer without the node: the peer and the target in tests of libp2p.
+"""A node's network layer without the node, used as peer and as target in tests of libp2p.
 
-A station echoes every lane and gossip message with the prefix `ECHO`. So one round trip from an honest station shows
-that the other accepts, reads, writes, and forwards gossip.
+An endpoint echoes every lane and gossip message with the prefix `ECHO`. So one round trip from an honest endpoint
+shows that the other one accepts, reads, writes, and forwards gossip.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ HONEST_SEEDS = (200, 201)
 
 
 def peers(*seeds: int) -> frozenset[PeerId]:
-    """The peer ids of the stations (or attackers) with these seeds."""
+    """The peer ids of the endpoints or attackers with these seeds."""
     return frozenset(peer_id_of(SigningKey(bytes([seed]) * 32).public) for seed in seeds)
 
 
 HONEST = peers(1, 2, *HONEST_SEEDS)
-EVERYBODY = peers(*range(256))  # so attackers are members that went bad
+EVERYBODY = peers(*range(256))  # so attackers count as faulty members
 
 Check = Callable[[PeerId, str, bytes], bool]
 
@@ -58,17 +58,17 @@ class Endpoint:
 
     @property
     def address(self) -> str:
-        """Where it listens, with its peer id."""
+        """The listening address, with the peer id."""
         return f"{self.network.addresses[0]}/p2p/{self.peer}"
 
     @property
     def host(self) -> IHost:
-        """The libp2p host inside, for tests that have to look behind the network."""
+        """The underlying libp2p host."""
         return self.network._host.libp2p
 
     @property
     def gossip(self) -> Pubsub:
-        """The gossip inside."""
+        """The underlying gossip service."""
         return self.network._host.pubsub
 
     def links(self, peer: PeerId | None = None) -> list[INetConn]:
@@ -76,7 +76,7 @@ class Endpoint:
         return self.host.get_network().get_connections(peer and ID.from_base58(peer))
 
     async def until(self, kind: Any, **wanted: object) -> Any:
-        """Wait for an event of `kind` with these fields; one that came before counts."""
+        """Wait for an event of `kind` with these fields. An earlier event also counts."""
         seen = 0
         while True:
             for event in self.events[seen:]:
@@ -101,7 +101,7 @@ class Endpoint:
                     self.network.publish(event.topic, ECHO + message)
 
     async def link(self, address: str) -> PeerId:
-        """Dial a multiaddr that ends in /p2p/… until the connection stands."""
+        """Dial a multiaddr that ends in /p2p/… until it connects."""
         place, _, peer = address.rpartition("/p2p/")
         while not self.links(PeerId(peer)):
             self.network.dial(PeerId(peer), (place,))
@@ -132,9 +132,9 @@ async def open_station(
     trusts: Container[PeerId] = HONEST,
     **settings: Any,
 ) -> AsyncIterator[Endpoint]:
-    """A station on loopback that is subscribed to TOPIC; `settings` are fields of NetworkConfig.
+    """Run an endpoint on loopback that subscribes to TOPIC. `settings` are fields of NetworkConfig.
 
-    It trusts whom `trusts` holds. A deaf one takes no event from its network until somebody runs its `pump`.
+    It trusts the peers in `trusts`. A deaf endpoint reads no events until the test runs its `pump`.
     """
     config = NetworkConfig(**{"listen": LOOPBACK, "announce": (), "max_links": 64, "max_strangers": 16} | settings)
     async with open_network(config, bytes([seed]) * 32, check) as network, trio.open_nursery() as nursery:

@@ -21,7 +21,7 @@ ETH_INDEX = 2
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """One packet as it left: `to` is None for multicast."""
+    """A sent packet. `to` is None for multicast."""
 
     at: float
     host: str
@@ -117,7 +117,7 @@ class FakeSocket:
                     other.arrive(data, link, self.port, multicast=to is None)
 
     def arrive(self, data: bytes, link: Link, port: int, *, multicast: bool) -> None:
-        """A packet comes in, if this socket is a member of the group there or is addressed."""
+        """Receive a packet that is addressed to this socket or to its multicast group."""
         if link.version == self.version and (link.index in self._links or not multicast):
             self._inbox.send_nowait(
                 Datagram(

@@ -1,4 +1,4 @@
-"""A node for tests of the API and the CLI: it answers from a dict and remembers what it was asked."""
+"""A fake node for tests of the API and the CLI. It answers from a dict and records the requests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from mesh.storage.chunks import ChunkStore
 
 
 class FakeControl:
-    """`outcomes` maps operation classes to what they answer; anything else succeeds with nothing."""
+    """`outcomes` maps operation classes to their answers. Other operations succeed with an empty result."""
 
     def __init__(self, outcomes: dict[type, Outcome] | None = None) -> None:
         self.outcomes: dict[type, Outcome] = {GetStatus: Success(result={"lifecycle": "OPERATIONAL"})}
@@ -44,7 +44,7 @@ async def serving(
     limits: Limits | None = None,
     chunks: ChunkStore | None = None,
 ) -> AsyncIterator[list[str]]:
-    """A server around the block; yields the metrics addresses."""
+    """Run a server during the block, and yield its metrics addresses."""
     async with trio.open_nursery() as nursery:
         addresses: list[str] = await nursery.start(serve, control, lambda: path, metrics_tcp, limits, chunks)
         yield addresses
@@ -53,7 +53,7 @@ async def serving(
 
 @contextlib.contextmanager
 def serving_in_thread(control: Control, path: Path, chunks: ChunkStore | None = None) -> Iterator[None]:
-    """The same for synchronous tests: the server runs in a thread of its own."""
+    """Like `serving`, but in a thread, for synchronous tests."""
     ready = threading.Event()
     scope = trio.CancelScope()
     tokens: list[trio.lowlevel.TrioToken] = []

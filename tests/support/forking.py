@@ -37,9 +37,9 @@ from typing import IO, NoReturn
 ROOT = Path(__file__).parents[2]
 AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
 
-_MOST_BYTES = 200_000  # of a request: what a Unix socket takes as one message
+_MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one message
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
-_ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # as Python has it; ignored in the background of a script
+_ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
 _starting = threading.Lock()
 
 
@@ -48,7 +48,7 @@ def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environment.items() if name.startswith(("PYTHON", "ZENMESH_NO_"))}
 
 
-_SETTINGS = _for_python(os.environ)  # of the process that forks, whatever a test changes before it starts
+_SETTINGS = _for_python(os.environ)  # those of the fork server, even if a test changes them before it starts
 
 
 class Forked:
@@ -67,7 +67,7 @@ class Forked:
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """The exit code; of a signal it is negative. Raises TimeoutExpired."""
+        """Return the exit code, which is negative for a signal. Raises TimeoutExpired."""
         if self.returncode is None:
             with selectors.DefaultSelector() as selector:
                 selector.register(self._report, selectors.EVENT_READ)
@@ -84,7 +84,6 @@ class Forked:
                 os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
     def __enter__(self) -> Forked:
@@ -142,7 +141,7 @@ def started() -> socket.socket:
     return ours
 
 
-# the process that forks
+# the fork server
 
 
 def serve(control: socket.socket) -> None:
@@ -195,7 +194,7 @@ def _end(command: list[str]) -> NoReturn:
     """Run the module that `python -m` would run, and end with its exit code."""
     module, *sys.argv[1:] = command[command.index("-m") + 1 :]
     if not hasattr(sys.modules.get(module), "__path__"):
-        sys.modules.pop(module, None)  # else it would be there twice, of which Python warns
+        sys.modules.pop(module, None)  # otherwise Python warns that it is imported twice
     code: object = None
     try:
         runpy.run_module(module, run_name="__main__", alter_sys=True)
@@ -211,7 +210,7 @@ def _end(command: list[str]) -> NoReturn:
 
 
 def _import_all() -> None:
-    """Whatever a command or a node may import, in the order that a node has."""
+    """Import all that a command or a node may need, in the node's order."""
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()

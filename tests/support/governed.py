@@ -42,7 +42,7 @@ def sim_of(
     lives_ms: Mapping[str, int] | None = None,
     **rules: Choice | None,
 ) -> SimFederation:
-    """A federation of so many, governed by its queens, who vote by one policy."""
+    """Form a governed federation of this size, whose queens vote by the same policy."""
     config = NodeConfig(voting=VotingPolicy(rules=rules, default=default))
     sim = SimFederation(*NAMES[:size], seed=seed, config=config, lives_ms=lives_ms)
     sim.form()
@@ -51,7 +51,7 @@ def sim_of(
 
 
 def voting(node: Node) -> bool:
-    """This node votes, and all members that it knows of do."""
+    """Whether this node and all members that it knows have a vote."""
     members = node.context.chain.members()
     return node.services.find(ReplicaDriver).replica.voting and all(
         member.state is MemberState.ACTIVE for member in members
@@ -66,13 +66,12 @@ def propose(sim: SimFederation, name: str, action: str = "set_priority", **detai
 
 
 def put_to_vote(sim: SimFederation, name: str) -> str:
-    """Propose something and wait for nothing; its id."""
+    """Propose without waiting, and return the proposal's id."""
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT)
     return str(result(sim.world.ask(sim[name], command))["proposal"])
 
 
 def result(outcome: Outcome) -> Mapping[str, Any]:
-    """Return a command's result; assert success."""
     assert isinstance(outcome, Success), outcome
     return outcome.result
 
@@ -84,13 +83,13 @@ def refused(outcome: Outcome) -> Failure:
 
 
 def proposals(sim: SimFederation, name: str) -> list[str]:
-    """Ids of what is open, as one node sees it."""
+    """The ids of the open proposals at one node."""
     rows: Any = result(sim.world.ask(sim[name], GetProposals()))["proposals"]
     return [row["proposal"] for row in rows]
 
 
 def decisions(sim: SimFederation, name: str) -> list[tuple[str, str]]:
-    """(id, status) of what was decided, as one node sees it."""
+    """The (id, status) of each decision at one node."""
     rows: Any = result(sim.world.ask(sim[name], GetDecisions()))["decisions"]
     return [(row["proposal"], row["status"]) for row in rows]
 

@@ -153,7 +153,7 @@ class _Links:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """One rule of a checker: a valid trace, a violating one, and the expected messages."""
+    """One rule of a checker: a valid trace, a violating trace, and the expected messages."""
 
     checker: type[Checker]
     good: tuple[Happening, ...]
@@ -162,7 +162,7 @@ class Rule:
 
 
 class Happening(Protocol):
-    """One line of a trace."""
+    """One event of a trace."""
 
     def shown(self, harness: CheckerHarness) -> Iterator[str]:
         """Apply the event, and yield the checker's findings."""
@@ -181,7 +181,6 @@ class CheckerHarness:
             self.boot(host)
 
     def boot(self, host: Host) -> None:
-        """A new process, with nothing in it."""
         actor = self.actors[host.name] = Actor(host)
         host.process = cast(Process, actor)
         host.boots += 1
@@ -194,9 +193,6 @@ class CheckerHarness:
         for happening in trace:
             self.said += happening.shown(self)
         return self.said
-
-
-# what may happen
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,7 +328,7 @@ class Reads:
 
 
 class Ends:
-    """The liveness phase is over for a core."""
+    """The liveness phase ends with these hosts as the core."""
 
     def __init__(self, *core: str) -> None:
         self.core = core
@@ -340,8 +336,6 @@ class Ends:
     def shown(self, harness: CheckerHarness) -> Iterator[str]:
         return harness.checker.ended(harness.world, [harness.world.hosts[name] for name in self.core])
 
-
-# what it is made of
 
 _COLONY = World(Scenario(seed=1, swarms=SWARMS)).colony
 HOMES = {home.name: home for home in _COLONY.homes}
@@ -352,14 +346,14 @@ def author(owner: str) -> Author:
 
 
 def row(owner: str, seq: int, text: str = "batch", *, root: str = "state", flag: Flag = Flag.LIVE) -> Row:
-    """A row of a log whose head is batch `seq`, told apart by its text; it leads to a state."""
+    """A log's row with batch `seq` as its head. `text` and `root` determine its hashes."""
     return Row(HOMES[owner].swarm, TERM, seq, sha256(text.encode()), sha256(root.encode()), flag)
 
 
 def batch_of(
     owner: str, seq: int, *, hlc: int = 0, root: str = "state", by: str = "", federation: bytes = _COLONY.federation
 ) -> bytes:
-    """A batch of an owner, signed by itself unless `by` another."""
+    """A batch of `owner`, signed by the owner or by `by`."""
     ops = batch.encode_ops([b"op"])
     header = Header(
         federation=federation,
@@ -375,7 +369,7 @@ def batch_of(
 
 
 def served(raw: bytes, *, root: str = "state", flag: Flag = Flag.LIVE) -> Signed:
-    """The row of a log with this batch as its head, and the state that is served for it."""
+    """The signed row of a log with this batch as its head, and with the state `root`."""
     head = batch.parse(raw).signed.head
     found = batch.parse(raw).signed.author
     return Signed(Row(found.swarm, found.term, head.seq, Digest(head.hash), sha256(root.encode()), flag), head)

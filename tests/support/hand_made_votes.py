@@ -95,7 +95,7 @@ class StubChain:
 
 
 class GovernedHarness(CheckerHarness):
-    """A stage whose actors hold stub chains."""
+    """A harness whose actors hold stub chains."""
 
     def __init__(self, checker: type[Checker]) -> None:
         super().__init__(checker, SCENARIO)
@@ -105,11 +105,7 @@ class GovernedHarness(CheckerHarness):
         self.actors[host.name].chain = StubChain(self)
 
 
-# blocks and certificates
-
-
 def proposal(number: int, deadline_ms: int = NOW_MS + 60_000, proposer: str = "s1") -> tuple[bytes, bytes]:
-    """(id, transaction) of a proposal."""
     details = check_details(
         Subject.PRIORITY_CHANGE, "set_priority", {"kind": "task", "target": f"t{number}", "priority": "high"}
     )
@@ -138,7 +134,6 @@ def ballot(tx: bytes, voter: str, choice: Choice = Choice.APPROVE, weight: int =
 
 
 def block(*txs: bytes, time_ms: int = NOW_MS) -> bytes:
-    """The next block after the founding."""
     return CHAIN.draft(txs, time_ms).block
 
 
@@ -147,7 +142,7 @@ def core(raw: bytes, view: int = 0, epoch: int = EPOCH) -> Core:
 
 
 def certificate(voted: Core, *signers: str, phase: Phase = Phase.COMMIT) -> bytes:
-    """Certify; need no quorum."""
+    """Make a certificate, even without a quorum."""
     places = sorted((VOTERS.position(HOMES[name].swarm) or 0, name) for name in signers)
     content: ContentType = CONTENT[phase]
     signed = [sign_core(voted, HOMES[name].queen, content) for _, name in places]
@@ -155,13 +150,9 @@ def certificate(voted: Core, *signers: str, phase: Phase = Phase.COMMIT) -> byte
 
 
 def mind(name: str) -> SafetyRules:
-    """Return fresh safety rules for a queen, with no record of earlier votes."""
     rules = SafetyRules(HOMES[name].queen, FEDERATION, HOMES[name].swarm)
     rules.begin_epoch(EPOCH)
     return rules
-
-
-# what may happen
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,14 +14,12 @@ MEMORY, HIVE = ".swarm/memory.db", ".hive-mind/hive.db"
 
 
 def sql(path: Path, statement: str, *values: object) -> list[Any]:
-    """Run one statement."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with closing(sqlite3.connect(path)) as db, db:
         return db.execute(statement, values).fetchall()
 
 
 def write(path: Path, value: object) -> Path:
-    """Write a JSON file in place, as the hives do."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(value))
     return path

@@ -22,7 +22,7 @@ SNAPSHOTS = {"alpha": b"A" * 300, "beta": b"B" * 40}
 
 
 def make_home(path: Path) -> Home:
-    """A home of a federation's member that was shut down in order."""
+    """Make the home of a member that was shut down cleanly."""
     home = Home.create(path, SETTINGS, KEYS)
     home.write_genesis(GENESIS)
     home.write_certificate(CERTIFICATE)

@@ -62,7 +62,7 @@ def prefixed(content: bytes) -> bytes:
 
 
 def field(number: int, content: bytes) -> bytes:
-    """A protobuf field with bytes in it: what text fields are on the wire, whether or not it is UTF-8."""
+    """A length-delimited protobuf field. Text fields have this form, even with invalid UTF-8."""
     return varint(number << 3 | 2) + prefixed(content)
 
 
@@ -76,16 +76,16 @@ class Attacker:
 
     @property
     def muxer(self) -> Yamux:
-        """The Yamux session, for frames that a polite peer would not send."""
+        """The Yamux session, for frames that a correct peer would not send."""
         return self.bare.host.get_network().get_connections(self.victim)[0].muxed_conn
 
     @property
     def connected(self) -> bool:
-        """Whether the victim has not thrown us out (yet)."""
+        """Whether the victim still keeps the connection."""
         return any(not link.is_closed for link in self.bare.host.get_network().get_connections(self.victim))
 
     async def stream(self) -> YamuxStream:
-        """A stream on which no protocol was agreed on."""
+        """Open a stream without negotiating a protocol."""
         return await self.muxer.open_stream()
 
     async def speak(self, protocol: str) -> INetStream:
@@ -93,7 +93,7 @@ class Attacker:
         return await self.bare.host.new_stream(self.victim, [TProtocol(protocol)])
 
     async def send_rpc(self, *rpcs: bytes) -> None:
-        """Send gossip RPCs, which need not be any, on one stream."""
+        """Send gossip RPCs, valid or not, on one stream."""
         stream = await self.speak(MESHSUB)
         for rpc in rpcs:
             await stream.write(prefixed(rpc))
@@ -109,13 +109,13 @@ class Attacker:
             await self.frame(TYPE_WINDOW_UPDATE, FLAG_SYN, first + 2 * number, 0)
 
     async def push(self, stream: INetStream, content: bytes) -> None:
-        """Send `content` on a stream past any window, whether or not somebody reads at the other end."""
+        """Send `content` on a stream, ignoring the window and whether the other end reads."""
         for start in range(0, len(content), YAMUX_CHUNK):
             chunk = content[start : start + YAMUX_CHUNK]
             await self.frame(TYPE_DATA, 0, stream.muxed_stream.stream_id, len(chunk), chunk)
 
     def take(self, protocol: str) -> trio.MemoryReceiveChannel[INetStream]:
-        """Accept `protocol` from the victim; the streams that it opens come out of the channel, unread."""
+        """Accept `protocol` from the victim. The channel yields the streams that it opens, unread."""
         taken, streams = trio.open_memory_channel[INetStream](1)
 
         async def keep(stream: INetStream) -> None:
@@ -149,14 +149,12 @@ async def connected_attacker(
         yield Attacker(bare, await bare.connect(address), topic)
 
 
-# Messages
-
 Strike = Callable[[Attacker], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Malformed:
-    """A message (or a few) that no honest peer sends; `deadly` when it kills a host as the library comes."""
+    """Messages that no honest peer sends. They are `deadly` if they crash a stock py-libp2p host."""
 
     strike: Strike
     deadly: bool = False
@@ -188,7 +186,7 @@ async def _message(attacker: Attacker, **fields: bytes) -> None:
 
 
 def _hashed_peer(key: bytes) -> bytes:
-    """A peer id that does not contain its key, so that the key in the message is looked at."""
+    """A peer id that does not contain its key, so that the receiver reads the key from the message."""
     return b"\x12\x20" + hashlib.sha256(key).digest()
 
 
@@ -244,7 +242,7 @@ MALFORMED: dict[str, Malformed] = {
 
 
 def prune_with_exchange(topic: str, decoy: BareHost, addresses: Iterable[str]) -> bytes:
-    """A PRUNE that recommends `decoy` at `addresses`, with the record that `decoy` signed of itself."""
+    """A PRUNE that recommends `decoy` at `addresses`, with a record signed by `decoy`."""
     record = PeerRecord(decoy.peer, [Multiaddr(address) for address in addresses])
     envelope = seal_record(record, decoy.host.get_private_key())
     peer = rpc_pb2.PeerInfo(peerID=decoy.peer.to_bytes(), signedPeerRecord=envelope.marshal_envelope())
@@ -278,7 +276,7 @@ async def tcp_to(address: str) -> trio.SocketStream:
 
 @asynccontextmanager
 async def tarpit() -> AsyncIterator[str]:
-    """The address of something that agrees to speak Noise and then says nothing more."""
+    """Yield the address of a server that negotiates Noise and then stalls."""
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, _agree_and_swallow, listeners)

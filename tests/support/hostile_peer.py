@@ -60,7 +60,7 @@ async def forged(rogue: Rogue) -> None:
 
 
 async def forged_gossip(rogue: Rogue) -> None:
-    """Nothing was recorded as long as nobody writes; the forgery needs no recording."""
+    """Publish forged batches. This works even if no honest gossip was recorded."""
     with trio.move_on_after(2):
         await rogue.take_part()
     while True:
@@ -82,7 +82,7 @@ async def forked(rogue: Rogue) -> None:
 
 
 async def early(rogue: Rogue) -> None:
-    """A batch and an announcement of the next hour."""
+    """Send a batch and an announcement dated one hour ahead."""
     await rogue.say(Channel.MESH, MessageType.BATCH, rogue.batch(ahead_ms=HOUR_MS))
     body = Discovery(
         swarm=rogue.author.swarm,
@@ -97,7 +97,7 @@ async def early(rogue: Rogue) -> None:
 
 
 async def slow_loris(rogue: Rogue) -> None:
-    """A frame, byte by byte, from a member that is in good health otherwise."""
+    """Send a frame byte by byte, as an otherwise healthy member."""
     await rogue.greet(rogue.author.swarm)
     lane = await rogue.attacker.speak(Channel.MESH)
     async with trio.open_nursery() as nursery:
@@ -119,7 +119,7 @@ async def lies_in_hello(rogue: Rogue) -> None:
 
 
 async def flood(rogue: Rogue) -> None:
-    """Well-formed messages of a member, as fast as they are taken."""
+    """Send well-formed messages as a member, as fast as the victim reads them."""
     frames = [
         (channel, encode_frame([pack_message(kind, payload)] * 50))
         for channel, kind, payload in (
@@ -138,7 +138,7 @@ async def _for_ever(lane: INetStream, frame: bytes) -> None:
 
 
 async def gossip_flood(rogue: Rogue) -> None:
-    """Well-formed gossip of a member, in the name of thousands that it made up, as fast as it is taken."""
+    """Send well-formed gossip under thousands of invented authors, as fast as the victim reads it."""
     lane = await rogue.attacker.speak(MESHSUB)
     message = pack_message(MessageType.BATCH, rogue.batch())
     for first in itertools.count(0, COSTLY):
@@ -153,13 +153,13 @@ async def stranger_flood(rogue: Rogue) -> None:
 
 
 async def streams(rogue: Rogue) -> None:
-    """Streams without end."""
+    """Open streams without end."""
     await rogue.attacker.flood_streams(1000)
     await rogue.attacker.wait_thrown_out()
 
 
 async def connections(rogue: Rogue) -> None:
-    """Whole connections under ever new names, and hundreds that say nothing."""
+    """Open full connections with new identities, and hundreds of silent ones."""
     async with AsyncExitStack() as held:
         for _ in range(STRANGERS):
             with suppress(Exception):
@@ -171,7 +171,7 @@ async def connections(rogue: Rogue) -> None:
 
 
 async def malformed(rogue: Rogue) -> None:
-    """Every message that would kill the library's own host."""
+    """Send every message that would crash a stock py-libp2p host."""
     for attack in MALFORMED.values():
         if attack.deadly:
             with suppress(Exception):
@@ -211,7 +211,6 @@ ATTACKS: dict[str, Stroke] = {
 
 
 def tell(line: str) -> None:
-    """Print a line for the parent."""
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
@@ -221,7 +220,7 @@ async def main(attack: str, address: str, ticket: Ticket | None) -> None:
     came_in = False
     keys = new_keys()
     while True:
-        with suppress(Exception):  # the victim may be full of those who came before
+        with suppress(Exception):  # earlier connections may have filled the victim's limit
             async with rogue_at(address, keys, ticket) as rogue:
                 came_in = True
                 tell(str(rogue.attacker.bare.peer))

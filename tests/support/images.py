@@ -22,7 +22,7 @@ from typing import Any, ClassVar
 
 from mesh.storage.chunks import ChunkStore
 
-# Objects of other test modules have no image.
+# Objects of other test modules cannot be part of an image.
 WORLD = {f"tests.support.{name}" for name in ("small_world", "small_swarms", "simulated_agents", "images")}
 _NO_IMAGE = (pickle.PicklingError, TypeError, AttributeError, ValueError)
 
@@ -36,7 +36,7 @@ class Image:
 
     @classmethod
     def of(cls, anchors: Sequence[object]) -> Image:
-        """The image of what these hold now."""
+        """Take an image of the anchors' current state."""
         out = io.BytesIO()
         writer = _Writer(out, anchors)
         writer.dump([_state(anchor) for anchor in anchors])
@@ -97,7 +97,7 @@ class _Writer(pickle.Pickler):
                 return _function, (thing.__code__, home, thing.__name__, thing.__defaults__, thing.__closure__)
             case CellType():
                 return CellType, (), (thing.cell_contents,), None, None, _fill  # pickle would skip a bare None
-            case ChunkStore():  # its own way gives a read-only view
+            case ChunkStore():  # its own pickling gives a read-only view
                 return object.__new__, (ChunkStore,), vars(thing) | {"_lock": None}, None, None, _unlocked
         return NotImplemented
 

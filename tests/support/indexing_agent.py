@@ -23,7 +23,7 @@ def say(**message: object) -> None:
 
 
 def hear(op: str) -> dict[str, Any]:
-    """The next order of this kind. When this process has to end, it ends here."""
+    """Return the next order of this kind, or exit if the process must end."""
     for line in sys.stdin:
         order: dict[str, Any] = json.loads(line)
         if order["op"] == "drain":
@@ -34,7 +34,7 @@ def hear(op: str) -> dict[str, Any]:
 
 
 def book(books: Path, file: str) -> None:
-    """Write down that a file was read, unless an earlier process did."""
+    """Record that a file was read, unless an earlier process did."""
     say(op="effect", key=file)
     answer = hear("effect")
     booked = books.read_text().splitlines() if books.exists() else []

@@ -31,7 +31,7 @@ def pool(**terms: Any) -> Pool:
 
 
 def lenders(**pools: Pool) -> tuple[SimFederation, SimulatedAgents]:
-    """Alpha, beta, gamma and all that are named; a task takes ten seconds."""
+    """Form a federation of alpha, beta, gamma and the named swarms. A task takes ten seconds."""
     sim = SimFederation(*dict.fromkeys(("alpha", "beta", "gamma", *pools)))
     agents = SimulatedAgents(sim, {name: (one,) for name, one in pools.items()})
     sim.form()
@@ -74,13 +74,13 @@ def start_at(sim: SimFederation, lender: str, **fields: Any) -> Row:
 
 
 def tell(sim: SimFederation, name: str, notice: msgspec.Struct) -> None:
-    """A report of the runtime, and a moment for what follows."""
+    """Deliver a report of the runtime, and let a moment pass."""
     sim.world.deliver(sim[name], Notice(body=notice))
     sim.world.run(SECOND // 4)
 
 
 def forge(sim: SimFederation, sender: str, to: str, kind: MessageType, body: msgspec.Struct) -> None:
-    """A message that the sender's own node would not send."""
+    """Deliver a message that the sender's own node would not send."""
     sim.world.hear(sim[to], sim[sender], Channel.MESH, pack(kind, body))
     sim.world.run(SECOND // 4)
 

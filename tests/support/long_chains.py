@@ -39,7 +39,7 @@ class Story:
             self.decide()
 
     def decide(self) -> None:
-        """One more proposal; the ones before it are approved, one after another, some blocks later."""
+        """Add a proposal. Earlier ones are approved in order, some blocks later."""
         self._number += 1
         harness, names = self.harness, self.harness.order
         tx, raw = proposal_tx(harness.federation, names[self._number % len(names)], self._number, harness.wall_ms)
@@ -77,7 +77,7 @@ class Story:
 
 @cache
 def told(epochs: int = 3, calm: int = 20) -> Story:
-    """A shared, read-only story."""
+    """A cached, read-only `Story`."""
     return Story(epochs, calm)
 
 

@@ -26,7 +26,7 @@ def loopback_only(
     environment: Mapping[str, str] | None = None,
     model: ScriptedModel | None = None,
 ) -> list[str]:
-    """The command line that runs `command` so. `model.url` works inside. All that it starts ends with it."""
+    """Return the command line that isolates `command`. `model.url` works inside, and its children end with it."""
     home.mkdir(parents=True, exist_ok=True)
     variables = {**QUIET, "HOME": str(home), "PATH": path, **(environment or {})}
     words: list[object] = ["bwrap", "--dev-bind", "/", "/", "--proc", "/proc", "--unshare-net", "--unshare-pid"]

@@ -50,13 +50,13 @@ def two_proposals(message: bytes, key: SigningKey) -> Iterator[bytes]:
 
 
 def two_ballots(message: bytes, key: SigningKey) -> Iterator[bytes]:
-    """Yes and no."""
+    """Send both a yes and a no."""
     yield message
     yield from _ballot(message, key, opposite)
 
 
 def boasts(message: bytes, key: SigningKey) -> Iterator[bytes]:
-    """A ballot that claims to weigh more than all others."""
+    """Send a ballot that claims more weight than all others."""
     yield from list(_ballot(message, key, heavy)) or [message]
 
 
@@ -75,7 +75,7 @@ LIES: dict[str, Lie] = {
 
 
 def _ballot(message: bytes, key: SigningKey, change: Callable[[BallotBody], BallotBody]) -> Iterator[bytes]:
-    """Its own ballot, changed; nothing for other messages."""
+    """Yield a changed copy of the queen's own ballot, and nothing for other messages."""
     changed = changed_ballot(message, key, change) if code_of(message) == MessageType.TX_SUBMIT else None
     if changed is not None:
         yield changed
@@ -98,7 +98,6 @@ class EquivocatingNetwork(CorruptingNetwork):
 
 
 def change(lie: str, home: Home) -> Between:
-    """Wrap the node's network so that it sends the lie, signed by its queen key."""
     key = read_key(home.keys, queen(term=1))
     return lambda network: EquivocatingNetwork(network, LIES[lie], key)
 

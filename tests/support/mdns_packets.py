@@ -11,7 +11,7 @@ SERVICE = "_p2p._udp.local."
 PEER = "12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp"
 OTHER_PEER = "12D3KooWNuH5S3nnyvcSUxCBAufjuEHh147yNbF7MiR7jTt4PS8M"
 
-# What js-libp2p 3.3 (@libp2p/mdns 12) puts on the wire, byte for byte.
+# The exact bytes that js-libp2p 3.3 (@libp2p/mdns 12) sends.
 JS_QUERY = bytes.fromhex("000000000001000000000000045f703270045f756470056c6f63616c00000c0001")
 JS_RESPONSE = bytes.fromhex(
     "000084000000000300000000045f703270045f756470056c6f63616c00000c0001000000780033216b326b347238786a736e6f64656e"
@@ -26,7 +26,7 @@ JS_RESPONSE = bytes.fromhex(
 
 
 def dnsaddr(address: str, peer: str = PEER) -> str:
-    """One TXT string as everyone writes it."""
+    """A dnsaddr TXT string in the standard form."""
     return f"dnsaddr={address}/p2p/{peer}"
 
 

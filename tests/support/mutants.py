@@ -1,11 +1,10 @@
-"""Do the tests notice when replicated state is coded wrongly? `make mutants` breaks the code a little, many times.
+"""Mutation tests of the replicated state, run by `make mutants`.
 
-cosmic-ray lists every small change (another operator or number, a decorator or a loop's body gone) of `crdt/` and of
-the machines that replicate it. Those that a seed draws are made in a copy, one at a time. A mutant is killed when the
-tests that cover its module fail or do not end, or when a checker of the chaos world finds something. One that
-survives wants a test, or a reason why nobody could tell. Annotations of signatures stay: nothing reads them.
+cosmic-ray lists every small change to `crdt/` and to the replication code. A seed draws a sample, and each change is
+made in a copy. A mutant is killed if the tests of its module fail or hang, or if a chaos checker reports a violation.
+A survivor needs a new test, or a reason why it is equivalent. Type annotations are not mutated.
 
-This runs in the mutation tester's own environment, without zenmesh; `--python` is the one that the tests run in.
+This runs in the mutation tester's own environment, without zenmesh. `--python` is the interpreter for the tests.
 """
 
 from __future__ import annotations
@@ -41,12 +40,12 @@ MACHINES = (
     "node/compaction",
     "replication/sync_scheduler",
 )
-MEMORY_BYTES = 4 << 30  # a mutant may well fill a list for ever
+MEMORY_BYTES = 4 << 30  # a mutant may fill a list for ever
 
 PYTEST = "-m pytest -q -x -p no:cacheprovider"
 CHAOS = "-m bootstrap.cli chaos fuzz --seeds 5 --swarms 3"
 LAWS = [f"tests/laws/test_{about}_*.py" for about in ("crdt", "owner_log", "replica", "trie")]
-# What a mutant of a package has to live through, as arguments of python: the quickest to tell comes first.
+# The checks for the mutants of each package, as arguments of python. The quickest comes first.
 ROUNDS: list[dict[str, str]] = [
     {
         "crdt": f"{PYTEST} tests/unit/crdt tests/unit/crdt_types tests/unit/sync",
@@ -61,7 +60,7 @@ Span = tuple[tuple[int, int], tuple[int, int]]
 
 
 def unread(source: str) -> Iterator[Span]:
-    """Where the annotations of signatures stand."""
+    """Return the positions of the annotations in signatures."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             for place in (node.returns, *(arg.annotation for arg in ast.walk(node.args) if isinstance(arg, ast.arg))):
@@ -70,7 +69,7 @@ def unread(source: str) -> Iterator[Span]:
 
 
 def population(copy: Path) -> list[MutationSpec]:
-    """Every mutant that there is, in an order of its own."""
+    """Return all mutants, in a stable order."""
     paths = [*sorted((copy / "crdt").rglob("*.py")), *(copy / f"mesh/protocol/{name}.py" for name in MACHINES)]
     spans = {path: list(unread(path.read_text())) for path in paths}
     with use_db(copy / "mutants.sqlite") as db:
@@ -99,7 +98,6 @@ class Mutant:
         return f"{self.number:4} {self.operator} {self.path}:{self.line}"
 
     def difference(self) -> str:
-        """From the code as it is."""
         lines = (ROOT / self.path).read_text().splitlines(), self.text.splitlines()
         return "\n".join(difflib.unified_diff(*lines, self.path, self.path, lineterm="", n=1))
 
@@ -113,7 +111,7 @@ def drawn(copy: Path, everything: list[MutationSpec], seed: int, count: int) -> 
 
 
 class Copy:
-    """The project in a folder of its own, whose files may be broken."""
+    """A copy of the project whose files can be mutated."""
 
     def __init__(self, root: Path, python: str) -> None:
         self.root = root
@@ -130,13 +128,13 @@ class Copy:
                 shutil.copy2(ROOT / name, root / name)
 
     def killer(self, mutant: Mutant, command: str) -> str | None:
-        """What the command finds wrong with a mutant."""
+        """Run the command on a mutant, and return its failure or None."""
         limit_s = self._limits.get(command) or self._measured(command)
         file = self.root / mutant.path
         text, stat = file.read_text(), file.stat()
         self._writes += 1
         file.write_text(mutant.text)
-        os.utime(file, (self._writes, self._writes))  # so that no compiled form of another text is taken for its own
+        os.utime(file, (self._writes, self._writes))  # so that stale bytecode is not used
         try:
             return self._run(command, limit_s)
         finally:
@@ -144,7 +142,7 @@ class Copy:
             os.utime(file, (stat.st_atime, stat.st_mtime))
 
     def _measured(self, command: str) -> float:
-        """It must succeed with the code as it is; a mutant gets some times that long."""
+        """Run the command on the original code, where it must pass. Return the time limit for mutants."""
         begun = time.monotonic()
         if (wrong := self._run(command, 3_600)) is not None:
             sys.exit(f"fails without a mutant: python {command}: {wrong}")
@@ -152,7 +150,7 @@ class Copy:
         return limit_s
 
     def _run(self, command: str, limit_s: float) -> str | None:
-        """The last line of output where it fails; None where it succeeds."""
+        """Return the last line of output on failure, and None on success."""
         words = [name for word in command.split() for name in self._names(word)]
         with tempfile.TemporaryDirectory() as scratch:
             process = subprocess.Popen(
@@ -175,7 +173,7 @@ class Copy:
 
 
 def main() -> None:
-    """Try a sample round by round, tell of each that dies, then the survivors and the score."""
+    """Test a sample in rounds. Print each killed mutant, then the survivors and the score."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--python", required=True, help="the python that the tests run in")
     parser.add_argument("--seed", type=int, default=1)
@@ -212,7 +210,6 @@ def main() -> None:
 
 
 def say(line: str) -> None:
-    """At once: a run is long."""
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 

@@ -25,7 +25,7 @@ STEP = SECOND // 10
 
 
 class Arrival:
-    """Members that wrote all their values three times, and a newcomer whose line carries `line` bytes a second."""
+    """Members that wrote all their values three times, and a newcomer whose link carries `line` bytes a second."""
 
     def __init__(self, members: int, keys: int, line: int) -> None:
         self.members = [f"m{number}" for number in range(members)]
@@ -41,7 +41,7 @@ class Arrival:
         self.shown = [0.0]  # its progress, step by step
 
     def write(self, values: dict[str, bytes]) -> None:
-        """Every member that is up writes these."""
+        """Write these values at every running member."""
         hosts = [self.sim[name] for name in self.members if self.sim[name].machine is not None]
         for request, (key, value) in enumerate(values.items()):
             for host in hosts:
@@ -52,7 +52,7 @@ class Arrival:
             host.replies.clear()
 
     def start(self) -> None:
-        """The newcomer comes with a ticket."""
+        """Start the newcomer with a ticket."""
         self.sim.swarms["late"].intent = JoinIntent(ticket=parse_ticket(self.sim.ticket(self.members[0])))
         self.world.start(self.late)
         self.began = self.world.now
@@ -61,7 +61,7 @@ class Arrival:
 
     @property
     def took(self) -> int:
-        """Microseconds since it came."""
+        """Microseconds since the newcomer started."""
         return self.world.now - self.began
 
     @property
@@ -71,7 +71,7 @@ class Arrival:
 
     @property
     def in_step(self) -> bool:
-        """It has all data from before its join."""
+        """Whether the newcomer has all data from before its join."""
         machine = self.late.machine
         if not isinstance(machine, Node):
             return False
@@ -79,7 +79,6 @@ class Arrival:
         return all(held.get(author, 0) >= seq for author, seq in self._goal.items())
 
     def step(self) -> None:
-        """A moment passes."""
         self.world.run(STEP)
         if isinstance(self.late.machine, Node):
             received, expected = self.late.machine.services.find(AntiEntropy).progress()

@@ -48,14 +48,14 @@ _NOT_KEPT = ("lock", "control.sock")
 
 
 def unpack(directory: Path, *, days: int = 1) -> list[Home]:
-    """The homes below `directory`, none of them running; their nodes' clocks show so many days after."""
+    """Unpack the stopped homes below `directory`. Their clocks show `days` after their creation."""
     extract(_ARCHIVE, directory)
     launch = launch_at(directory, _BEGAN_S + days * _DAY_S)
     return [Home(directory / name, name, launch) for name in NAMES]
 
 
 def launch_at(directory: Path, began_s: int) -> Launch:
-    """Starts nodes whose wall clocks show `began_s` now."""
+    """Return a launcher for nodes whose wall clocks show `began_s` now."""
     if QUICK is forked:
         return functools.partial(forked, prelude=_shift(began_s))
     return functools.partial(subprocess.Popen, env={**os.environ, "PYTHONPATH": _clock(directory / "clock", began_s)})
@@ -74,7 +74,7 @@ def _clock(directory: Path, began_s: int) -> str:
 
 
 def expected() -> dict[str, Any]:
-    """`federation_id`, and by name the `peer_id` and `swarm_id` of each member, as the older version told them."""
+    """The `federation_id`, and each member's `peer_id` and `swarm_id`, as the old version reported them."""
     told: dict[str, Any] = json.loads(_EXPECTED.read_text())
     return told
 

@@ -9,7 +9,7 @@ SPLIT, DEPTH, FANOUT = 16, 8, 16
 
 
 def trie_nodes(entries: Mapping[bytes, bytes], prefix: str = "") -> dict[str, bytes]:
-    """The hash of each node by the nibbles that lead to it, in hex; nodes without entries are not there."""
+    """The hash of each non-empty node, by its path in hex."""
     if not entries:
         return {}
     if len(entries) <= SPLIT or len(prefix) == DEPTH:
@@ -24,7 +24,7 @@ def trie_nodes(entries: Mapping[bytes, bytes], prefix: str = "") -> dict[str, by
 
 
 def trie_root(entries: Mapping[bytes, bytes]) -> bytes:
-    """The hash of everything."""
+    """The root hash."""
     return trie_nodes(entries).get("", _tagged(b"empty"))
 
 

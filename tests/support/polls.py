@@ -50,7 +50,7 @@ class VoteRecords:
             try:
                 self.acknowledged.append(home.call("propose", {**asked, "deadline_s": 60}))
             except (ZenmeshError, OSError):
-                continue  # it has just started, or not enough of the others are in its reach
+                continue  # it has just started, or cannot reach a quorum
             return
 
     def read(self, home: Home) -> None:

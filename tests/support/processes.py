@@ -65,7 +65,6 @@ class Ran:
 
     @property
     def json(self) -> Any:
-        """Its standard output as JSON."""
         return json.loads(self.out)
 
 
@@ -76,7 +75,7 @@ def zenmesh(
     patience_s: float = _COMMAND_S,
     launch: Launch = QUICK,
 ) -> Ran:
-    """Run one command; with `check` a failure is an AssertionError that shows what it said."""
+    """Run one command. With `check`, a failure raises an AssertionError with its output."""
     command, environment = [*ZENMESH, *arguments], {**os.environ, **(env or {})}
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         with launch(command, stdin=subprocess.DEVNULL, stdout=out, stderr=err, env=environment) as process:
@@ -100,18 +99,15 @@ class Home:
         self.launch = launch
         self._log: IO[bytes] | None = None
 
-    # commands
-
     def cli(self, *arguments: str, check: bool = True) -> Ran:
         """`zenmesh ARGUMENTS --home THIS --json`."""
         return zenmesh(*arguments, "--home", str(self.directory), "--json", check=check)
 
     def cli_text(self, *arguments: str) -> str:
-        """What a person reads."""
+        """Run a command and return its text output."""
         return zenmesh(*arguments, "--home", str(self.directory)).out
 
     def init(self, project: str = "demo", profile: str = "lan") -> Home:
-        """Make the home."""
         self.cli("init", "--swarm", self.name, "--project", project, "--profile", profile)
         return self
 
@@ -132,19 +128,16 @@ class Home:
         return self
 
     def create_federation(self, name: str = "test", admission: str = "ticket", options: Sequence[str] = ()) -> str:
-        """Found a federation; its id."""
+        """Create a federation, and return its id."""
         made = self.cli("federation", "create", "--name", name, "--admission", admission, *options)
         return str(made.json["federation_id"])
 
     def invite(self) -> str:
-        """A ticket of the running node."""
         return str(self.call("invite")["ticket"])
 
     def join(self, *arguments: str) -> Ran:
         """`zenmesh join`, with a ticket or options."""
         return self.cli("join", *arguments)
-
-    # the process
 
     def run(self, *arguments: str, listen: Sequence[str] = (LOOPBACK,), mdns: bool = False) -> Home:
         """Start the node; returns at once (see `wait_ready`)."""
@@ -159,19 +152,18 @@ class Home:
         return self
 
     def stop(self) -> int:
-        """SIGTERM; the exit code."""
+        """Send SIGTERM, and return the exit code."""
         return self._end(signal.SIGTERM)
 
     def kill(self) -> int:
-        """SIGKILL, as a power cut would."""
+        """Send SIGKILL."""
         return self._end(signal.SIGKILL)
 
     def pause(self) -> None:
-        """SIGSTOP: a machine that hangs."""
+        """Send SIGSTOP, to simulate a machine that hangs."""
         self._running().send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """SIGCONT."""
         self._running().send_signal(signal.SIGCONT)
 
     def _end(self, with_signal: signal.Signals) -> int:
@@ -192,14 +184,12 @@ class Home:
         assert self.process is not None, f"{self.name} was not started"
         return self.process
 
-    # asking
-
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
         """Ask the node's control socket directly: a hundred times quicker than a command."""
         return Client(find_socket(self.directory), timeout_s=30.0).call(operation, fields)
 
     def metrics(self) -> dict[str, float]:
-        """What `/metrics` says, by name without the `zenmesh_` in front; numbers that have no labels."""
+        """The metrics without labels, by name without the prefix `zenmesh_`."""
         _, body = Client(find_socket(self.directory), timeout_s=30.0).request("GET", "/metrics")
         rows = (line.rsplit(" ", 1) for line in body.decode().splitlines() if line[:1] not in "#" and "{" not in line)
         return {name.removeprefix("zenmesh_"): float(number) for name, number in rows}
@@ -233,7 +223,9 @@ class Home:
         return list(self.status()["addresses"])
 
     def wait_until(self, holds: Callable[[Status], object], what: str, timeout_s: float = 60.0) -> Status:
-        """The first status for which `holds`; an AssertionError with the last one and the log after `timeout_s`."""
+        """Return the first status for which `holds` is true. After `timeout_s`, fail with the last status and the
+        log.
+        """
         last: Status = {}
         for _ in patiently(timeout_s, _LONGEST_POLL_S):
             process = self._running()
@@ -257,7 +249,7 @@ class Home:
         raise AssertionError(f"{self.name}: {key!r} is {self.get(key)}, not {dict(values)}\n{self.log()}")
 
     def log(self) -> str:
-        """The end of what the node said."""
+        """The end of the node's log."""
         text = self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
         return f"--- log of {self.name} ---\n{text[-_LOG_TAIL:]}"
 
@@ -313,7 +305,7 @@ class Federation:
         return homes
 
     def govern(self, *names: str, **voting: object) -> list[Home]:
-        """The same, once each has its vote; `voting` is how they use it."""
+        """Like `form`, but wait until each node has a vote. `voting` sets how they vote."""
         homes = self.form(*names, voting=voting)
         for home in homes:
             home.wait_until(all_vote, "all members with a vote")
@@ -321,13 +313,13 @@ class Federation:
 
 
 def all_vote(status: Status) -> bool:
-    """The queens govern, and each has a vote."""
+    """Wait until the queens govern and each has a vote."""
     queens = status["consensus"]["governed_by"] == "queens" and status["consensus"]["voting"]
     return queens and all(row["state"] == "ACTIVE" for row in status["members"])
 
 
 def agree(homes: Sequence[Home], timeout_s: float = 60.0) -> str:
-    """Wait until all show one state root and one height; the root."""
+    """Wait until all show the same state root and height. Return the root."""
     seen: list[tuple[Any, Any]] = []
     for _ in patiently(timeout_s, _LONGEST_POLL_S):
         statuses = [home.status() for home in homes]

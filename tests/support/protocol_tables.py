@@ -1,4 +1,4 @@
-"""Tables of the protocol's documents, each worked out from the code that it speaks of."""
+"""Generates the tables of the protocol's documents from the code."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from wire.types import KIB, MIB, REGISTRY, ContentType, MessageType
 
 
 def aligned(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """A table of plain text, in a fence."""
     widths = [max(map(len, column)) for column in zip(header, *rows, strict=True)]
     lines = [
         "  ".join(f"{cell:{width}}" for cell, width in zip(line, widths, strict=True)) for line in (header, *rows)
@@ -268,7 +267,7 @@ PROTOCOL_TABLES: dict[str, Callable[[], str]] = {
 
 
 def size_text(size: int) -> str:
-    """A number of bytes, as the documents have it."""
+    """Format a number of bytes for the documents."""
     if size % MIB == 0:
         return f"{size // MIB} MiB"
     return f"{size // KIB} KiB" if size % KIB == 0 else f"{size} B"

@@ -52,7 +52,7 @@ def broken(name: str, before: Parameters | None) -> str | None:
     if member:
         old = import_module("zenmesh._renamed").ATTRIBUTES
         if any(f"{cls.__name__}.{member}" in old.get(cls.__module__, ()) for cls in value.__mro__):
-            return None  # only an object can show what it gives
+            return None  # only an instance shows these attributes
         if not hasattr(value, member):
             return None if member in members(value) else "gone"
         value = getattr(value, member)
@@ -60,7 +60,7 @@ def broken(name: str, before: Parameters | None) -> str | None:
 
 
 def _refused_call(before: Parameters, value: Any) -> str | None:
-    """Try the shortest and the longest call of old, by position and by keyword."""
+    """Try the shortest and the longest old call, by position and by keyword."""
     for given in (before, [parameter for parameter in before if parameter[2]]):
         for last_by_position in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.POSITIONAL_ONLY):
             places = [name for name, kind, _ in given if kind <= last_by_position]

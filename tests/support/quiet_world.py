@@ -49,7 +49,7 @@ class EventRecorder:
 
 
 def quiet(swarms: int, seed: int = 1, rules: type[Rules] = Rules, closed: tuple[str, ...] = ()) -> World:
-    """A world with an ear in every host."""
+    """A world with an `EventRecorder` in every host."""
     world = World(Scenario(seed=seed, swarms=swarms, closed=closed), rules=rules, keep=True)
     for host in world.hosts.values():
         awake(world, host)
@@ -57,7 +57,7 @@ def quiet(swarms: int, seed: int = 1, rules: type[Rules] = Rules, closed: tuple[
 
 
 def awake(world: World, host: Host) -> EventRecorder:
-    """Another process in `host`: a new ear."""
+    """Restart `host` with a new recorder."""
     new = EventRecorder(host, world)
     host.process = cast(Process, new)
     return new
@@ -68,7 +68,7 @@ def recorder(world: World, name: str) -> EventRecorder:
 
 
 def meet(world: World, *names: str) -> None:
-    """All of these are linked and trust each other, and nothing was heard yet."""
+    """Link these hosts, make them trust each other, and clear their records."""
     hosts = [world.hosts[name] for name in names]
     pairs = [(one, other) for one in hosts for other in hosts if one is not other]
     for one, other in pairs:
@@ -81,26 +81,25 @@ def meet(world: World, *names: str) -> None:
 
 
 def say(world: World, source: str, target: str, *messages: bytes, channel: Channel = Channel.MESH) -> None:
-    """Send from host to host."""
     for message in messages:
         world.links.send(world.hosts[source], world.hosts[target].peer, channel, message)
 
 
 def heard(world: World, name: str) -> list[bytes]:
-    """The messages that came on links, in their order."""
+    """The messages received on links, in order."""
     return [event.message for _, event in recorder(world, name).told if isinstance(event, MessageReceived)]
 
 
 def arrivals(world: World, name: str) -> list[int]:
-    """When these messages came."""
+    """The arrival times of these messages."""
     return [at for at, event in recorder(world, name).told if isinstance(event, MessageReceived)]
 
 
 def gossip_of(world: World, name: str) -> list[bytes]:
-    """The gossip that came, in its order."""
+    """The gossip received, in order."""
     return [event.message for _, event in recorder(world, name).told if isinstance(event, GossipReceived)]
 
 
 def losses(world: World, name: str) -> list[str]:
-    """Why links of a host ended, in its order."""
+    """The reasons why a host's links closed, in order."""
     return [event.reason for _, event in recorder(world, name).told if isinstance(event, PeerDown)]

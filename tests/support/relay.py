@@ -49,7 +49,6 @@ class RelayProcess:
             self.kill()
 
     def start(self, *options: str) -> RelayProcess:
-        """Start it, and wait until it listens."""
         line = [*ZENMESH, "relay", "--dir", str(self.directory), "--listen", self._listen, "--json"]
         said = self.directory.with_name(f"{self.directory.name}.json")
         with said.open("wb") as out, self.log_path.open("ab") as log:
@@ -84,7 +83,7 @@ class RelayProcess:
 
 
 def carrier(home: Home, other: Home) -> str | None:
-    """What carries the link between two nodes: "" for a direct link, None without a link."""
+    """Return the carrier of the link between two nodes: "" for a direct link, None without a link."""
     rows = [row for row in home.call("peers")["peers"] if (row["swarm"], row["state"]) == (other.name, "established")]
     return (rows[0]["carried_by"] or "") if rows else None
 
@@ -140,7 +139,7 @@ class Internet:
         command(*self.lan.argv(self.ROUTERS[home], ["nft", "-f", "-"]), stdin=rule)
 
     def give_stranger(self, hosts: Sequence[str]) -> None:
-        """More addresses for the stranger's host."""
+        """Add addresses to the stranger's host."""
         self._ip(self.STRANGER, *(f"addr add {host}/24 dev eth0" for host in hosts))
 
     def _ip(self, index: int, *lines: str) -> None:

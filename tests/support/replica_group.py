@@ -151,10 +151,7 @@ class ReplicaGroup:
         rules.restore(journal or [], chain.epoch, chain.height)
         return Replica(chain, swarm(name), rules, self.config, keys.verify)
 
-    # acting
-
     def submit(self, name: str, tx: bytes) -> None:
-        """A transaction at one replica."""
         member = self.members[name]
         if member.up:
             self._carry_out(member, member.replica.submit(tx, self.now, self.wall_ms))
@@ -190,10 +187,7 @@ class ReplicaGroup:
                     self._carry_out(member, member.replica.met(other.swarm))
 
     def heights(self) -> set[int]:
-        """The running heights."""
         return {member.chain.height for member in self.members.values() if member.up}
-
-    # time
 
     def run_until(self, condition: Callable[[], bool], limit_s: float = 300) -> bool:
         """Run until `condition` holds. Return False on a timeout."""
@@ -225,8 +219,6 @@ class ReplicaGroup:
         if member.up and self._woken.get(member.name) == deadline:
             del self._woken[member.name]
             self._carry_out(member, member.replica.tick(self.now, self.wall_ms))
-
-    # carrying out
 
     def _carry_out(self, member: Member, effects: list[Effect]) -> None:
         for effect in effects:
@@ -284,7 +276,7 @@ class ReplicaGroup:
             action(other)
 
     def _handed(self, other: Member, tx: bytes) -> None:
-        with suppress(RemoteError, Overloaded):  # it is decided there already
+        with suppress(RemoteError, Overloaded):  # that replica has already decided it
             self.submit(other.name, tx)
 
     def _serve(self, source: Member, target: Member, height: int) -> None:

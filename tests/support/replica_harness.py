@@ -47,7 +47,7 @@ EffectT = TypeVar("EffectT", bound=Effect)
 
 @cache
 def _governed(size: int) -> ChainBuilder:
-    """Nobody changes it: each harness has a copy of its chain."""
+    """A cached, read-only builder. Each harness copies its chain."""
     return governed_builder([*NAMES, *(f"m{number}" for number in range(size - len(NAMES)))][:size])
 
 
@@ -61,7 +61,7 @@ class Locked:
 
 
 class ReplicaHarness:
-    """The replica of `me`, the validator at place `at` in the order of swarm ids."""
+    """The replica of `me`, the validator at index `at` in the order of swarm ids."""
 
     def __init__(
         self, size: int = 4, at: int = 1, config: ReplicaConfig | None = None, builder: ChainBuilder | None = None
@@ -79,17 +79,15 @@ class ReplicaHarness:
         self.effects: list[Effect] = []
         self.restart()
 
-    # the replica
-
     def restart(self, chain: Chain | None = None) -> None:
-        """Begin with what the journal holds, and the chain, or another one."""
+        """Restart from the journal, with the same chain or another one."""
         self.chain = chain or self.chain
         rules = SafetyRules(queen(self.me), self.federation, swarm(self.me))
         assert rules.restore(self.journal, self.chain.epoch, self.chain.height) == 0
         self.replica = Replica(self.chain, swarm(self.me), rules, self.config, keys.verify)
 
     def hear(self, kind: MessageType, body: bytes, sender: str | None = None) -> list[Effect]:
-        """A message arrives; by the leader of the present view unless someone is named."""
+        """Deliver a message. The default sender is the leader of the current view."""
         sender = sender or self.leader(self.replica.view)
         return self._did(self.replica.receive(swarm(sender), kind, body, self.now, self.wall_ms))
 
@@ -111,7 +109,7 @@ class ReplicaHarness:
         return self._did(self.replica.chain_grew(self.now, self.wall_ms))
 
     def grow_to(self, height: int) -> None:
-        """Something is decided at each height below this one, which comes next."""
+        """Append blocks until `height` is the next one to decide."""
         while self.height < height:
             self.grow(self.block(1, *self.ballots(self.height)))
 
@@ -126,13 +124,11 @@ class ReplicaHarness:
         self.effects = effects
         return effects
 
-    # what it did last
-
     def of(self, kind: type[EffectT]) -> list[EffectT]:
         return [effect for effect in self.effects if isinstance(effect, kind)]
 
     def says(self, kind: MessageType) -> list[bytes]:
-        """The bodies of the messages of a kind that it just said."""
+        """The bodies of the messages of this kind that the replica just sent."""
         return [say.body for say in self.of(Say) if say.message is kind]
 
     def voted(self, kind: MessageType) -> list[bytes]:
@@ -150,11 +146,8 @@ class ReplicaHarness:
         """The replica's last blame of the sender; empty if none."""
         return "; ".join(blame.error.detail for blame in self.of(Blame))
 
-    # who
-
     @property
     def height(self) -> int:
-        """The next height to decide."""
         return self.chain.height + 1
 
     def leader(self, view: int = 0, height: int | None = None) -> str:
@@ -166,13 +159,11 @@ class ReplicaHarness:
         return [name for name in self.order if name != self.me]
 
     def quorum(self) -> list[str]:
-        """The first of the others that decide without this replica."""
+        """The first validators that form a quorum without this replica."""
         size = next(
             n for n in range(len(self.order)) if self.chain.validators().is_quorum(map(swarm, self.others[:n]))
         )
         return self.others[:size]
-
-    # transactions and blocks
 
     def writer(self) -> ChainBuilder:
         """Return a `ChainBuilder` that makes transactions for this chain."""
@@ -185,7 +176,7 @@ class ReplicaHarness:
         return proposal_tx(self.federation, self.order[0], number, self.wall_ms)[0]
 
     def ballots(self, number: int = 1) -> list[bytes]:
-        """The proposal with this number, and everybody's yes."""
+        """The proposal with this number, and an approving ballot from every voter."""
         tx, raw = proposal_tx(self.federation, self.order[0], number, self.wall_ms)
         return [tx, *(ballot_tx(self.federation, name, number, raw) for name in self.order)]
 
@@ -200,8 +191,6 @@ class ReplicaHarness:
             "txs": txs or (self.proposal_tx(number),),
         }
         return cbor.encode_struct(Block(**{**says, **changes}))
-
-    # what others say
 
     def core(self, block: bytes, view: int = 0, **changes: Any) -> Core:
         says = {

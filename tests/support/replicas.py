@@ -52,7 +52,7 @@ def remove(key: str, element: bytes, observed: tuple[tuple[int, int, int], ...] 
 
 @lru_cache(maxsize=1 << 14)
 def verify(key: bytes, message: bytes, signature: bytes) -> bool:
-    """The real verifier, asked once about each signature."""
+    """The real verifier, with a cache."""
     return keys.verify(key, message, signature)
 
 
@@ -71,7 +71,7 @@ class LogWriter:
         return self.replica.logs[self.author]
 
     def write(self, *ops: Op, hlc: int | None = None) -> bytes:
-        """The next batch, held here too. Removals name what this writer has seen of older terms."""
+        """Write and store the next batch. Removals name what this writer has seen of older terms."""
         named = [self.naming(op) for op in ops]
         batch = self.replica.compose(self.author, named, self.stamp() if hlc is None else hlc, self.key)
         self.batches.append(batch)
@@ -91,7 +91,7 @@ class LogWriter:
         return head.hlc + 1 if head else 1
 
     def read(self, *others: LogWriter) -> None:
-        """Take over what other scribes wrote."""
+        """Receive the batches of other writers."""
         deliver(self.replica, [batch for other in others for batch in other.batches])
 
     def twin(self, common: int | None = None) -> LogWriter:
@@ -132,7 +132,7 @@ class LogWriter:
 
 
 class View:
-    """A key ring of its own over the authors of `ring`: closes are learned one replica at a time."""
+    """A separate key ring for the authors of `ring`, so that each replica learns of closed terms by itself."""
 
     def __init__(self, ring: Ring) -> None:
         self._ring = ring
@@ -144,8 +144,6 @@ class View:
     def close_of(self, swarm: SwarmId, term: int) -> tuple[int, bytes] | None:
         return self.closes.get(Author(swarm, term))
 
-
-# scenes
 
 NOW_MS = 1_000_000
 
@@ -159,7 +157,7 @@ def writer_of(count: int, limits: Limits | None = None) -> LogWriter:
 
 
 def parted(common: int, one: int, other: int) -> tuple[LogWriter, LogWriter]:
-    """Two scribes of one author with a common past, and then so many batches that contradict each other."""
+    """Return two writers of one author with `common` shared batches, followed by conflicting ones."""
     left = writer_of(common)
     right = left.twin()
     for number in range(one):
@@ -174,21 +172,18 @@ def fork_proof(one: LogWriter, other: LogWriter, seq: int) -> bytes:
 
 
 def receiver(writer: LogWriter, count: int = 0, limits: Limits | None = None) -> Replica:
-    """A replica that received the first `count` batches, and knows of closes what it is told."""
+    """A replica that has the first `count` batches, and its own view of closed terms."""
     replica = replica_of(View(writer.ring), limits)
     deliver(replica, writer.batches[:count])
     return replica
 
 
 def close_term(replica: Replica, writer: LogWriter, seq: int) -> None:
-    """The chain, as far as `replica` knows it, closes the term of `writer` at one of its batches."""
+    """Tell `replica` that the chain closed the term of `writer` at one of its batches."""
     assert isinstance(replica.key_ring, View)
     head = writer.log.head_at(seq)
     replica.key_ring.closes[writer.author] = (seq, head.hash if head else ZERO_DIGEST)
     replica.enforce_cut(writer.author)
-
-
-# delivering
 
 
 def deliver(replica: Replica, arrivals: Iterable[bytes]) -> list[Receipt]:
@@ -200,7 +195,7 @@ def replica_of(ring: Ring | View, limits: Limits | None = None) -> Replica:
 
 
 def settle(replicas: Sequence[Replica], written: Sequence[bytes]) -> None:
-    """Deliver everything to everyone, proofs too, until nothing changes any more."""
+    """Deliver all batches and proofs to all replicas, until nothing changes."""
     changing = True
     while changing:
         changing = False
@@ -209,9 +204,6 @@ def settle(replicas: Sequence[Replica], written: Sequence[bytes]) -> None:
             receipts = [*map(replica.receive_fork, proofs), *deliver(replica, written)]
             news = {receipt.status for receipt in receipts} & {ReceiptStatus.APPLIED, ReceiptStatus.FORKED}
             changing = changing or bool(news)
-
-
-# looking
 
 
 def picture(log: OwnerLog) -> tuple[object, ...]:
@@ -239,8 +231,6 @@ def check(replica: Replica) -> None:
             assert log.trie.root == log.head.root
 
 
-# strategies
-
 KEYS = st.sampled_from("abc")
 VALUES = st.sampled_from([b"", b"x", b"y", b"z" * 40])
 
@@ -256,8 +246,6 @@ def write_all(writer: LogWriter, story: Iterable[Sequence[Op]]) -> LogWriter:
     return writer
 
 
-# damage
-
 JUNK = st.sampled_from(
     [0, 1, -1, 1 << 63, (1 << 64) - 1, True, None, b"", b"a", b"z" * 16, b"z" * 32, "a", [], [[]], {}, {"a": 1}]
 )
@@ -265,7 +253,7 @@ JUNK = st.sampled_from(
 
 @st.composite
 def flipped(draw: st.DrawFn, raw: bytes) -> bytes:
-    """A few bytes replaced, taken out or put in."""
+    """Replace, remove or insert a few bytes."""
     changed = bytearray(raw)
     at = draw(st.integers(0, len(changed) - 1))
     changed[at : at + draw(st.integers(0, 3))] = draw(st.binary(max_size=3))
@@ -274,7 +262,7 @@ def flipped(draw: st.DrawFn, raw: bytes) -> bytes:
 
 @st.composite
 def rebuilt(draw: st.DrawFn, raw: bytes) -> bytes:
-    """The same CBOR array with one place, however deep, changed to something that is still CBOR."""
+    """Replace one item of a CBOR array, at any depth, with other valid CBOR."""
     plain = cbor.decode(raw)
     holder, index = draw(st.sampled_from(list(places(plain))))
     match draw(st.sampled_from(["replace", "insert", "remove", "double", "swap"])):

@@ -45,7 +45,7 @@ def now_ms() -> int:
 
 
 class Keys(NamedTuple):
-    """Of a node, of its queen and of its swarm."""
+    """The node key, queen key and root key of a peer."""
 
     node: SigningKey
     queen: SigningKey
@@ -113,11 +113,11 @@ class Rogue:
         await lane.close()
 
     async def say(self, channel: Channel, kind: MessageType, *payloads: bytes) -> None:
-        """Say messages of one type, in one frame."""
+        """Send messages of one type in one frame."""
         await self.write(channel, encode_frame([pack_message(kind, payload) for payload in payloads]))
 
     async def greet(self, swarm: SwarmId) -> None:
-        """Say HELLO in the name of `swarm`."""
+        """Send HELLO in the name of `swarm`."""
         hello = Hello(
             protocol_version=1,
             federation=self.federation,
@@ -135,7 +135,7 @@ class Rogue:
         await self.say(Channel.PRIORITY, MessageType.HELLO, cbor.encode_struct(hello))
 
     async def answer_probes(self) -> None:
-        """Answer each PING, as a member in good health does."""
+        """Answer each PING, as a healthy member does."""
         stream = await self.probes.receive()
         while True:
             for message in await _read_frame(stream):

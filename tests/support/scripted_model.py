@@ -31,7 +31,7 @@ from typing import Any
 
 from tests.support.vendor_rules import account_of, refusals
 
-INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # of each answer; the second is a part of the first
+INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # per answer; the second is a part of the first
 OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # likewise
 
 Json = dict[str, Any]
@@ -53,8 +53,6 @@ class Say:
 
 @dataclass(frozen=True)
 class Call:
-    """Call the tool of this name."""
-
     tool: str
     arguments: Mapping[str, object]
 
@@ -77,7 +75,7 @@ class Raw:
 
 @dataclass(frozen=True)
 class Request:
-    """What the model was asked. Names of headers are in lower case."""
+    """A request to the model. Header names are in lower case."""
 
     path: str
     headers: Mapping[str, str]

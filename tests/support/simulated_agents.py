@@ -31,7 +31,7 @@ NOWHERE = b"nowhere".ljust(32)
 
 
 class _SharedChunks(SimulatedChunks):
-    size = 0  # that each directory seems to have
+    size = 0  # the reported size of each directory
 
     def missing(self, root: bytes) -> list[bytes]:
         return [root] if root == NOWHERE else []

@@ -8,7 +8,7 @@ from types import FunctionType, ModuleType
 
 
 def memory_of(*roots: object, without: tuple[type, ...] = ()) -> int:
-    """The bytes reachable from `roots`. Classes, modules and instances of `without` end the walk."""
+    """The bytes reachable from `roots`. The walk stops at classes, modules and instances of `without`."""
     seen: dict[int, int] = {}
     waiting = list(roots)
     while waiting:

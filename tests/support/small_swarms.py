@@ -37,7 +37,7 @@ from wire.time import SECOND
 
 @dataclass
 class Swarm:
-    """The keys of one swarm, and what its home holds besides the disk."""
+    """The keys of one swarm, and the contents of its home apart from the disk."""
 
     name: str
     seed: bytes
@@ -47,7 +47,7 @@ class Swarm:
     intent: JoinIntent | None = None
     anchor: Anchor | None = None
     machine: int = 1  # counts its machines; each has its own key
-    lives_ms: int = YEAR_MS  # how long its certificates hold, from the beginning of the world
+    lives_ms: int = YEAR_MS  # the lifetime of its certificates, from the start of the world
 
     @property
     def root(self) -> SigningKey:
@@ -95,7 +95,7 @@ def _key(seed: bytes, name: bytes) -> SigningKey:
 
 @dataclass
 class Spare(Swarm):
-    """A backup of another swarm: a node and a key of its own, and that swarm's name."""
+    """A backup of another swarm. It has its own node and key, and that swarm's name."""
 
     owner: Swarm = field(kw_only=True)
     rank: int = 0
@@ -105,7 +105,7 @@ class Spare(Swarm):
         return self.owner.root
 
     def named(self) -> Backup:
-        """As the certificate of its swarm names it."""
+        """This backup's entry in its swarm's certificate."""
         return Backup(self.queen().public, self.peer, self.rank, WALL_START_MS + YEAR_MS)
 
     def queen(self, term: int | None = None) -> SigningKey:
@@ -153,14 +153,13 @@ class SimFederation:
             self.add(swarm, f"/ip4/10.0.0.{number + 1}/tcp/4150")
 
     def add(self, swarm: Swarm, address: str) -> Host:
-        """One more machine."""
         self.swarms[swarm.name] = swarm
         host = Host(swarm.name, swarm, address, lambda host, recovered: self._assemble(swarm, host, recovered))
         self.hosts[swarm.name] = self.world.add(host)
         return host
 
     def add_backup(self, of: str, rank: int = 0) -> str:
-        """A machine more, on which a backup of a swarm waits to be named; the name of the machine."""
+        """Add a machine with a backup that its swarm has not named yet. Return the machine's name."""
         owner, name = self.swarms[of], f"{of}-{rank}"
         spare = Spare(name, name.encode(), term=0, owner=owner, rank=rank)
         spare.intent = JoinIntent(ticket=parse_ticket(self.ticket(of)))
@@ -169,7 +168,7 @@ class SimFederation:
         return name
 
     def name_backups(self, of: str, *names: str) -> None:
-        """The root key of a swarm names these backups, and the chain shows it to all of them."""
+        """Certify these backups with the swarm's root key, and wait until their chains show it."""
         self.certify_backups(of, *names)
         self.world.run_until(lambda: all(isinstance(self[name].machine, Node) for name in names))
         self.settle()
@@ -200,13 +199,11 @@ class SimFederation:
         return self.hosts[name]
 
     def node(self, name: str) -> Node:
-        """The running node of a member."""
         machine = self.hosts[name].machine
         assert isinstance(machine, Node), f"{name} runs no node"
         return machine
 
     def nodes(self) -> list[Node]:
-        """All running nodes."""
         return [host.machine for host in self.hosts.values() if isinstance(host.machine, Node)]
 
     def form(self, names: Sequence[str] | None = None) -> None:
@@ -247,7 +244,7 @@ class SimFederation:
         return len(nodes) == len(machines) and operational and active and self.equal()
 
     def equal(self) -> bool:
-        """All running nodes hold the same state and the same chain."""
+        """Whether all running nodes hold the same state and the same chain."""
         return len({(n.context.replica.root(), n.context.chain.head_hash) for n in self.nodes()}) <= 1
 
     def _assemble(self, swarm: Swarm, host: Host, recovered: Recovered) -> Machine:

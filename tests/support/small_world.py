@@ -37,7 +37,7 @@ __all__ = ["WALL_START_MS", "Host", "World"]
 
 
 class Host(chaos.host.Host):
-    """A simulated machine, and what its node has reported."""
+    """A simulated machine, and the reports of its node."""
 
     def __init__(self, name: str, home: Any, address: str, assemble: Callable[[Host, Recovered], Machine]) -> None:
         clocks = Clocks(wall_offset_ms=1_000, _then=0)  # the monotonic clock shows the world's time
@@ -107,7 +107,7 @@ class Host(chaos.host.Host):
 
 
 class Process(chaos.process.Process):
-    """A process that may begin as a joiner, and whose agents are the test's."""
+    """A process that may begin as a joiner. The test provides its agents."""
 
     world: World
     host: Host
@@ -198,8 +198,6 @@ class World(chaos.world.World):
     def crash(self, host: Host) -> None:
         self.crashed(host, "killed")
 
-    # time
-
     def run(self, duration: int) -> None:
         """Let `duration` microseconds pass."""
         self._reschedule()
@@ -216,8 +214,6 @@ class World(chaos.world.World):
             if host.process:
                 host.process._wake_by(host.process.node.next_deadline())
 
-    # events
-
     def ask(self, host: Host, operation: Operation, limit: int = 30 * SECOND) -> Outcome:
         """Execute a command and wait for its outcome."""
         request = super().ask(host, operation)
@@ -231,8 +227,6 @@ class World(chaos.world.World):
     def hear(self, host: Host, sender: Host, channel: Channel, message: bytes) -> None:
         """Give `host` a message, as if `sender` had sent it."""
         self.deliver(host, MessageReceived(peer=sender.peer, channel=channel, message=message))
-
-    # faults
 
     def unlink(self, one: Host, other: Host) -> None:
         """Break the link between two hosts. Both notice at once."""

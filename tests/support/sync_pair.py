@@ -28,7 +28,7 @@ Tamper = Callable[[int, bytes], bytes | None]
 
 
 class Ring:
-    """Every author that was named so far, with its key; closes as set."""
+    """A key ring with every author used so far, and the term closes that the test sets."""
 
     def __init__(self) -> None:
         self.keys: dict[Author, SigningKey] = {}
@@ -49,7 +49,7 @@ class Ring:
 
 @dataclass
 class Report:
-    """What one exchange did: bytes in all, messages by type code, and the events of each side."""
+    """The result of one exchange: total bytes, messages by type code, and each side's events."""
 
     size: int = 0
     codes: list[int] = field(default_factory=list)
@@ -88,7 +88,7 @@ class Pair:
         return replica.compose(author, ops, stamp, self.ring.keys[author])
 
     def sessions(self, shares: Shares | None = None) -> tuple[SyncSession, SyncSession]:
-        """`shares`: of the right side."""
+        """Make both sessions. `shares` is for the right side."""
         return (
             SyncSession(self.left, self.staging[0], epoch=0, height=0, nonce=next(self._nonces)),
             SyncSession(self.right, self.staging[1], epoch=0, height=0, nonce=next(self._nonces), shares=shares),

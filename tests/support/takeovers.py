@@ -22,7 +22,7 @@ OTHERS = ("beta", "gamma", "delta")
 
 
 def of_before(*names: str) -> ChainBuilder:
-    """alpha governs; these have their weight."""
+    """A chain that alpha governs, with these active members."""
     builder = ChainBuilder()
     for name in names:
         builder.order(builder.approve(name))
@@ -35,7 +35,7 @@ def supports(builder: ChainBuilder, *names: str) -> dict[SwarmId, bytes]:
 
 
 def supported(builder: ChainBuilder, *names: str) -> bytes:
-    """The block by which these take over."""
+    """Draft the takeover block that these members support."""
     return draft_takeover(builder.chain, supports(builder, *names))
 
 
@@ -56,7 +56,7 @@ def certificate(builder: ChainBuilder, block: bytes, *names: str, voters: Valida
 
 
 def unweighed(builder: ChainBuilder, block: bytes, signed: Mapping[SwarmId, bytes]) -> bytes:
-    """A certificate of these signatures, quorum or not."""
+    """A certificate with these signatures, even without a quorum."""
     voters = roots(builder.chain)
     places = {voters.position(one): signature for one, signature in signed.items()}
     chosen = sorted(place for place in places if place is not None)

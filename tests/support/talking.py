@@ -1,4 +1,4 @@
-"""A borrower who talks with one coding agent of a `AgentDriver`: she reads its events, steers it and replies."""
+"""A borrower who talks with one coding agent of an `AgentDriver`: she reads its events, steers it and replies."""
 
 from __future__ import annotations
 
@@ -34,11 +34,9 @@ class Turn:
 
     @property
     def outcome(self) -> RunEnded | None:
-        """How it has ended."""
         return next((one for one in self._desk.history if isinstance(one, RunEnded) and one.run == self.run), None)
 
     def all(self, kind: type[Kind]) -> list[Kind]:
-        """The events of one kind so far."""
         return [event for pair in self.pairs if isinstance(event := decode(*pair), kind)]
 
     async def event(self, kind: type[Kind], number: int = 1) -> Kind:
@@ -52,12 +50,11 @@ class Turn:
         self._desk.order(TellRun(run=self.run, **fields))
 
     def reply(self, id_: str, **fields: Any) -> None:
-        """Reply as a node does: words follow, for the case that the question is closed."""
+        """Reply as a node does: a message follows, in case the question is already closed."""
         self.tell(reply=Reply(id_, **fields))
         self.tell(words=Words(id_, "a reply that came too late"))
 
     async def ended(self) -> RunEnded:
-        """Wait for its end."""
         await eventually(lambda: self.outcome)
         assert self.outcome is not None
         return self.outcome

@@ -57,7 +57,6 @@ class Terminal:
 
     @property
     def footer(self) -> str:
-        """The last line."""
         return self.text.rpartition("\n")[2].strip()
 
     def press(self, keys: str) -> None:

@@ -45,7 +45,7 @@ class _Do(msgspec.Struct, frozen=True):
 
 
 class TransferMachine:
-    """The machine: `Transfers`, and links to whoever connects."""
+    """A state machine with only `Transfers`. It links to any peer that connects."""
 
     def __init__(self, peer: PeerId) -> None:
         self.links: dict[PeerId, None] = {}
@@ -100,8 +100,6 @@ class TransferMachine:
 
 
 class TransferNode:
-    """The running node."""
-
     def __init__(self, machine: TransferMachine, loop: NodeLoop, network: Libp2pNetwork, store: ChunkStore) -> None:
         self.machine = machine
         self.network = network
@@ -110,11 +108,10 @@ class TransferNode:
 
     @property
     def address(self) -> str:
-        """Where it listens, with its peer id."""
+        """The listening address, with the peer id."""
         return f"{self.network.addresses[0]}/p2p/{self.network.peer_id}"
 
     async def connect(self, address: str) -> PeerId:
-        """Link with the node there."""
         place, _, name = address.rpartition("/p2p/")
         peer = PeerId(name)
         self.network.dial(peer, (place,))
@@ -131,7 +128,7 @@ class TransferNode:
         self.machine.transfers.offer(root, peer)
 
     async def fetch(self, root: bytes, peer: PeerId) -> str:
-        """Bring a directory here; the error, if there was one."""
+        """Fetch a directory, and return the error if there is one."""
         errors: list[str] = []
         ended = trio.Event()
 
@@ -171,7 +168,7 @@ def _link(peer: PeerId) -> Any:
 
 
 def random_file(path: Path, size: int) -> None:
-    """Bytes that no compressor makes smaller."""
+    """Write a file of incompressible bytes."""
     with path.open("wb") as file:
         for _ in range(size >> 20):
             file.write(os.urandom(1 << 20))

@@ -40,7 +40,7 @@ BODIES = {MessageType.CHUNK: Chunk, MessageType.CHUNK_REQUEST: ChunkRequest}
 
 
 class Machine:
-    """One node: what survives a crash is its disk."""
+    """One node. Only its disk survives a crash."""
 
     def __init__(self, name: str, nodes: Nodes) -> None:
         self.peer = PeerId(name)
@@ -48,7 +48,7 @@ class Machine:
         self.disk = SimulatedDisk(nodes.rng.split(name))
         self.ended: list[str] = []  # errors of the fetches that ended, "" for a good one
         self.blamed: list[PeerId] = []
-        self.lies = False  # about the contents of every third chunk
+        self.lies = False  # corrupts every third chunk
         self.start()
 
     def start(self) -> None:
@@ -84,11 +84,11 @@ class Machine:
             self.do(lambda now, out, peer=peer, done=done: self.transfers.fetch(root, PeerId(peer), done, now, out))
 
     def whole(self, root: bytes) -> bool:
-        """The directory is here, and would be after a power cut."""
+        """Whether the directory is complete and durable."""
         return not missing(root, ChunkStore(PLACE, self.disk.after_power_cut()))
 
     def do(self, call: Callable[[Instant, Outbox], object]) -> None:
-        """Let the machine do something, and carry out what follows."""
+        """Run an action on the machine, and carry out its effects."""
         out, transfers = Outbox(), self.transfers
         call(self._nodes.now, out)
         self.blamed += [peer for peer, _, _ in out.blamed]
@@ -116,14 +116,14 @@ class Nodes:
     def __init__(self, seed: int, *names: str) -> None:
         self.rng = Rng(seed)
         self.now: Instant = SECOND
-        self.loss = 0.0  # of requests: their lane may drop some
+        self.loss = 0.0  # the share of requests that their lane drops
         self.takes = 10  # milliseconds for a chunk
         self.sent: Counter[str] = Counter()  # chunks with data, by their sender
         self.arrived: Counter[str] = Counter()
         self._numbers = count()
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
         self._cut: dict[frozenset[str], None] = {}
-        self._links: Counter[frozenset[str]] = Counter()  # how often each was made anew
+        self._links: Counter[frozenset[str]] = Counter()  # how often each link was reconnected
         self._busy: dict[tuple[str, str, int], Instant] = {}
         self.machines: dict[str, Machine] = {}
         for name in names or ("sender", "receiver"):
@@ -139,7 +139,7 @@ class Nodes:
         heapq.heappush(self._heap, (self.now + milliseconds * MILLISECOND, next(self._numbers), call))
 
     def send(self, sender: Machine, effect: Send) -> None:
-        """In order on each lane; what is on its way when the link breaks is lost."""
+        """Deliver messages in order on each lane. Those in flight are lost when the link breaks."""
         code, payload = unpack_message(effect.message)
         body = cbor.decode_as(payload, BODIES[MessageType(code)])
         pair = frozenset((sender.peer, effect.peer))
@@ -176,7 +176,6 @@ class Nodes:
             machine.do(lambda now, out, m=machine, p=peer: m.transfers.unlinked(_link(p), now, out))
 
     def mend(self, one: str, other: str) -> None:
-        """Reconnect."""
         pair = frozenset((one, other))
         self._cut.pop(pair, None)
         self._links[pair] += 1
@@ -184,7 +183,7 @@ class Nodes:
             machine.do(lambda now, out, m=machine, p=peer: m.transfers.linked(_link(p), now, out))
 
     def run(self, until: Callable[[], object], seconds: float = 600) -> None:
-        """Let time pass until something holds, for so long at most."""
+        """Let time pass until the condition holds, or until the limit."""
         end = self.now + int(seconds * SECOND)
         while not until() and self.now < end:
             due = [at for at in (machine.timers.next_deadline() for machine in self.machines.values()) if at]

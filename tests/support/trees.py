@@ -20,7 +20,7 @@ NAMES = ("a", "b", "a.b", "a-b", "-rf", "two words", "line\nbreak", "grüße", o
 
 
 class MemoryChunks:
-    """Chunks in memory, for what is not about disks."""
+    """A chunk store in memory, for tests that need no disk."""
 
     def __init__(self) -> None:
         self.chunks: dict[bytes, bytes] = {}

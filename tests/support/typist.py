@@ -1,9 +1,8 @@
-"""Whoever follows a document: types its commands, on as many machines as it speaks of, and looks at what comes out.
+"""Runs the commands of a document on the machines that it names, and checks their output.
 
-A machine is a directory of its own, which is also the user's home directory, and, for documents that start nodes, a
-network namespace on a LAN: nodes then listen on the ports and find each other in the ways that the document says. A
-node runs until the end of the document and is then stopped as a service manager would. While nodes run, a command
-that does not (yet) do what the document shows is typed again: nodes meet at their own pace.
+Each machine has its own home directory. If the document starts nodes, each also has a network namespace on a LAN, so
+that nodes use the documented ports and discovery. Nodes run until the end of the document, and are then stopped as by
+a service manager. While nodes run, a command with unexpected output is retried, because nodes take time to meet.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from wire.errors import NotRunning
 ELLIPSIS = "…"
 _HEX = re.compile(r"[0-9a-f]{8,}…")
 
-_COMMAND_S = 300  # a command that hangs; none takes so long
+_COMMAND_S = 300  # only a command that hangs takes this long
 _PATIENCE_S = 60.0
 _STOP_S = 20.0
 _POLL_S = 0.1
@@ -52,7 +51,7 @@ class Machine:
         }
 
     def type(self, text: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-        """Run a command to its end; `typed` goes into it."""
+        """Run a command to its end, with `typed` as its input."""
         return subprocess.run(
             [*self.prefix, "sh", "-c", text],
             cwd=self.directory,
@@ -64,7 +63,6 @@ class Machine:
         )
 
     def start(self, text: str, typed: str = "") -> Node:
-        """Start a node."""
         words = shlex.split(text)
         home = self.directory / (words[words.index("--home") + 1] if "--home" in words else ".zenmesh")
         home = self.directory / _RELAY if words[1] == "relay" else home
@@ -84,8 +82,6 @@ class Machine:
 
 
 class Node:
-    """A running node."""
-
     def __init__(self, process: subprocess.Popen[bytes], home: Path, log: Path) -> None:
         self._process = process
         self._home = home
@@ -93,11 +89,10 @@ class Node:
 
     @property
     def said(self) -> str:
-        """What it printed so far."""
         return self._log.read_text(errors="replace")
 
     def serves(self) -> bool:
-        """Whether it answers questions."""
+        """Whether the node answers requests."""
         assert self._process.poll() is None, f"the node ended:\n{self.said}"
         if self._home.name == _RELAY:
             return (self._home / "address").exists()
@@ -106,7 +101,7 @@ class Node:
         return False
 
     def stop(self) -> int:
-        """SIGTERM; the exit code."""
+        """Send SIGTERM, and return the exit code."""
         self._process.send_signal(signal.SIGTERM)
         try:
             return self._process.wait(_STOP_S)
@@ -116,7 +111,7 @@ class Node:
 
 
 class Typist:
-    """Follows one document. Leaving the block stops the nodes and wants them to end in order."""
+    """Runs one document. Leaving the block stops the nodes, which must exit cleanly."""
 
     def __init__(self, directory: Path, machines: Iterable[str], lan: Lan | None = None) -> None:
         self._machines = {
@@ -124,7 +119,7 @@ class Typist:
             for number, name in enumerate(machines)
         }
         self._nodes: list[Node] = []
-        self._meant: dict[str, str] = {}  # what stood where the document has `…`
+        self._meant: dict[str, str] = {}  # the actual text for each word with `…`
 
     def __enter__(self) -> Typist:
         return self
@@ -136,7 +131,7 @@ class Typist:
         assert error is not None or codes == [0] * len(codes), f"nodes ended with {codes}"
 
     def follow(self, command: Command) -> None:
-        """Type one command; an AssertionError when it fails, or prints something else than is shown."""
+        """Run one command. Raise AssertionError if it fails or its output differs from the document's."""
         machine = self._machines[command.machine]
         text, typed = command.text, command.typed
         for word, meant in self._meant.items():
@@ -167,13 +162,13 @@ class Typist:
             time.sleep(_POLL_S)
 
     def _shown(self, command: Command, printed: str) -> bool:
-        """Whether the lines that the document shows were printed in that order; others may stand between them."""
+        """Whether the document's lines were printed in order. Other lines may come between them."""
         lines = iter(printed.splitlines())
         shown = [line for line in command.output if line.strip() != ELLIPSIS]
         return all(any(self._fits(one, line) for line in lines) for one in shown)
 
     def _fits(self, shown: str, line: str) -> bool:
-        """Whether a printed line is as shown; if so, notes what stood where words have `…`."""
+        """Whether a printed line matches the shown one. If so, record the actual text of words with `…`."""
         words = shown.split()
         there = line.split()
         pattern = r"\s+".join(_rule(word, ".*") for word in words)
@@ -187,7 +182,7 @@ class Typist:
 
 
 def _rule(word: str, anything: str) -> str:
-    """What a word of a document stands for; hexadecimal digits before an ellipsis, any other ones."""
+    """Return the pattern for a word of a document. Hex digits before `…` match any id."""
     if _HEX.fullmatch(word):
         return "[0-9a-f]{8,}"
     return re.escape(word).replace(ELLIPSIS, anything)

@@ -1,4 +1,4 @@
-"""What the vendors and the common model servers refuse, by their documents and by public reports of their errors.
+"""The requests that vendors and common model servers refuse, according to their documents and public error reports.
 
 A rule applies to the models of its vendor, so a test that asks for a made-up model can send a bare request.
 """

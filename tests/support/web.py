@@ -15,7 +15,7 @@ from bootstrap.live_chaos.swarm import Swarm
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-# Chromium calls nobody.
+# These flags keep Chromium from calling home.
 FLAGS = [
     "--disable-gpu",
     "--disable-quic",

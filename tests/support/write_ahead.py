@@ -10,7 +10,6 @@ from wire.types import MessageType
 
 
 def vote(kind: MessageType) -> Callable[[Persist], bool]:
-    """A row about one kind of statement."""
 
     def is_one(record: Persist) -> bool:
         kept = kept_in(record)
@@ -20,7 +19,6 @@ def vote(kind: MessageType) -> Callable[[Persist], bool]:
 
 
 def kept(kind: RecordKind) -> Callable[[Persist], bool]:
-    """A row about one kind of record."""
     return lambda record: record.kind is kind
 
 

@@ -305,7 +305,7 @@ async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkey
         if approved:
             turn.reply(plan.id, approve=True)
             await eventually(lambda: any(isinstance(one, RunSaved) and one.files for one in driver.history))
-    for _ in range(2):  # the report after the node's end, and its repeat
+    for _ in range(2):  # the report after the node's end, and its repetition
         async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
             assert await Turn(driver, turn.run).changed() == ["early"] * approved
 

@@ -40,7 +40,7 @@ def corpus(tmp_path: Path) -> Path:
 
 
 def texts(directory: Path) -> dict[str, str]:
-    """The files below `directory`, and its empty directories."""
+    """Return the files below `directory` with their text, and its empty directories."""
     found = {}
     for path in sorted(directory.rglob("*")):
         if path.is_file():
@@ -51,7 +51,7 @@ def texts(directory: Path) -> dict[str, str]:
 
 
 def made(driver: AgentDriver, ended: RunEnded, copy: Path) -> dict[str, str]:
-    """What came back."""
+    """Return the files that a run sent back."""
     assert ended.files is not None, ended
     unpack(ended.files, driver.chunks, copy)
     return texts(copy)

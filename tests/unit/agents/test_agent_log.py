@@ -1,4 +1,4 @@
-"""The log of an agent: bounded, harmless to a terminal, and its end for whoever waits."""
+"""An agent's log is bounded and safe for a terminal, and its last lines are reported."""
 
 from __future__ import annotations
 

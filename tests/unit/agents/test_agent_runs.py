@@ -1,4 +1,4 @@
-"""What a run has in every mode: exact input and output, live lines, a repository, state, and a socket."""
+"""In every mode a run has exact input and output, live lines, a repository, state, and a socket."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MODES = [Mode.ONCE, Mode.LINES]
 
 
 def exact(driver: AgentDriver, ended: RunEnded) -> bytes:
-    """What the borrower takes for the output."""
+    """Return the output as the borrower reads it."""
     assert len(ended.value or b"") + len(ended.output or b"") <= MAX_VALUE
     if ended.output_files is not None:
         return b"".join(files.read_file(ended.output_files, driver.chunks))

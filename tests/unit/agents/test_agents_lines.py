@@ -1,4 +1,4 @@
-"""Agents in JSON lines: one process takes task after task, and whatever it does wrong ends in a clear report."""
+"""An agent in JSON lines takes one task after another, and each of its mistakes gives a clear report."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ for line in heard():
 
 
 async def test_a_message_is_heard_beside_what_libraries_print(tmp_path: Path) -> None:
-    """Text without the end of its line stands before one, or the end of its own line is missing."""
+    """Text without a newline may precede a message, and the message may lack its own newline."""
     code = """
 for line in heard():
     print("heard", line, json.dumps(line))
@@ -204,7 +204,7 @@ for line in heard():
 
 
 async def test_an_agent_in_python_need_not_flush(tmp_path: Path) -> None:
-    """It would wait for "start", and the node for "ready"."""
+    """Otherwise the agent would wait for "start" while the node waits for "ready"."""
     code = """
 import json, sys
 print('{"op": "ready"}')
@@ -219,7 +219,7 @@ for line in map(json.loads, sys.stdin):
 
 
 async def test_the_end_of_no_task_that_it_has_is_an_error(tmp_path: Path) -> None:
-    """Its result was ignored, and everybody waited for two hours."""
+    """Otherwise its result would be ignored, and the task would wait for its two-hour limit."""
     code = """
 last = ""
 for line in heard():
@@ -238,7 +238,7 @@ for line in heard():
 
 
 async def test_who_never_says_that_it_is_ready_has_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A plain program among these agents waits for its input, or ends without one."""
+    """A plain program in this mode either waits for its input or exits without any."""
     async with working(tmp_path, python("", mode=Mode.LINES)) as driver:
         assert 'needs mode = "once"' in (await driver.heard(AgentGone)).reason
     monkeypatch.setattr("mesh.agents.lines.LOAD_S", 0.1)
@@ -278,7 +278,7 @@ async def test_a_disk_that_refuses_costs_the_agent_alone(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("place", ["test-standby", "test-standby/1"])
 async def test_a_disk_that_refuses_spare_processes_costs_nothing_else(tmp_path: Path, place: str) -> None:
-    """The node ended with them."""
+    """The node must keep running."""
     (tmp_path / "agents" / place).parent.mkdir(parents=True)
     (tmp_path / "agents" / place).touch()
     async with working(tmp_path, speaker(ECHO, standby=1)) as driver:
@@ -353,7 +353,7 @@ async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
 async def test_a_process_that_waits_loaded_takes_the_place_of_one_that_ended(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It goes on in the directory of the agent, with what the agent left there; and the next one waits at once."""
+    """The standby continues in the agent's directory with its files, and a new standby starts at once."""
     code = """
 for line in heard():
     if line["op"] == "start": agent = line["agent"]
@@ -387,7 +387,7 @@ def processes_in(directory: Path) -> list[int]:
 
 
 async def test_code_of_one_borrower_leaves_nothing_for_the_next(tmp_path: Path) -> None:
-    """Its process could read the directory of the next task, and answer for it."""
+    """Otherwise its process could read the next task's directory, and answer for that task."""
     code = """
 for line in heard():
     if line["op"] == "task":

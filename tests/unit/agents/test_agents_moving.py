@@ -1,4 +1,4 @@
-"""Agents in JSON lines that go on elsewhere: frozen and copied, then dropped, thawed or moved on."""
+"""Agents in JSON lines can move: they are frozen and copied, then dropped, resumed or moved again."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from mesh.protocol.agent_io import (
 from tests.support.agents import SPEAKER, AgentDriver, bubblewrap, python, speaker, working
 from zenmesh import files
 
-# Works until it is drained, and writes down how often it began.
+# Works until it is drained, and records how often it started.
 WORKER = """
 for line in heard():
     if line["op"] == "start": resume = line["resume"]
@@ -78,7 +78,7 @@ async def test_an_agent_that_moves_on_at_once_takes_along_what_it_came_with(tmp_
 
 
 async def test_what_an_agent_brought_ends_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was killed in the middle of a write, since it did not listen to drain: whoever read that ended at once."""
+    """The agent ignored the drain and was killed during a write. A process that read the torn file would crash."""
     code = """
 for line in heard():
     if line["op"] == "task" and os.path.exists("state"): json.load(open("state"))
@@ -128,7 +128,7 @@ for line in heard():
 
 
 async def moved(driver: AgentDriver, before: str, after: str, **fields: Any) -> str:
-    """Move a run of `SCRIPTS` from the first agent to the second; its name there."""
+    """Move a run of `SCRIPTS` from the first agent to the second. Return its new name."""
     run = await driver.start("test-1", [before, after], **fields)
     await driver.heard(RunProgress, run=run)
     checkpoint = await driver.freeze(run)
@@ -143,7 +143,7 @@ async def said_by(driver: AgentDriver, agent: str, script: str) -> Any:
 @pytest.mark.parametrize("standby", [0, 1])
 @pytest.mark.parametrize(("state", "seen"), [(False, "source"), (True, "host")])
 async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, seen: str, standby: int) -> None:
-    """An agent that says `state` leaves its working directory at home."""
+    """An agent that reports a `state` does not take its working directory along."""
     code = SPEAKER.replace("version=1", f"state={state}") + SCRIPTS
     async with working(tmp_path, python(code, mode=Mode.LINES, count=2, standby=standby)) as driver:
         await said_by(driver, "test-2", "touch host")

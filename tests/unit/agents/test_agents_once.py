@@ -162,7 +162,7 @@ def test_whatever_may_run_is_tried(tmp_path: Path, line: str) -> None:
 
 
 async def test_a_script_that_is_missing_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent without one was free, and failed each task."""
+    """Otherwise an agent without its script would count as free, and fail each task."""
     monkeypatch.setattr("mesh.agents.once.LOOK_S", 0.01)
     script = tmp_path / "five.py"
     pool = Pool(type="test", command=(sys.executable, "-u", str(script), str(tmp_path / "made-later.py")))
@@ -227,7 +227,7 @@ async def test_no_agent_takes_the_last_room_on_the_disk(tmp_path: Path, monkeypa
         for _ in runs:
             ended = await driver.heard(RunEnded)
             assert (ended.error, ended.lost) == (FULL, True)
-        driver.order(ReportAgents())  # what it said before was dropped
+        driver.order(ReportAgents())  # its earlier reports were dropped
         assert (await driver.heard(AgentGone, agent="test-1")).reason == FULL, "it would take task after task"
         assert (await driver.ended(driver.begin("test-1"))).lost
         monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=ROOM))

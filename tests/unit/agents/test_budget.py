@@ -1,4 +1,4 @@
-"""Whatever tasks start and end, a limit is passed by no more than the manual says."""
+"""Spending exceeds a limit by no more than the manual says, however tasks start and end."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 from mesh.agents.gateway.budget import Account, Budget
 from mesh.protocol.spending import NO_USAGE, Limits, Quota, Usage
 
-LARGEST = 40  # of one request, in tokens and in millionths of a dollar
+LARGEST = 40  # the largest request, in tokens and in millionths of a dollar
 MEASURES = {
     "tokens": lambda usage: usage.total,
     "micro_usd": lambda usage: usage.micro_usd,

@@ -1,4 +1,4 @@
-"""The gateway's promises, on its real process in front of a scripted model."""
+"""The gateway's guarantees, tested on its real process in front of a scripted model."""
 
 from __future__ import annotations
 

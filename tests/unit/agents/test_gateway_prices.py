@@ -1,4 +1,4 @@
-"""What requests cost, on the gateway's real process in front of a scripted model."""
+"""The cost of requests, tested on the gateway's real process in front of a scripted model."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the gateway lets through to a model server, and how it counts what comes back. Nothing here connects."""
+"""The gateway filters requests to a model server, and counts usage in the answers. No test here connects."""
 
 from __future__ import annotations
 

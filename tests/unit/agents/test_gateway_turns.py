@@ -1,4 +1,4 @@
-"""When a coding agent's turn may count as done, and whose fault it is if not. The gateway is real."""
+"""The real gateway decides whether a coding agent's turn succeeded, and whose fault a failure is."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ async def test_only_the_same_borrower_gets_kept_files(tmp_path, monkeypatch, poo
         await turn(driver, "touch left")
         [tree] = kept(tmp_path)
         await eventually(lambda: not (tree / "left").exists())
-        with (tree / "a").open() as file:  # so that no new file gets its number
+        with (tree / "a").open() as file:  # so that no new file gets its inode number
             inode = str(os.fstat(file.fileno()).st_ino)
             assert await turn(driver, "stat -c %i a", "carol") != inode
             assert await turn(driver, "stat -c %i a; git status -s; echo more >> a") == inode

@@ -1,4 +1,4 @@
-"""What it takes to reach real model servers: keys, addresses, headers, names of models, and their errors."""
+"""The gateway reaches real model servers: keys, addresses, headers, model names, and their errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a closed sandbox shows of the system and of a lender's tools, on installations that the tests lay out."""
+"""A closed sandbox shows the right parts of the system and of a lender's tools. The tests build the installations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Metrics text is what Prometheus reads."""
+"""The metrics text is valid for Prometheus."""
 
 from __future__ import annotations
 

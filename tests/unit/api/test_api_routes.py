@@ -1,4 +1,4 @@
-"""What the control API accepts and refuses, before a node sees it."""
+"""The control API validates requests before a node sees them."""
 
 from __future__ import annotations
 

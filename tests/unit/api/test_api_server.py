@@ -1,4 +1,4 @@
-"""The server holds its limits and its door whatever clients do."""
+"""The server keeps its limits and its socket, whatever clients do."""
 # ruff: noqa: ASYNC240 - files in a temporary directory, looked at between two awaits
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ async def request(path: Path, method: str, target: str, body: bytes = b"") -> tu
 
 
 async def raw(path: Path, data: bytes) -> bytes:
-    """Everything the server says to `data` until it closes."""
+    """Send `data`, and return all that the server sends until it closes."""
     stream = await trio.open_unix_socket(str(path))
     async with stream:
         await stream.send_all(data)
@@ -151,7 +151,7 @@ async def test_whatever_a_swarm_has_stored_can_be_read(control: FakeControl, pat
 
 
 async def test_an_operation_that_fails_ends_nothing(control: FakeControl, path: Path) -> None:
-    control.outcomes[GetPeers] = Success(result={"value": object()})  # what no encoder takes
+    control.outcomes[GetPeers] = Success(result={"value": object()})  # a value that cannot be encoded
     async with serving(control, path):
         with pytest.raises(CallFailed, match="unexpected error") as caught:
             await call(path, "peers")
@@ -282,7 +282,7 @@ async def test_idle_clients_of_the_metrics_port_make_room(control: FakeControl, 
             assert b" 200 " in await scraper.receive_some(65536)
             idle.append(scraper)
         with trio.fail_after(10):
-            assert await idle[0].receive_some(1) == b""  # the longest idle one was sent off
+            assert await idle[0].receive_some(1) == b""  # the longest idle connection was closed
         for stream in idle:
             await stream.aclose()
 
@@ -383,7 +383,7 @@ async def test_a_server_that_dies_midway_is_reported(path: Path, answer: bytes, 
 
 
 async def test_a_socket_that_was_removed_is_opened_anew(control: FakeControl, tmp_path: Path) -> None:
-    """As by a cleaner of old files; who is connected already notices nothing."""
+    """A cleaner of old files may remove it. Existing connections are not affected."""
     path = tmp_path / "place" / "control.sock"
     asked = [trio.Event(), trio.Event()]
 
@@ -406,7 +406,7 @@ async def test_a_socket_that_was_removed_is_opened_anew(control: FakeControl, tm
 
 
 def test_a_suspended_node_is_named(path: Path) -> None:
-    """As Ctrl-Z leaves it: it listens, and answers nobody."""
+    """After Ctrl-Z, the node still listens but does not answer."""
     program = "import pathlib, signal, sys; from mesh.api.sockets import listen; "
     program += "kept = listen(pathlib.Path(sys.argv[1])); print(flush=True); signal.pause()"
     with subprocess.Popen([sys.executable, "-c", program, path], stdout=subprocess.PIPE) as node:

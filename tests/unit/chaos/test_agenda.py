@@ -1,4 +1,4 @@
-"""The agenda of a world hands out what a plain heap would, however far apart it is and whenever it was planned."""
+"""The agenda returns events in the same order as a plain heap, for any times and any order of scheduling."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ plans = st.lists(st.tuples(st.integers(0, 40), st.lists(st.integers(0, 40 * STEP
 
 
 def nothing() -> None:
-    """What happens."""
+    """An empty event."""
 
 
 @given(plans)
@@ -29,7 +29,7 @@ def test_entries_come_by_time_and_of_one_time_by_number(story: list[tuple[int, l
             assert entry == min(waiting)
             waiting.remove(entry)
             now = entry[0]
-            if number % 3 == 0:  # what happens plans what follows, at once or soon
+            if number % 3 == 0:  # an event schedules the next one, at once or soon
                 number += 1
                 waiting.append((now + number % 5 * STEP, number, nothing))
                 agenda.add(waiting[-1])

@@ -1,4 +1,4 @@
-"""Lies of queens: each says what its name says, under the liar's own seal, and to each listener for itself."""
+"""Each Byzantine fault sends what its name says, signed by the faulty queen, and separately for each receiver."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def vote(group: FaultyGroup) -> bytes:
 
 
 def own_proposal(group: FaultyGroup) -> bytes:
-    """The liar asks for something."""
+    """A proposal by the faulty queen."""
     details = encode_details({"kind": "task", "target": "t", "priority": "high"})
     subject = ACTIONS["set_priority"].subject
     body = ProposalBody(group.fed, bytes(16), group.home.swarm, 1, subject, "set_priority", details, 1, 2)
@@ -70,7 +70,7 @@ HELLO = Hello(
     software="",
 )
 
-# What each lie twists.
+# The honest message that each fault changes.
 WORDS: dict[ByzantineFault, Callable[[FaultyGroup], bytes]] = {
     ByzantineFault.TWO_BLOCKS: proposal,
     ByzantineFault.TWO_VOTES: vote,
@@ -159,7 +159,7 @@ def test_what_she_keeps_to_herself_is_not_said(group: FaultyGroup) -> None:
 
 
 def headers(group: FaultyGroup, lie: ByzantineFault) -> list[ViewChangeHeader]:
-    """What she says of herself in changes of view; each is under her seal."""
+    """Return the headers of her VIEW_CHANGEs, after checking that she signed each."""
     said = group.says(lie, group.change(group.rules(), locked=True))
     pairs = [open_view_change(opened(word, ViewChange).header, group.fed, keys.verify) for (word,) in said]
     assert {key for _, key in pairs} == {group.home.queen.public}
@@ -181,7 +181,7 @@ def test_a_false_base_is_ahead_or_behind(group: FaultyGroup) -> None:
 
 
 def test_a_false_base_names_no_block_of_another_height(group: FaultyGroup) -> None:
-    """Her node leapt over the first blocks: those that it holds stand at higher places."""
+    """Her node skipped the first blocks by state sync, so it holds only blocks of greater heights."""
     story = story_told()
     leapt = caught_up(story.fresh(), story)
     assert leapt.first > group.chain.height + 4
@@ -212,14 +212,14 @@ def test_an_old_view_begins_again_as_it_was_or_with_another_number(group: Faulty
 
 
 def test_an_unbound_view_forgets_her_own_lock_and_is_believed(group: FaultyGroup) -> None:
-    """Only where it was hers alone: what a quorum is locked on she cannot hide."""
+    """This works only if she alone has the lock. She cannot hide the lock of a quorum."""
     assert group.elections().open(opened(group.beginning(), NewView)).forced == block_hash(group.block)
     ((word,),) = set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning()))
     assert group.elections().open(opened(word, NewView)).forced is None
     first, later = (set(group.says(ByzantineFault.UNBOUND_VIEW, proposal(group, view))) for view in (0, 1))
     assert first == {(proposal(group),)}
     assert later.isdisjoint({(proposal(group, 1),)})
-    group.liar.key = group.rules(0)._key  # what another one began she hands on
+    group.liar.key = group.rules(0)._key  # she forwards another leader's NEW_VIEW unchanged
     assert set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning())) == {(group.beginning(),)}
 
 
@@ -236,7 +236,7 @@ def test_accusations_are_authentic_and_of_anybody(group: FaultyGroup) -> None:
 
 
 def test_certificates_that_she_shows_are_no_certificates_of_that(group: FaultyGroup) -> None:
-    """Of the proofs of a false lock there are three: what she is locked on, the last decision, and none."""
+    """A false lock comes with one of three proofs: her real lock, the last decision, or none."""
     said = group.says(ByzantineFault.FALSE_LOCK, group.change(group.rules(), locked=True))
     shown = [opened(word, ViewChange).certificate for (word,) in said]
     assert None in shown
@@ -253,7 +253,7 @@ def drawn(chances: Chances, *sayings: tuple[str, str, bytes]) -> list[int]:
 def test_what_is_left_out_moves_nothing_else() -> None:
     one, two, twice = ("s1", "s2", b"a"), ("s1", "s3", b"a"), ("s1", "s2", b"a")
     whole = drawn(Chances(Rng(1)), one, two, twice, ("s2", "s1", b"a"))
-    assert len(set(whole)) == 4  # each listener, and each time, for itself
+    assert len(set(whole)) == 4  # drawn separately for each receiver and each time
     assert drawn(Chances(Rng(1)), two, ("s2", "s1", b"a")) == [whole[1], whole[3]]
     assert drawn(Chances(Rng(2)), one) != whole[:1]
 

@@ -1,4 +1,6 @@
-"""Fuzzing side by side: the same verdicts as one after another, nothing begun after a violation or an end in time."""
+"""Parallel fuzzing gives the same results as serial fuzzing, and starts no run after a violation or the
+time limit.
+"""
 
 from __future__ import annotations
 

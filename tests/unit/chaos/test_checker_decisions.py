@@ -1,4 +1,4 @@
-"""Checkers of what is decided (decided, certified, tallied, convicted, alone, prompt): each kept, then broken."""
+"""The checkers decided, certified, tallied, convicted, alone and prompt, each with a valid and a violating trace."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ CERTIFIED = {
 
 
 def outcome(status: Status, approve: int, reject: int = 0, height: int = HEIGHT) -> dict[str, object]:
-    """The decisions of a chain that holds this one."""
+    """The state of a chain that holds this one decision."""
     asked = open_proposal(_raw(ASKED), FEDERATION, keys.verify)[0]
     tally = Tally(approve=approve, reject=reject, abstain=0, total=4)
     closed = Outcome(proposal=asked, status=status, tally=tally, height=height, time_ms=NOW_MS)

@@ -1,4 +1,6 @@
-"""What nodes stand on, as a checker sees it: a start rests on the platter, and signs nothing while it is in doubt."""
+"""The checker of durable reads: a node starts only from durable data, and signs nothing while its disk is
+in doubt.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +50,7 @@ class Writes:
 
 
 def doubts(doubt: Doubt = Doubt.TAIL) -> Happening:
-    """Its disk left s1 in doubt; NONE: that is settled by now."""
+    """s1 is in doubt about its disk. NONE means that the doubt is resolved."""
     return Steps("s1", {"in_doubt": True, "store": SimpleNamespace(doubt=doubt)})
 
 

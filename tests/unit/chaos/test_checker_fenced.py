@@ -1,4 +1,4 @@
-"""The checker of terms that have ended (fenced): kept, then broken by hand."""
+"""The checker of ended terms (fenced), with valid and violating traces."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.hand_made import HOMES, CheckerHarness, Holds, Is, Releases, 
 
 
 def said(term: int, until: int | None = None, **result: object) -> Reply:
-    """The answer to a write in a term, to be given until then."""
+    """The reply to a write in a term, valid until `until`."""
     outcome = Success(result={"term": term, "seq": 1, "durable": True, **result})
     return Reply(request_id=1, outcome=outcome, until=until)
 
@@ -38,7 +38,7 @@ def test_what_promises_nothing_counts_nothing() -> None:
 
 
 class Closed(CheckerHarness):
-    """A stage on whose chain s2's term 1 ended with batch 4."""
+    """A harness on whose chain term 1 of s2 ended with batch 4."""
 
     def __init__(self) -> None:
         super().__init__(Fenced)

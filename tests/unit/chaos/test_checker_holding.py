@@ -1,4 +1,4 @@
-"""What nodes say they hold of others, as a checker sees it: HELD and HELLO name what is durable, batch for batch."""
+"""The checker of durable acknowledgements: HELD and HELLO name only durable batches."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def sent(kind: MessageType, payload: bytes) -> Happening:
 
 
 def held(*batches: bytes) -> Happening:
-    """HELD: it holds logs up to these batches."""
+    """A HELD message for logs up to these batches."""
     return sent(MessageType.HELD, cbor.encode_struct(Held(rows=tuple(map(row_of, batches)))))
 
 
 def hello(yours: HeldRow | None) -> Happening:
-    """HELLO: it holds as much of the receiver's log."""
+    """A HELLO that claims this much of the receiver's log."""
     greeting = Hello(
         protocol_version=1,
         federation=bytes(32),

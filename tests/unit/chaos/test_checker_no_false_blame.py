@@ -1,4 +1,4 @@
-"""The honour of the honest, as a checker sees it: nobody charges them, and nobody closes a link for what they are."""
+"""The checker of false blame: no node charges an honest peer, or closes a healthy link."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def closed(whom: str, reason: str = "not-a-member") -> Effect:
 
 @dataclass(frozen=True, slots=True)
 class Linked:
-    """`s1` and `s2` have a link, whose probes were last lost so long after the beginning; 20 s have passed."""
+    """After 20 s, `s1` and `s2` have a link whose probes were last lost at the time `disturbed`."""
 
     disturbed: int
 
@@ -44,7 +44,7 @@ class Linked:
 
 @dataclass(frozen=True, slots=True)
 class Slowed:
-    """Slow round trips have made the timeouts of `s1` so many times as long."""
+    """Slow round trips have multiplied the timeouts of `s1` by this factor."""
 
     times: float
 

@@ -1,4 +1,4 @@
-"""The panel: it asks every checker that has something to say, of everything, and the first violation ends the run."""
+"""The panel passes every event to each interested checker, and the first violation ends the run."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EFFECT = Halt(reason="enough")
 
 
 class Listening(Checker):
-    """Writes down what it is asked, and says what it is told to."""
+    """A checker that records its calls, and reports what the test sets."""
 
     name = "listening"
     judges = (Halt,)
@@ -64,7 +64,7 @@ class Listening(Checker):
 
 
 class Panelled:
-    """A stage whose checker sits on a panel behind one that overrides nothing."""
+    """A harness whose checker is on a panel, after a checker that overrides nothing."""
 
     def __init__(self) -> None:
         self.harness = CheckerHarness(Listening)
@@ -103,7 +103,7 @@ def test_a_checker_is_asked_and_its_first_word_ends_the_run(what: str) -> None:
     panelled.listening.says[what] = "it is broken"
     with pytest.raises(Broken) as broken:
         call(panelled)
-    assert panelled.listening.asked[-1] == (what, *about)  # nothing behind its first word is waited for
+    assert panelled.listening.asked[-1] == (what, *about)  # the panel stops at the first finding
     assert broken.value.violation == Violation("listening", 1_500_000, host, "it is broken")
     kept = panelled.world.trace.records[-1]
     assert kept == Record(1_500_000, host, Kind.VIOLATION, ("listening", "it is broken"))

@@ -1,4 +1,4 @@
-"""Checkers of what nodes do and owe (durable-first, acknowledged, bounds, convergence): kept, then broken."""
+"""The checkers durable-first, acknowledged, bounds and convergence, each with a valid and a violating trace."""
 
 from __future__ import annotations
 
@@ -212,7 +212,7 @@ ACKNOWLEDGED = {
 }
 
 
-# How full an actor's books are made: by the attribute, and what of it is one too many.
+# The bounded tables of an actor: the attribute of each, and its limit.
 BOOKS = {
     "inbox": ("inbox", MAX_INBOX),
     "links": ("links", CAP),
@@ -248,7 +248,7 @@ MORE = sha256(b"more")
 
 
 def differ(*groups: tuple[str, bytes, bytes]) -> str:
-    """What is said of these hosts, with this state root, at this block."""
+    """The expected message for these groups of hosts, each with its state root and block."""
     held = (f"{hosts} hold {root.hex()[:8]} at block {block.hex()[:8]}" for hosts, root, block in groups)
     return f"the core has not converged: {', '.join(held)}"
 

@@ -1,4 +1,6 @@
-"""Checkers of what nodes hold (agreement, authentic, monotone, one-chain, once, punctual): each kept, then broken."""
+"""The checkers agreement, authentic, monotone, one-chain, once and punctual, each with a valid and a
+violating trace.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +70,7 @@ AGREEMENT = {
         checker=Agreement,
         good=(Is("s2", robbed=True), Holds("s1", row("s2", 4, flag=Flag.FORKED))),
         bad=(Holds("s1", row("s2", 4, flag=Flag.FORKED)), Holds("s1", row("s2", 4, flag=Flag.FORKED))),
-        said=("the log of s2, which never forked, is marked as forked",),  # said once, though shown twice
+        said=("the log of s2, which never forked, is marked as forked",),  # reported once, though shown twice
     ),
     "a fork has no state to agree on": Rule(
         checker=Agreement,

@@ -1,4 +1,4 @@
-"""The checker of queens that are gone (succession): kept, then broken by hand."""
+"""The checker of lost queens (succession), with valid and violating traces."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOBODY = "the queen of s2 is gone, and after 13.0 s no backup took over"
 
 
 class Palace(CheckerHarness):
-    """A core that is connected, without the queen of s2, whose backup is in it."""
+    """A connected core that includes the backup of s2, but not its queen."""
 
     def __init__(self, profile: ProfileName = ProfileName.LAN) -> None:
         super().__init__(Succession, Scenario(seed=1, swarms=4, govern=True, backups=("s2",), profile=profile))
@@ -36,7 +36,7 @@ class Palace(CheckerHarness):
         self.world.links = links
 
     def stands(self, state: MemberState, queen: str = "s2") -> None:
-        """So the chain has it from now on."""
+        """Set the state and the queen of s2 on the chain."""
         host = self.world.hosts[queen]
         stand_in = SimpleNamespace(
             swarm=host.home.swarm,
@@ -51,7 +51,7 @@ class Palace(CheckerHarness):
         self.chain.member = lambda swarm: stand_in if swarm == host.home.swarm else known(swarm)  # type: ignore[assignment,method-assign,return-value]
 
     def after(self, seconds: float) -> list[str]:
-        """So much later, somebody takes a step."""
+        """Let this much time pass, and run one step."""
         self.world.now += round(seconds * SECOND)
         self.checker.every = 1  # type: ignore[misc]
         return self.play(Steps("s1", {}))

@@ -1,4 +1,4 @@
-"""Checkers of what queens sign (one-vote, vote-first, onward, bound): each kept, then broken."""
+"""The checkers one-vote, vote-first, onward and bound, each with a valid and a violating trace."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def committed(raw: bytes, view: int = 0, *signers: str, who: str = "s1") -> Sign
 
 
 def changed(view: int, who: str = "s1", locked: bytes | None = None) -> Signed:
-    """A VIEW_CHANGE, perhaps of one who is locked on a block since view 0."""
+    """A VIEW_CHANGE, optionally with a lock from view 0."""
     rules = mind(who)
     if locked is not None:
         voted = core(locked)
@@ -115,7 +115,7 @@ ONE_VOTE = {
 
 
 def kept_as(signed: Signed, **changes: bytes | None) -> Signed:
-    """The same message on another record."""
+    """The same message with a changed journal record."""
     assert signed.record is not None
     record = replace(cbor.decode_as(signed.record, Record, 1 << 22), **changes)
     return Signed(signed.message, signed.body, cbor.encode_struct(record))
@@ -126,7 +126,7 @@ LAST = BlockRecord(*CHAIN.blocks(CHAIN.height, 0)[0])
 
 
 def page(height: int, state: bytes | None = None) -> bytes:
-    """A block on disk; with the state before it, one that was leapt to."""
+    """A block record on disk. With `state`, it is the target of a state sync."""
     block = Block(height, 0, bytes(32), 0, bytes(32), ())
     return cbor.encode_struct(BlockRecord(cbor.encode_struct(block), b"", state))
 

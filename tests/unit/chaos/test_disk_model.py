@@ -1,4 +1,4 @@
-"""Disks and clocks, and what actions do to them: what a crash leaves, what rots, fills up, fails, is lost, drifts."""
+"""Simulated disks and clocks under faults: crashes, corruption, full disks, errors, loss and drift."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def dice(count: int = 1_000) -> list[Rng]:
 
 
 def halfway() -> SimulatedDisk:
-    """A log with `synced` on the platter and `-and-more` in the kernel; a file whose name is not on the platter."""
+    """A log with `synced` durable and `-and-more` in the page cache, and a file whose name is not durable."""
     disk = SimulatedDisk.holding({"log": b""}, Rng(1))
     handle = disk.open_append(LOG)
     disk.write(handle, b"synced")
@@ -58,7 +58,7 @@ def test_a_process_that_is_killed_leaves_its_disk_as_it_was() -> None:
 
 
 def failed(call: str) -> SimulatedDisk:
-    """Halfway, and then a sync failed."""
+    """Like `halfway`, after a failed sync."""
     disk = halfway()
     disk.failing[call] = errno.EIO
     with pytest.raises(OSError, match="injected"):

@@ -63,7 +63,7 @@ def scenarios() -> list[Scenario]:
     return [generate(seed, SWARMS) for seed in SEEDS]
 
 
-# A kind of action, and what is typical of it.
+# Each kind of fault, and its typical action.
 FAULTS: dict[str, type] = {
     "crash": Crash,
     "stop": Stop,
@@ -113,7 +113,7 @@ def test_every_action_is_drawn() -> None:
 
 
 def test_kinds_have_weights() -> None:
-    """In one seed crashes are many and cuts few, in another the other way round."""
+    """One seed has many crashes and few partitions, and another the opposite."""
     shares = []
     for scenario in scenarios():
         crashes, cuts = (sum(isinstance(action, kind) for action in scenario.actions) for kind in (Crash, Cut))
@@ -195,7 +195,7 @@ def test_the_core_is_a_majority_without_the_hostile(swarms: int) -> None:
         assert not any(host.byzantine for host in core)
         assert [host.name for host in core_of(world)] == [host.name for host in core]
         sizes.add(len(core))
-    assert (len(sizes) > 1) == (swarms in (3, 7))  # elsewhere all who are able are just enough
+    assert (len(sizes) > 1) == (swarms in (3, 7))  # at other sizes, the core needs all healthy hosts
 
 
 def test_nobody_is_healed_where_too_few_are_left() -> None:
@@ -362,7 +362,9 @@ def test_whoever_is_hostile_or_frail_leaves_a_quorum(members: int, most: int) ->
 
 
 def test_where_a_majority_decides_no_disk_forgets_a_vote() -> None:
-    """Two quorums share one queen there: nothing would be promised any more, and the seed would judge little."""
+    """Two majorities may share only one queen, so a forgotten vote would void all guarantees and make the run
+    useless.
+    """
     for govern, robbed in ((True, False), (False, True)):
         scenarios = [generate(seed, 3, govern=govern) for seed in range(60)]
         faults = {action.fault for one in scenarios for action in one.actions if isinstance(action, Disk)}

@@ -1,4 +1,4 @@
-"""Hostile hosts: how liars speak, whom the silent tell nothing, and what a twin has in common with its original."""
+"""Hostile hosts: liars change messages, silent hosts withhold them, and twins copy their originals."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MESSAGE = bytes(range(40, 80))
 
 
 def spoken(rate: float, count: int = 2_000) -> list[tuple[bytes, ...]]:
-    """What is said for each of so many messages, all of them different."""
+    """Return what a liar sends for each of this many distinct messages."""
     world = quiet(2)
     rules = Rules(Rng(1))
     rules.lies["s1"] = rate
@@ -30,7 +30,7 @@ def changed_bits(one: bytes, other: bytes) -> int:
 
 
 def lie_of(number: int, said: tuple[bytes, ...]) -> str:
-    """Which lie it was."""
+    """Identify the kind of lie."""
     truth = MESSAGE + b"%d" % number
     match said:
         case (only,) if only == truth:
@@ -88,7 +88,7 @@ def test_lies_go_out_on_links_and_in_gossip_for_a_while() -> None:
     links, gossip = speak()
     assert links == messages
     assert sorted(gossip) == sorted(messages)
-    assert world.hosts["s1"].byzantine  # it may repent, and is trusted with nothing
+    assert world.hosts["s1"].byzantine  # it may stop lying, but is never trusted again
 
 
 def test_the_silent_hear_and_tell_nothing_to_those_they_chose() -> None:

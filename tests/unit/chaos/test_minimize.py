@@ -1,4 +1,4 @@
-"""Minimizing: delta debugging by its law, and what it does to scenarios, on failures that are made up."""
+"""Delta debugging finds a minimal input, and shrinks scenarios. The failures are made up."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_what_all_of_a_set_is_needed_for_is_found_exactly(count: int, needed: se
 
 @given(st.lists(st.integers(0, 9), max_size=24), st.lists(st.sets(st.integers(0, 9), max_size=4), min_size=1))
 def test_what_is_left_is_one_minimal(items: list[int], causes: list[set[int]]) -> None:
-    """Several causes, also such as exclude each other: whatever is left, nothing of it can be spared."""
+    """Even with several causes that exclude each other, no element of the result can be removed."""
 
     def fails(part: Sequence[int]) -> bool:
         return list(part) == items or any(cause <= set(part) for cause in causes)
@@ -54,7 +54,7 @@ def test_a_needle_costs_about_the_logarithm() -> None:
 
 
 def world_in_which(breaks: Callable[[Scenario], str]) -> Callable[[Scenario], Report]:
-    """Runs a scenario by asking which checker it would fail, and when a core of all is healed."""
+    """Return a fake runner of scenarios. `breaks` names the checker that a scenario fails."""
 
     def execute(scenario: Scenario) -> Report:
         checker = breaks(scenario)
@@ -89,7 +89,7 @@ def kinds(scenario: Scenario) -> list[type]:
 
 
 def test_a_scenario_shrinks_to_what_it_takes() -> None:
-    """A crash of somebody on the first side of a cut, a second after it."""
+    """The failure needs only a partition, and a crash of a host on its first side."""
 
     def breaks(scenario: Scenario) -> str:
         cuts = [action for action in scenario.actions if isinstance(action, Cut)]
@@ -108,7 +108,7 @@ def test_a_scenario_shrinks_to_what_it_takes() -> None:
 
 
 def test_another_failure_is_not_followed() -> None:
-    """Without the noise something else breaks: that is none of ours."""
+    """The smaller scenario fails another checker, so the search rejects it."""
     found = minimized(WHOLE, lambda scenario: "wanted" if len(scenario.actions) > 30 else "other")
     assert len(found.best.actions) == 31
 

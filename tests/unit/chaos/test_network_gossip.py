@@ -1,4 +1,4 @@
-"""Gossip in the world: it goes through relays, so that what a relay does wrong is seen, and is told again later."""
+"""Simulated gossip travels hop by hop, so faulty relays have an effect. Heartbeats repeat it later."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from mesh.protocol.events import GossipReceived, StreamOffence
 from tests.support.quiet_world import TOPIC, gossip_of, meet, quiet, recorder
 from wire.errors import Offence
 
-CHAIN = ("s1", "s2", "s3")  # s1 and s3 know each other by s2 alone
+CHAIN = ("s1", "s2", "s3")  # s1 and s3 are connected only through s2
 
 
 def chain() -> World:
@@ -42,7 +42,7 @@ def publish(world: World, name: str, *messages: bytes) -> None:
 
 
 def soon(world: World) -> None:
-    """Long enough for the mesh, too short for a heartbeat to tell anything again."""
+    """Run long enough for the mesh to deliver, but not for a heartbeat to repeat anything."""
     world.run(world.now + HEARTBEAT // 20)
 
 
@@ -88,7 +88,7 @@ def test_a_relay_that_is_cut_off_is_missed_and_tells_it_later() -> None:
     assert gossip_of(world, "s2") == [b"news"]
     assert gossip_of(world, "s3") == []
     world.run(world.now + WINDOW * HEARTBEAT)
-    assert gossip_of(world, "s3") == []  # it is in the mesh, and the mesh is told once
+    assert gossip_of(world, "s3") == []  # it is in the mesh, which gets each message only once
 
 
 def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost() -> None:
@@ -104,7 +104,7 @@ def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost() -> None:
 
 
 def test_who_is_outside_the_mesh_is_told_by_heartbeats() -> None:
-    """Every first hop is lost; those whom the mesh leaves out hear of it later, and pass it on."""
+    """Every first hop is lost. Hosts outside the mesh learn of the message later, and forward it."""
     world = circle(DEGREE_HIGH + 4)
     ways = [world.links.conditions(world.hosts["s1"], other) for other in list(world.hosts.values())[1:]]
     for way in ways:

@@ -1,4 +1,4 @@
-"""Links between hosts: what a way does to messages, and what cuts, hangups and ends do to connections."""
+"""Simulated links: conditions affect messages, and partitions, hangups and exits affect connections."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def pair(seed: int = 1) -> World:
 
 
 def delays(world: World, count: int = 200) -> list[int]:
-    """How long each of so many messages took, sent one at a time."""
+    """Send this many messages one at a time, and return the delay of each."""
     sent = []
     for number in range(count):
         world.run(world.now + SECOND)
@@ -177,7 +177,7 @@ def test_flapping_lets_through_what_waits_each_time_it_is_open() -> None:
 
 @pytest.mark.parametrize("channel", [Channel.MESH, Channel.SYNC], ids=["one that drops", "one that drops nothing"])
 def test_a_lane_into_a_cut_is_full_some_time(channel: Channel) -> None:
-    """The clogged lane forgets what is too much, or breaks."""
+    """A full lane either drops the excess or breaks."""
     world = pair()
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
@@ -258,7 +258,7 @@ def test_what_is_healed_for_good_is_cut_and_worsened_no_more() -> None:
     say(world, "s1", "s2", b"goes")
     world.run(world.now + SECOND)
     assert heard(world, "s2") == [b"waits", b"goes"]
-    assert not way(world, "s1", "s3").open  # who is not in the core stays as it was
+    assert not way(world, "s1", "s3").open  # a host outside the core is unchanged
     world.run(world.now + 100 * SECOND)
     assert way(world).open
 
@@ -278,7 +278,7 @@ def test_a_hangup_breaks_the_connection_and_leaves_the_way_open() -> None:
 
 
 def dialled(world: World, address: str = "") -> list[str]:
-    """What `s1` hears when it dials `s2`."""
+    """Return the events of `s1` when it dials `s2`."""
     target = world.hosts["s2"]
     world.links.dial(world.hosts["s1"], target.peer, (address or target.address,))
     world.run(world.now + 10 * SECOND)

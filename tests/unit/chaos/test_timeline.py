@@ -1,4 +1,4 @@
-"""The timeline page as text and as data: what it draws from a trace, and that nothing in a trace becomes markup."""
+"""The timeline page has the right data for a trace, and nothing in a trace becomes markup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Processes of the world on real nodes: crashes at any boundary, restarts, pauses, lags, and what an inbox does."""
+"""Simulated processes with real nodes: crashes at any point, restarts, pauses, lags, and inboxes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Watching(Panel):
 
 
 def running(swarms: int = 2) -> tuple[World, Watching]:
-    """Everyone has run for a while."""
+    """A world in which all hosts have run for a while."""
     watching = Watching()
     world = World(Scenario(seed=1, swarms=swarms), (watching,), keep=True)
     for host in world.hosts.values():
@@ -44,7 +44,7 @@ def running(swarms: int = 2) -> tuple[World, Watching]:
 
 
 def states(world: World, name: str) -> list[str]:
-    """What became of a host's process, in words."""
+    """Return the state changes of a host's process, as text."""
     return [
         " ".join(str(value) for value in record.values if value)
         for record in world.trace.records
@@ -58,7 +58,7 @@ def write(world: World, size: int = 32) -> None:
 
 @pytest.mark.parametrize("steps", range(1, 8))
 def test_a_crash_strikes_at_any_call_to_the_disk_and_any_effect(steps: int) -> None:
-    """Wherever it strikes in the middle of a write, the host comes back with all that was acknowledged."""
+    """After a crash at any point of a write, the host restarts with all acknowledged data."""
     world, watching = running()
     host = world.hosts["s1"]
     perform(world, Crash(at_ms=0, host="s1", leaves=Left.TEAR, steps=steps))

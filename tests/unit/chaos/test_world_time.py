@@ -1,4 +1,4 @@
-"""Virtual time: one heap, ordered by time and then by number; randomness that is split by name, not by turn."""
+"""Virtual time orders events by time and then by number. Random streams are split by name, not by order of use."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def draws(rng: Rng) -> list[float]:
 
 @given(st.integers(0, 20), st.text(max_size=5))
 def test_one_consumer_more_disturbs_no_other(drawn: int, newcomer: str) -> None:
-    """A stream depends on the seed and its name alone: on nobody who drew before, from the parent or beside."""
+    """A stream depends only on the seed and its name, not on earlier draws from its parent or siblings."""
     calm, busy = Rng(7), Rng(7)
     beside = busy.split("x" + newcomer)
     for _ in range(drawn):

@@ -1,4 +1,4 @@
-"""What the chat draws: Markdown as it streams, patches, and hostile text at any width."""
+"""The chat draws streaming Markdown, patches, and hostile text at any width."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`zenmesh chaos` as typed: what it prints, what it writes, its exit codes, and that each command it prints works."""
+"""`zenmesh chaos`: its output, files and exit codes. Each command that it prints works."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ HASTY = {
     "seed": 3,
     "swarms": 3,
     "faults_s": 5,
-    "settle_s": 0,  # no time to agree in: what is written during the cut cannot be read
+    "settle_s": 0,  # no time to converge, so writes during the partition are unreadable
     "actions": [
         {"do": "write", "at_ms": 500, "host": "s2", "key": "early"},
         {"do": "cut", "at_ms": 1_000, "sources": ["s1"], "targets": ["s2", "s3"], "for_ms": 60_000},
@@ -61,7 +61,7 @@ def typed(line: str) -> Ran:
 
 @pytest.fixture
 def hasty(tmp_path: Path) -> Path:
-    """A scenario that breaks an invariant, in a directory whose name a shell would take apart."""
+    """A scenario that breaks an invariant, in a directory whose name needs quoting."""
     directory = tmp_path / "what I found"
     directory.mkdir()
     file = directory / "hasty.json"

@@ -1,4 +1,4 @@
-"""How failures are told: an exit code and one sentence each, as text or as one JSON object, never a traceback."""
+"""Each failure gives an exit code and one sentence, as text or as one JSON object, and never a traceback."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ def test_a_put_that_too_few_confirmed_is_exit_5(alpha: Machine) -> None:
     "arguments", [("version",), ("version", "--json"), ("status", "--home", "/nowhere", "--json")]
 )
 def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], held_back: str) -> None:
-    """On a full disk, and where a pager or `head` has what it wanted."""
+    """The disk is full, or a pager or `head` has closed the pipe."""
     command = [sys.executable, "-m", "bootstrap.cli", *arguments]
     environment = {**os.environ, "PYTHONUNBUFFERED": held_back}
     with open("/dev/full", "w") as full:
@@ -203,13 +203,13 @@ def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], he
 
 
 def test_who_has_no_home_directory_is_told_to_name_a_home() -> None:
-    """As in a container whose user has no name, and for a name that nobody has."""
+    """This happens in a container whose user has no name, and with an unknown user name."""
     ran = command("status", "--home", "~no-such-user/node")
     assert (ran.code, "name another place with --home" in ran.err) == (2, True)
 
 
 def test_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sudo sets HOME to that of root, where there is none."""
+    """Sudo sets HOME to root's directory, which has no zenmesh home."""
     own = machine(tmp_path, "alpha").home.path.rename(tmp_path / ".zenmesh")
     monkeypatch.setenv("HOME", str(tmp_path / "root"))
     monkeypatch.setenv("SUDO_USER", "bob")
@@ -222,7 +222,7 @@ def test_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest
 
 @pytest.mark.skipif(not Path("/proc/locks").exists(), reason="only Linux tells who holds a lock")
 def test_a_node_that_starts_is_not_called_absent(alpha: Machine) -> None:
-    """An old federation takes it some seconds, in which it serves no socket."""
+    """A node with a long history takes some seconds to start, and serves no socket meanwhile."""
     with alpha.home.lock():
         ran = alpha("status")
     assert (ran.code, f"process {os.getpid()} has {alpha.home.path}" in ran.err) == (3, True)

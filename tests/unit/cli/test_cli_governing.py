@@ -1,4 +1,4 @@
-"""Commands by which queens decide, on nodes of the small world: what they print, what they refuse, how they end."""
+"""The governance commands on simulated nodes: their output, refusals and exit codes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PRIORITY = ("propose", "PRIORITY_CHANGE", "--action", "set_priority", "--details
 
 @pytest.fixture(scope="module")
 def sim() -> SimFederation:
-    """Three queens that approve of whatever is asked for, but leave weights to their operators."""
+    """Three queens that approve every proposal, but leave weights to their operators."""
     return sim_of(3, set_weight=None, set_policy=Choice.REJECT)
 
 
@@ -55,7 +55,7 @@ def beta(members: list[Machine]) -> Machine:
 
 
 def weigh(sim: SimFederation, alpha: Machine) -> str:
-    """An open proposal; its id."""
+    """Open a proposal on a weight, and return its id."""
     details = json.dumps({"swarm": "beta", "weight": 2})
     options = ("--action", "set_weight", "--details", details, "--deadline", "7d")
     return str(alpha.json("propose", "FEDERATION_POLICY", *options)["proposal"])

@@ -1,4 +1,4 @@
-"""Commands on homes without a node: what they make, what they refuse, and that nothing secret is shown."""
+"""Commands on homes without a node: their files and refusals. None shows a secret."""
 
 from __future__ import annotations
 

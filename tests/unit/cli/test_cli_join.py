@@ -1,4 +1,4 @@
-"""`join`: kept for the next start, or handed to the running node and followed to the federation's word."""
+"""`join` is saved for the next start, or passed to the running node and followed until the federation answers."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_without_a_node_a_ticket_is_kept(beta: Machine, ticket: str) -> None:
 def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
     beta: Machine, ticket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Copying a home and changing its name looks like the quick way to a second swarm."""
+    """Users may copy a home and rename it, to get a second swarm quickly."""
     own = str(peer_id_of(read_key(beta.home.keys, NODE).public))
     ran = beta("join", "--peer", f"/ip4/192.0.2.1/tcp/4150/p2p/{own}")
     assert (ran.code, "make its home with `zenmesh init`" in ran.err) == (2, True)
@@ -185,7 +185,9 @@ def test_without_root_key_and_certificate_nobody_knows_whose_home_it_is(
 
 @pytest.fixture
 def asking(tmp_path: Path) -> Iterator[tuple[Machine, SimFederation]]:
-    """beta's node runs and belongs to nothing; alpha, the only queen, admits by ticket or by its operator's word."""
+    """beta's node runs without a federation. alpha, the only queen, admits by ticket or by its operator's
+    approval.
+    """
     sim = SimFederation("alpha", "beta", params=Params(admission="vote"))
     sim.form(["alpha"])
     sim.world.start(sim["beta"])

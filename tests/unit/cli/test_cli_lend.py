@@ -1,4 +1,4 @@
-"""`zenmesh lend` on a home whose node does not run: what it writes, and what it refuses."""
+"""`zenmesh lend` on a home whose node does not run: its changes and its refusals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of commands as a whole: every one has help, `--json` and a schema; none but `run` costs an import."""
+"""Every command has help, `--json` and a schema. Only `run` imports heavy modules."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_what_is_published_names_what_there_is() -> None:
 
 
 def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
-    """Each command line in turn, all of them up to where the node is asked, in one fresh interpreter."""
+    """Run all command lines in one new interpreter, each until it asks the node."""
     home = ["--home", str(machine(tmp_path, "alpha").home.path)]
     archive = str(tmp_path / "alpha.tar")
     lines = [
@@ -128,7 +128,7 @@ def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("line", ["version", "status", "peers", "memory get k", "members", "proposals"])
 def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
-    """Nobody notices a second command; a hundred modules, everybody."""
+    """Each import slows down every command."""
     watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
     home = machine(tmp_path, "alpha").home.path
     done = subprocess.run(
@@ -208,7 +208,7 @@ def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8", "latin-1"])
 def test_what_a_terminal_cannot_show_is_no_error(tmp_path: Path, encoding: str) -> None:
-    """A path with bytes that are no text, on terminals of any age: still one JSON object, and one sentence."""
+    """A path with non-text bytes still gives one JSON object and one sentence, in any terminal encoding."""
     strange = os.fsencode(tmp_path) + b"/h\xff\xc3\xbc"
     for options in (["--json"], []):
         done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Commands to running members: what they print, and that what they print as JSON is what was published."""
+"""Commands to running members: their text output, and JSON that matches the published schemas."""
 
 from __future__ import annotations
 

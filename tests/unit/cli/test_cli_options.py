@@ -1,4 +1,4 @@
-"""Durations as people write them, and how long something ran as they read it."""
+"""Parsing and formatting of durations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`recover --new-term`: which term comes next, whatever state the home is in."""
+"""`recover --new-term` chooses the right term in every state of the home."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def alpha(tmp_path: Path) -> Machine:
 
 
 def order_term(home: Home) -> None:
-    """What the node does at its start: the chain on disk gets the block that orders the prepared term."""
+    """Order the prepared term on the chain on disk, as the node does at its start."""
     member = load_membership(home, lambda: NOW_MS)
     assert isinstance(member, Member)
     me = member.identity
@@ -55,7 +55,7 @@ def order_term(home: Home) -> None:
 
 
 def term_of(home: Home) -> int:
-    """The term that the home speaks in."""
+    """The home's current term."""
     member = load_membership(home, lambda: NOW_MS)
     assert isinstance(member, Member)
     return member.identity.term
@@ -112,7 +112,7 @@ def test_a_restored_home_begins_a_new_term_and_says_so_first(alpha: Machine, tmp
 
 
 def test_a_restored_home_reuses_no_key(alpha: Machine, tmp_path: Path) -> None:
-    """The term that waits in an archive may be the one that the original went on in."""
+    """The original home may already have used the term that is prepared in the archive."""
     alpha.json("recover", "--new-term")
     export_home(alpha.home, tmp_path / "a.tar", with_root_key=True)
     restored = Machine(restore_home(tmp_path / "a.tar", tmp_path / "back"))
@@ -183,7 +183,7 @@ def test_who_knows_another_member_begins_no_term_alone(alpha: Machine, tmp_path:
 
 
 def test_a_home_without_a_past_knows_no_term_that_is_over(alpha: Machine, tmp_path: Path) -> None:
-    """Its swarm may have had many: the members know, and tell whoever joins."""
+    """Its swarm may have had many terms. The members know them, and tell a node that joins."""
     made = machine(tmp_path, "anew")
     (made.home.keys / ROOT.file).write_bytes((alpha.home.keys / ROOT.file).read_bytes())
     made.home.genesis_file.write_bytes(alpha.home.genesis_file.read_bytes())

@@ -1,4 +1,4 @@
-"""`run` up to the node: options become an order, the order reaches a fresh process, its end becomes an exit code."""
+"""`run` turns its options into an order for a new process, and that process's end into an exit code."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from wire.errors import ConfigError, CorruptLog
 
 
 class Executed(BaseException):
-    """What `execv` was asked for, instead of doing it."""
+    """Records a call of `execv` instead of making it."""
 
 
 @pytest.fixture
@@ -190,7 +190,7 @@ def test_a_mistake_of_ours_that_cannot_be_kept_is_shown(
 def test_a_terminal_without_unicode_gets_the_story(
     alpha: Machine, execv: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Which the node tells from a thread of its own, where an error would end it."""
+    """The node prints from its own thread, which an encoding error would end."""
     order = order_of(alpha)
     written = io.BytesIO()
     monkeypatch.setattr("sys.stdout", io.TextIOWrapper(written, encoding="latin-1"))
@@ -233,7 +233,7 @@ def test_ctrl_c_while_the_node_opens_its_network(
 
 
 def test_an_order_is_plain_text(alpha: Machine, execv: None) -> None:
-    """It travels as an argument, which anybody on this machine may read: nothing secret is in it."""
+    """It is passed as an argument that every local user can read, so it must hold no secret."""
     order = Order(home=str(alpha.home.path), options=RunOptions(), log_format=None, as_json=False)
     with pytest.raises(Executed) as caught:
         node_process.become_node(order)

@@ -1,4 +1,4 @@
-"""What `run` shows: a story in which everything is said once, fitted to where it is shown."""
+"""`run` shows each event once, in a form that fits the output device."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PEER = "12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK"
 
 
 def status(**changes: Any) -> dict[str, Any]:
-    """A status with what the story reads."""
+    """A status with the fields that the start screen reads."""
     return {
         "swarm": "alpha",
         "project": "demo",
@@ -164,7 +164,7 @@ class Starting(FakeControl):
 
 
 def shown(directory: Path, *, as_json: bool = False, log_format: LogFormat | None = None) -> str:
-    """All that is shown of a node that starts."""
+    """Return the whole output for a starting node."""
     home = machine(directory, "alpha").home
     out = io.StringIO()
     with contextlib.redirect_stdout(out), serving_in_thread(Starting(), home.path / "control.sock"):

@@ -1,4 +1,4 @@
-"""`zenmesh takeover request|sign|submit`, on nodes of the small world: files are carried, and no root key is."""
+"""`zenmesh takeover request|sign|submit` on simulated nodes. Files travel between machines, but root keys do not."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.takeovers import OTHERS
 
 @pytest.fixture
 def sim() -> SimFederation:
-    """A federation of before whose creator is gone."""
+    """A legacy federation whose creator is gone."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS)
     return sim
@@ -33,7 +33,7 @@ def machines(sim: SimFederation, tmp_path: Path) -> Iterator[list[Machine]]:
 
 @pytest.fixture
 def roots(sim: SimFederation, tmp_path: Path) -> Mapping[str, str]:
-    """Files with the root keys, each on a stick of its own."""
+    """Files with the root keys, each in its own directory."""
     files: dict[str, str] = {}
     for name in ("alpha", *OTHERS):
         (tmp_path / name).mkdir()
@@ -50,7 +50,7 @@ def requested(machine: Machine, path: Path) -> str:
 
 
 def signed(request: str, key: str, to: str) -> str:
-    """By a command without a home, as on a machine that is no node."""
+    """Sign by a command without a home, as on a machine without a node."""
     ran = command("takeover", "sign", request, "--root-key", key, "--output", to)
     assert ran.code == 0, ran
     return to
@@ -112,7 +112,7 @@ def test_who_is_out_of_reach_is_asked_first(sim: SimFederation, machines: list[M
 
 
 def test_the_root_key_of_the_home_will_do(machines: list[Machine], tmp_path: Path) -> None:
-    """The homes of this test have root keys of their own, which are no members'."""
+    """The homes of this test have their own root keys, which belong to no member."""
     ran = machines[0]("takeover", "sign", requested(machines[0], tmp_path))
     assert ran.code == FailureKind.USAGE
     assert "this is not the root key of a member of meadow: nothing was signed" in ran.err

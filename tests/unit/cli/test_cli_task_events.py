@@ -1,4 +1,4 @@
-"""How the command line shows the events of a task."""
+"""The command line's display of a task's events."""
 
 from __future__ import annotations
 

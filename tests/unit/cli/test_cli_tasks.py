@@ -112,7 +112,7 @@ def test_agents_show_what_they_do(machines: tuple[Machine, Machine, SimulatedAge
 def test_files_are_asked_for_with_the_task(
     machines: tuple[Machine, Machine, SimulatedAgents], tmp_path: Path
 ) -> None:
-    """`task wait --out` wrote nothing, and said nothing, where nobody had asked for them."""
+    """`task wait --out` must fail with a reason if the task did not ask for files."""
     alpha, _, agents = machines
     out = str(tmp_path / "out")
     assert "or give --files" in alpha("task", "submit", "--type", "indexer", "--out", out).err
@@ -127,7 +127,7 @@ def test_files_are_asked_for_with_the_task(
 def test_a_drained_node_is_waited_for(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The command gave up after 75 s, whatever the node did. Here, each question lets time pass."""
+    """The command must wait longer than 75 s if the node needs that. Each request here advances the clock."""
     monkeypatch.setattr("bootstrap.cli.lending.migrations.LOOK_S", 0)
     alpha, beta, agents = machines
     before, agents.takes = agents.takes, 100 * SECOND

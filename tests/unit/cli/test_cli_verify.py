@@ -1,4 +1,4 @@
-"""Decision files: they hold on a machine that has nothing but the genesis, and no byte of them can be another."""
+"""A decision file can be verified with only the genesis, and any changed byte invalidates it."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ FLIPS = 20_000 if os.environ.get("ZENMESH_SOAK") else 250
 
 
 class Files(NamedTuple):
-    """What somebody who is no member was handed."""
+    """The files that a non-member received."""
 
     decision: Path
     genesis: Path
 
 
 def handed_over(directory: Path, seed: int = 1) -> Files:
-    """The files about an expulsion; its proposer has left since."""
+    """The files that prove an expulsion. Its proposer has since left."""
     sim = sim_of(4, seed=seed)
     decided = result(propose(sim, "alpha", "expel", swarm=swarm_hex(sim, "beta"), reason="bedrückend “falsch”"))
     result(sim.world.ask(sim["alpha"], Leave()))
@@ -48,7 +48,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
 
 
 def check(text: bytes, files: Files) -> str:
-    """Why `text` proves nothing; empty when it holds."""
+    """Return why `text` is invalid, or an empty string."""
     try:
         verify(text, read_genesis(files.genesis))
     except NotProven as error:
@@ -85,7 +85,7 @@ def test_no_byte_can_be_another(files: Files) -> None:
 
 
 def test_no_byte_of_the_last_certificate_can_be_another_in_both_places(files: Files) -> None:
-    """It stands twice in the file: on its own, and in the proof."""
+    """The file has it twice: on its own, and in the proof."""
     document = json.loads(files.decision.read_text())
     certificate = bytes.fromhex(document["certificate"])
     random = Random(6)
@@ -143,7 +143,7 @@ def test_a_file_that_was_formatted_anew_is_none(files: Files) -> None:
 
 
 def test_a_decision_of_another_federation_is_none_here(files: Files, tmp_path: Path) -> None:
-    """The same history elsewhere: under this genesis, its blocks are nobody's."""
+    """Another federation has the same history, but its blocks are invalid under this genesis."""
     other = handed_over(tmp_path, seed=2)
     document = {**json.loads(other.decision.read_text()), "federation_id": read_federation(files)}
     assert "block 1 of its proof is invalid" in check(spelled(document).encode(), files)

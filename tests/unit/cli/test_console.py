@@ -1,4 +1,4 @@
-"""Output for people: whole and plain in a pipe, fitted on a terminal, and harmless whatever names others have."""
+"""Output is complete and plain in a pipe, fits a terminal, and is safe with any names that others chose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the doctor makes of what a running node says of itself."""
+"""`doctor` draws conclusions from the status of a running node."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ CARRIED = LINK | {"carried_by": "gamma"}
         ([LINK], State.OK),
         ([LINK, CARRIED], State.WARNING),
         ([LINK, CARRIED | {"inbound": True}], State.WARNING),
-        ([LINK | {"inbound": True}, CARRIED], State.OK),  # then it is the other one that nobody can dial
+        ([LINK | {"inbound": True}, CARRIED], State.OK),  # then the other node is the one that cannot be dialled
     ],
 )
 def test_a_port_that_others_cannot_dial(
@@ -78,7 +78,7 @@ def test_a_clock_that_differs(
 
 
 def test_a_disk_that_can_only_be_read(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As the system leaves one that fails: no `chown` helps, and no room is missing."""
+    """The system remounts a failing disk read-only. Neither `chown` nor more space helps."""
     read_only = SimpleNamespace(f_flag=os.ST_RDONLY)
     monkeypatch.setattr(os, "statvfs", lambda _: read_only)
     monkeypatch.setattr(os, "access", lambda path, mode: not mode & os.W_OK)

@@ -1,4 +1,4 @@
-"""What `doctor` concludes from the states of relays and from a dial back."""
+"""`doctor` draws conclusions from the states of relays and from a dial back."""
 
 from __future__ import annotations
 

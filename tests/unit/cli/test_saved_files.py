@@ -78,7 +78,7 @@ def test_standard_input_is_read(monkeypatch: pytest.MonkeyPatch, save: Save) -> 
     ("piped", "says"), [(b"", "nothing came on standard input"), (b"hello", "standard input is not JSON")]
 )
 def test_what_came_through_a_pipe_is_called_so(piped: bytes, says: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is empty where the program before it has failed. Quotes for the shell do not help there."""
+    """A pipe is empty if the program before it failed. Advice on shell quoting would not help."""
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(piped)))
     ran = command("memory", "put", "key", "-")
     assert (ran.code, says in ran.err, "twice" in ran.err) == (2, True, False)
