@@ -1,4 +1,4 @@
-"""Which changed files count as tests or their settings."""
+"""Changed files are classified as tests or test settings."""
 
 import pytest
 

@@ -223,7 +223,7 @@ def test_the_lender_stops_a_task(scene: Scene) -> None:
 
 
 def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> None:
-    """Our commands refuse such names, and these agents have no model: so the answers are changed on their way."""
+    """Our commands refuse such names, and these agents have no model. So the test changes the answers in transit."""
     page = scene.page
 
     def alter(route) -> None:

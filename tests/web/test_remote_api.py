@@ -1,4 +1,4 @@
-"""The API for other hosts, on a real node and a real server: who is refused, and what works for the others."""
+"""The remote API on a real node and server refuses unauthorized clients, and serves the others."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def bearer(token: str | None) -> dict[str, str]:
 
 
 def statuses(server: Server, file: Path | None, token: str | None, paths: list[str]) -> dict[int, list[str]]:
-    """Ask for each path by each method; the requests, by the status of their answers."""
+    """Request each path with each method. Return the requests, grouped by response status."""
     address, found = ("127.0.0.1", server.site.port), {}
     line = (
         http.client.HTTPSConnection(*address, context=tls(file, file))
@@ -136,7 +136,7 @@ def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path
     }
     for case, (file, bad) in cases.items():
         assert set(statuses(server, file, bad, [path for path in PATHS if path not in (LOGIN, TOKEN)])) == {401}, case
-        if file != good:  # a good certificate is the login of these two
+        if file != good:  # these two paths accept a good certificate as the login
             assert set(statuses(server, file, bad, [LOGIN, TOKEN])) == {401, 405}, case
     for scope, wider in (("read", ("tasks", "admin")), ("tasks", ("admin",))):
         narrow = server.grant(scope, scope)

@@ -162,7 +162,7 @@ def test_a_plan_that_nobody_saw_is_approved_later(scene: Scene) -> None:
 
 
 def test_what_an_agent_writes_stays_harmless(scene: Scene) -> None:
-    """The small agent has few kinds of events, so the others are added on their way, as a lender may write them."""
+    """The small agent has few kinds of events, so the test injects the others, as a lender could."""
     page, text = scene.page, HOSTILE
     options = [{"label": text, "description": text}]
     events = [

@@ -61,9 +61,6 @@ def weigh(sim: SimFederation, alpha: Machine) -> str:
     return str(alpha.json("propose", "FEDERATION_POLICY", *options)["proposal"])
 
 
-# deciding
-
-
 def test_every_action_is_named_where_one_is_asked_for() -> None:
     assert ACTIONS.split(", ") == list(actions.ACTIONS)
 
@@ -289,9 +286,6 @@ def test_who_waits_in_vain_is_told_where_to_look(
     with pytest.raises(raised) as told:
         await_decision(Asked(Asleep(failure), "0a" * 16, 7, 0))
     assert f"`zenmesh decisions --id {'0a' * 16}`" in str(told.value)
-
-
-# who belongs
 
 
 def test_members_come_and_go(tmp_path: Path) -> None:

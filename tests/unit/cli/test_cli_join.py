@@ -44,9 +44,6 @@ def beta(tmp_path: Path) -> Machine:
     return machine(tmp_path, "beta")
 
 
-# kept
-
-
 def test_without_a_node_a_ticket_is_kept(beta: Machine, ticket: str) -> None:
     assert beta.json("join", ticket)["state"] == "kept"
     intent = load_intent(beta.home)
@@ -178,9 +175,6 @@ def test_without_root_key_and_certificate_nobody_knows_whose_home_it_is(
         beta.home.write_certificate(held)
     with pytest.raises(ConfigError, match=says):
         load_membership(beta.home, lambda: WALL_START_MS)
-
-
-# handed to the node
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Who may accuse whom, when that counts, and what it takes to suspend a swarm."""
+"""Accusations: the valid accusers, when an accusation counts, and when a swarm is suspended."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Details of actions: each field within its bounds, at the bound and beyond it, and named where it does not fit."""
+"""Each field of an action's details is tested within, at and beyond its bounds. Errors name the field."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ GOOD: dict[str, dict[str, object]] = {
     "set_protocol_version": {"version": 2},
 }
 
-# (action, field, what fits, what does not)
+# (action, field, valid values, invalid values)
 BOUNDS: list[tuple[str, str, list[object], list[object]]] = [
     ("allocate_agents", "lender", [BETA], [BETA.upper(), BETA[:-1], BETA + "ab", BETA + "\n", "", 1, None]),
     ("allocate_agents", "borrower", [BETA], [BETA[:-1], None]),

@@ -1,4 +1,4 @@
-"""Actions: what each needs to be proposed, what it changes once approved, and why it may change nothing."""
+"""Actions: the conditions for proposing each, its effect once approved, and why it may have none."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LEND = {"agent_type": "coder", "count": 3, "duration_ms": 1000}
 
 
 class Queens:
-    """Four queens that all approve, whatever is proposed."""
+    """Four queens that approve every proposal."""
 
     def __init__(self) -> None:
         self.harness = ReplicaHarness()
@@ -61,9 +61,6 @@ def fed() -> Queens:
 
 def hexed(name: str) -> str:
     return swarm(name).hex()
-
-
-# what each changes
 
 
 def test_an_allocation_is_a_directive_for_those_whom_it_concerns(fed: Queens) -> None:
@@ -98,7 +95,7 @@ def test_an_admission_makes_a_learner_whom_somebody_vouches_for(fed: Queens) -> 
 
 
 def test_who_is_expelled_belongs_no_more_and_neither_votes_nor_counts(fed: Queens) -> None:
-    """Three of the four are left to decide, and by themselves they are a whole."""
+    """The three remaining queens decide, and their weight is the total."""
     outcome = fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     assert (outcome.tally.approve, outcome.tally.total) == (3, 3)
     assert fed.member("delta") is None
@@ -236,9 +233,6 @@ def test_every_action_has_a_subject_of_its_own_layout() -> None:
     assert len({row.layout for row in ACTIONS.values()}) == len(ACTIONS)
 
 
-# what changes nothing
-
-
 def lend(lender: str, borrower: str) -> dict[str, object]:
     return {"lender": hexed(lender), "borrower": hexed(borrower), **LEND}
 
@@ -296,9 +290,6 @@ def test_who_was_expelled_does_not_return_while_another_has_what_was_its(
     fed.decide("admit", ALL[:3], certificate=fed.harness.builder.certificate("eve", **changes).hex())
     assert why in fed.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="").void
     assert fed.member("delta") is None
-
-
-# what is not even proposed
 
 
 @pytest.mark.parametrize(

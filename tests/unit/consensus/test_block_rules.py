@@ -1,4 +1,4 @@
-"""What a block of the queens may hold: the order within it, how many voters it changes, drafts, forks."""
+"""Rules for the blocks of a governed chain: order of transactions, changes of voters, drafts and forks."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_what_counts_as_a_change_of_voters(
 
 @pytest.mark.parametrize("away", ["alpha", "beta"])
 def test_the_last_voter_stays(away: str) -> None:
-    """Nobody could decide anything without it; learners and who is in quarantine cannot."""
+    """Without it no decision is possible, because learners and quarantined members cannot vote."""
     harness = ReplicaHarness(2)
     last = next(name for name in harness.order if name != away)
     harness.grow(harness.block(1, harness.builder.join("guest")))
@@ -237,7 +237,7 @@ def test_a_draft_holds_so_many_transactions(harness: ReplicaHarness, monkeypatch
 
 
 def large_proposals(harness: ReplicaHarness) -> list[bytes]:
-    """More than a block holds, each as large as may be."""
+    """More proposals of the maximum size than a block holds."""
     certificate = "ab" * 20_000
     return [
         proposal_tx(
@@ -260,7 +260,7 @@ def test_two_certified_blocks_of_one_height_are_a_fork_that_anyone_can_verify(ha
 
 
 def test_a_fork_from_before_the_queens_governed_is_one_too(harness: ReplicaHarness) -> None:
-    """Its creator may have begun it with a new key, that this very block names."""
+    """The creator may have started the fork with a new key that the same block names."""
     fork = ChainBuilder(harness.chain.params)
     fork.governor = queen("alpha", 2)
     block, proof = fork.order(fork.bump("alpha", 2))
@@ -278,7 +278,7 @@ def test_another_block_at_a_decided_height_without_a_quorum_is_no_fork(harness: 
 
 
 def test_what_was_judged_before_is_not_judged_again_and_little_is_kept(harness: ReplicaHarness) -> None:
-    """A leader may make others judge as many blocks as it likes: they remember the last few."""
+    """A leader can make others validate any number of blocks, so they cache only the last few."""
     blocks = [harness.block(number) for number in range(20)]
     for block in blocks:
         harness.chain.check_block(block)

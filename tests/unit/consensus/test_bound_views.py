@@ -1,4 +1,4 @@
-"""What binds a view, who is shown how it began, and what a restart remembers of it."""
+"""Locks bind a view, replicas that missed its NEW_VIEW get it, and a restart remembers it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PRE_PREPARE, PREPARE, NEW_VIEW = MessageType.PRE_PREPARE, MessageType.PREPARE, M
 
 
 def bind(harness: ReplicaHarness) -> Locked:
-    """View 2 begins, bound to a block that was proposed long ago."""
+    """Start view 2, bound to a block that was proposed earlier."""
     lock = harness.locked(harness.block(1))
     harness.wall_ms += 3_600_000
     harness.begin(2, [harness.change(2, name, lock) for name in harness.quorum()], lock)
@@ -42,7 +42,7 @@ def test_a_view_that_is_bound_has_something_to_decide(harness: ReplicaHarness) -
 
 @pytest.mark.parametrize(("height", "place"), [(63, 2), (64, 3)])
 def test_a_view_is_begun_by_who_leads_it_at_the_height_that_comes_next(height: int, place: int) -> None:
-    """A planned rotation moves that, too."""
+    """A planned rotation also changes who sends the NEW_VIEW."""
     harness = ReplicaHarness(at=place)
     harness.grow_to(height)
     for name in harness.others[:2]:
@@ -62,16 +62,13 @@ def test_the_height_after_the_bound_one_is_free(harness: ReplicaHarness) -> None
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-# who missed it
-
-
 def test_who_calls_for_a_view_that_has_begun_is_shown_how(harness: ReplicaHarness) -> None:
     body = cbor.encode_struct(harness.new_view(2))
     harness.hear(NEW_VIEW, body, harness.leader(2))
     harness.call(1, harness.others[0])
     assert harness.says(NEW_VIEW) == [body]
     harness.call(2, harness.others[0])
-    assert harness.says(NEW_VIEW) == []  # it was shown a moment ago, and may hold a block
+    assert harness.says(NEW_VIEW) == []  # it was just sent, and may contain a whole block
     harness.met(harness.others[1])
     assert harness.says(NEW_VIEW) == [body]
 

@@ -1,4 +1,4 @@
-"""A chain that a clock ahead of all others has written goes on from its last block, with certificates that serve."""
+"""A chain written by a clock that was ahead continues from its last block, and its certificates stay valid."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_it_follows_the_blocks(block_ms: int, then_ms: int) -> None:
 
 
 def test_nobody_hurries_it_on() -> None:
-    """Each block as late as may be: after ten of them the clock is where it would be anyway, and none is later."""
+    """Ten blocks with the latest allowed times do not move the chain's clock ahead."""
     clock, head_ms = ChainClock(), NOW_MS + YEAR_MS
     clock.read(0, head_ms, 0, NOW_MS)
     for height in range(1, 11):

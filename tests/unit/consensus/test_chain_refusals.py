@@ -1,4 +1,4 @@
-"""The chain: which blocks follow, which certificates decide, and the sentence for each that does not."""
+"""The chain refuses invalid blocks and certificates, each with its own message."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def far(builder: ChainBuilder, **changes: object) -> tuple[bytes, bytes]:
 
 
 def forged_bump(builder: ChainBuilder) -> tuple[bytes, bytes]:
-    """A block with a term of beta, certified by beta's new queen as if beta governed."""
+    """A block with a new term of beta, certified by beta's new queen as if beta governed."""
     raw = builder.block(builder.bump("beta", 2))
     return raw, builder.proof(raw, queen("beta", 2))
 
@@ -111,7 +111,7 @@ def test_two_certified_blocks_of_one_height_are_a_fork_of_the_chain() -> None:
 
 
 def counted(builder: ChainBuilder) -> tuple[Chain, list[bytes]]:
-    """The same chain once more, and whatever it has signatures checked for from now on."""
+    """Return a copy of the chain, and a list of the messages that it verifies from now on."""
     checked: list[bytes] = []
 
     def verify(public: bytes, message: bytes, signature: bytes) -> bool:
@@ -126,7 +126,7 @@ def counted(builder: ChainBuilder) -> tuple[Chain, list[bytes]]:
 
 
 def test_a_lie_about_the_past_does_not_make_anyone_live_it_again(builder: ChainBuilder) -> None:
-    """Whoever reaches the port may say it: it must not cost what the whole chain did."""
+    """Any peer can send such a block, so it must not cost a replay of the whole chain."""
     for name in ("gamma", "delta", "epsilon"):
         builder.order(builder.join(name))
     chain, checked = counted(builder)

@@ -1,4 +1,6 @@
-"""Images of states: one spelling for each, whoever governs, and what the one who shows the way keeps of them."""
+"""Each state has exactly one snapshot encoding, whoever governs. A serving node keeps the snapshots that
+others need.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from wire.errors import RemoteError
 
 
 def snapshot_of(story: Story, height: int, **changes: Any) -> bytes:
-    """The snapshot of a state in which somebody changed something."""
+    """The snapshot of a tampered state."""
     found = cbor.decode_as(snapshot.encode(story.states[height], whole=True), snapshot.ChainSnapshot, 1 << 30)
     fields = {name: getattr(found, name) for name in found.__struct_fields__}
     return cbor.encode_struct(snapshot.ChainSnapshot(**{**fields, **changes}))

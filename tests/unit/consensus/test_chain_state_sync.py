@@ -1,4 +1,4 @@
-"""A chain that leaps: what brings it where others stand, what it refuses, and what it then knows."""
+"""State sync of a chain: it reaches the state of the others, and refuses invalid records."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def changed(story: Story, height: int, change: Callable[[list[Any]], Any]) -> by
 
 
 def fewer(rows: list[Any]) -> None:
-    """The oldest outcome is folded into what comes before: the hash is the same."""
+    """Fold the oldest outcome into the digest of earlier ones. The hash stays the same."""
     standing = snapshot.decode(cbor.encode(rows), told().chain.genesis, 0)[0].standing
     first = next(iter(standing.outcomes.values()))
     rows[8], rows[9] = history_after(first), rows[9][1:]
@@ -170,7 +170,7 @@ def history_after(outcome: Any) -> Digest:
 
 
 def light(story: Story, height: int) -> bytes:
-    """Signed by one of four."""
+    """A certificate signed by one of four."""
     certificate = cbor2.loads(pair(story, height)[1])
     return cbor.encode([certificate[0], b"\x01", certificate[2][:1]])
 
@@ -195,7 +195,7 @@ def standing_at(story: Story, height: int, anchor: Anchor | None = None) -> Chai
 
 
 def test_a_leap_into_a_block_that_may_not_be_lands_nowhere() -> None:
-    """Its certificate is good, as that of a quorum that lies; the rules are judged all the same."""
+    """A lying quorum can make a valid certificate, so the block's rules are still checked."""
     story = told()
     chain = standing_at(story, 9)
     block = cbor.decode_as(pair(story, 16)[0], Block)
@@ -253,7 +253,7 @@ def test_a_course_does_not_pass_the_anchor() -> None:
 
 
 def test_who_leaped_itself_shows_the_way_to_an_anchor_by_the_ends_of_epochs() -> None:
-    """It has no blocks for the heights before; where the anchor ended an epoch, its last blocks lead there."""
+    """The server lacks the earlier blocks. If the anchor ended an epoch, the last blocks of the epochs lead to it."""
     story = told()
     server = caught_up(story.fresh(), story)
     way = server.course(0, 7, 1 << 30)
@@ -282,9 +282,6 @@ def test_a_course_comes_in_parts() -> None:
         chain.append(block, certificate)
     assert turns == len(story.course())
     assert chain.state == story.chain.state
-
-
-# what it then knows
 
 
 def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name() -> None:
@@ -336,7 +333,7 @@ def test_a_fork_behind_the_leap_is_proven() -> None:
 
 
 def test_a_promotion_by_a_block_before_the_leap_is_taken_from_a_quorum() -> None:
-    """Right behind a leap the blocks that it names are not held; a chain that votes has them."""
+    """Right after a state sync, the chain lacks the blocks that the promotion names. A voting chain has them."""
     story = Story(epochs=0, calm=2)
     gone, harness = story.harness.order[-1], story.harness
     builder = harness.builder

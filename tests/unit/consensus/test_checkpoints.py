@@ -1,4 +1,4 @@
-"""A chain that begins at a checkpoint of its own disk is the one that worked through every block, or none at all."""
+"""A chain that resumes from a checkpoint on its disk equals a full replay, or refuses the checkpoint."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def saved_by(chain: Chain) -> SavedCheckpoint:
 
 
 def resumed(chain: Chain) -> Chain:
-    """Another process on the disk of `chain`."""
+    """Resume a new chain from the disk of `chain`."""
     later = Chain.from_genesis(chain.genesis.raw)
     later.checkpoints.spacing = chain.checkpoints.spacing
     for record in chain.records()[later.resume(saved_by(chain), chain.records()) :]:

@@ -1,4 +1,4 @@
-"""Epochs: who votes in which state, what counts in the total, and that two epochs in a row share a voter."""
+"""Epochs: the voters and total weight for each member state. Consecutive epochs share a voter."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_who_is_not_active_neither_votes_nor_counts(members: int, state: MemberS
 
 @pytest.mark.parametrize(("members", "silent"), [(2, 1), (3, 1), (4, 1), (5, 0), (6, 0)])
 def test_who_is_suspended_counts_in_a_federation_of_up_to_four(members: int, silent: int) -> None:
-    """Who is away must not make a quorum of fewer, where each is so much of the whole."""
+    """In a small federation, an absent member must not lower the quorum, because each has a large share."""
     voters = became(federation(*[1] * members), SUSPENDED, "b").validators(1)
     assert (len(voters), voters.silent, voters.total) == (members - 1, silent, members - 1 + silent)
 
@@ -129,7 +129,7 @@ def quorums(voters: ValidatorSet) -> Iterator[frozenset[SwarmId]]:
 
 
 def one_change(membership: Membership, weights: tuple[int, ...]) -> Iterator[Membership]:
-    """Whatever may become of one voter in one block."""
+    """Yield every change that one block can make to one voter."""
     for at, name in enumerate(NAMES[: len(weights)]):
         for state in (SUSPENDED, *SILENT) if len(weights) > 1 else ():
             yield became(membership, state, name)
@@ -142,7 +142,7 @@ def one_change(membership: Membership, weights: tuple[int, ...]) -> Iterator[Mem
 
 @pytest.mark.parametrize("members", range(1, 5))
 def test_any_two_quorums_of_epochs_in_a_row_share_a_voter(members: int) -> None:
-    """Where one voter changes; a changed weight may move what the others weigh, too."""
+    """One voter changes. A changed weight may also change the others' effective weights."""
     for weights in combinations_with_replacement((1, 2, 3), members):
         before = federation(*weights)
         old = list(quorums(before.validators(0)))

@@ -1,4 +1,4 @@
-"""Evidence: which two statements of one key convict it, and which only look odd."""
+"""Evidence: some pairs of statements by one key convict it, and others only look suspicious."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def vote(kind: ContentType = ContentType.PREPARE, key: keys.SigningKey = KEY, **
 
 
 def change(key: keys.SigningKey = KEY, **changes: Any) -> bytes:
-    """A change of view after a COMMIT in view 2 at height 9, that says nothing was locked there."""
+    """A VIEW_CHANGE that claims no lock, after a COMMIT in view 2 at height 9."""
     says = {
         "federation": FEDERATION,
         "epoch": 3,

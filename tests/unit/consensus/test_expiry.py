@@ -1,4 +1,4 @@
-"""Certificates end by the time of a block that says so, and come back by the root key; a stolen key by a new term."""
+"""A block's time expires certificates, the root key renews them, and a new term revokes a stolen key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ END_MS = CREATED_MS + YEAR_MS
 
 
 class Queens:
-    """Queens that govern, at the very moment in which all their certificates end."""
+    """Governing queens, at the moment when all their certificates expire."""
 
     def __init__(self, size: int = 4) -> None:
         self.harness = ReplicaHarness(size, at=0)
@@ -182,7 +182,9 @@ def test_what_would_leave_too_few_is_refused_whatever_it_is() -> None:
 
 
 def test_a_new_term_ends_what_a_stolen_key_can_do() -> None:
-    """KEY_UPDATE is TERM_BUMP: by the root key's certificate, ordered without the thief, whatever he signs later."""
+    """KEY_UPDATE is a TERM_BUMP. The root key certifies it, and it is ordered without the thief, whatever he signs
+    later.
+    """
     fed = Queens()
     fed.harness.wall_ms = CREATED_MS + 1_000_000
     robbed, builder = fed.names[-1], fed.harness.writer()

@@ -1,4 +1,4 @@
-"""A backup takes over: who may, when, from whom; what holds while it does; and how a certificate names backups."""
+"""The rules for a backup's takeover, and for the certificates that name backups."""
 
 from __future__ import annotations
 

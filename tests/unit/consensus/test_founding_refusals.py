@@ -1,4 +1,4 @@
-"""Genesis and member certificates: what they say when they are good, and the sentence for each way to be bad."""
+"""Valid genesis and member certificates are parsed, and each kind of invalid one has its own message."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def resealed(raw: bytes, signer: str = "alpha", federation: bytes = cose.GENESIS
 
 
 def of_no_version(says: object) -> bytes:
-    """Something else than the array that every version begins with."""
+    """A genesis whose payload is not the array that every version uses."""
     return cose.seal(ContentType.GENESIS, cbor.encode(says), root("alpha"), cose.GENESIS)
 
 

@@ -1,4 +1,4 @@
-"""Transactions of the queens' rule: proposals, ballots, evidence, the handing over; a sentence for each refusal."""
+"""Governance transactions (proposals, ballots, evidence, handover) are validated, with a message for each refusal."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def check(harness: ReplicaHarness, tx: bytes) -> None:
 
 
 def propose(signer: str = "alpha", **changes: Any) -> Make:
-    """A proposal of alpha; `changes` replace what it says."""
+    """A proposal of alpha. `changes` override its fields."""
 
     def make(harness: ReplicaHarness) -> bytes:
         says: dict[str, Any] = {
@@ -157,7 +157,7 @@ def test_there_is_a_most_that_are_open_in_all(harness: ReplicaHarness, monkeypat
 
 
 def vote(signer: str = "beta", **changes: Any) -> Make:
-    """A ballot of beta on alpha's proposal; `changes` replace what it says."""
+    """A ballot of beta on alpha's proposal. `changes` override its fields."""
 
     def make(harness: ReplicaHarness) -> bytes:
         [entry] = harness.chain.standing.open.values()
@@ -234,7 +234,9 @@ def test_a_convicted_member_loses_its_weight_and_still_belongs(harness: ReplicaH
 
 @pytest.mark.parametrize("guest", ["x1", "x2", "x3", "x4"])
 def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None:
-    """A root key alone says who its queen is: an accomplice may name a voter's, whichever comes first by its id."""
+    """A root key can name any queen key. So an accomplice may name a voter's key, with a smaller or a greater swarm
+    id.
+    """
     builder = governed_builder(["alpha", "beta", "gamma", "delta"], Params(admission="open"))
     harness = ReplicaHarness(builder=builder)
     accomplice = join_tx(None, builder.certificate(guest, queen_key=queen("beta").public), None)
@@ -287,7 +289,7 @@ def statement(builder: ChainBuilder, name: str, signer: str | None = None, **cha
 
 @pytest.fixture
 def builder() -> ChainBuilder:
-    """alpha governs; beta and gamma are active, delta learns."""
+    """alpha governs, beta and gamma are active, and delta is a learner."""
     builder = ChainBuilder()
     builder.order(*(builder.join(name) for name in ("beta", "gamma", "delta")))
     builder.order(builder.promote("beta"), builder.promote("gamma"))

@@ -1,4 +1,4 @@
-"""What the queens decided, as a value: its hash covers everything, and its bounds are the same on every node."""
+"""The governance state's hash covers all of it, and its bounds are the same on every node."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def opened(number: int, proposer: str = "alpha", height: int = 7) -> Callable[[G
 
 
 def closed(number: int = 1, **changes: object) -> Callable[[GovernanceState], GovernanceState]:
-    """A proposal is decided; `changes` replace what is known of the outcome."""
+    """Close a proposal. `changes` override fields of the outcome."""
     says: dict[str, object] = {
         "proposal": proposal(number),
         "status": Status.APPROVED,
@@ -98,7 +98,7 @@ def test_whatever_is_decided_shows_in_the_hash() -> None:
 
 
 def test_in_which_words_an_outcome_is_void_shows_nowhere_in_the_hash() -> None:
-    """They change from version to version, and some come from a library."""
+    """These texts change between versions, and some come from a library."""
     worded, otherwise = (closed(void=void)(EMPTY).hash for void in ("its name is taken", "the name is taken"))
     assert worded == otherwise
 

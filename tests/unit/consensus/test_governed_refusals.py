@@ -1,4 +1,4 @@
-"""Who may ask and vote where the queens govern: the voters of the epoch; and why others may not."""
+"""Only the voters of the epoch may propose and vote. Others are refused with a reason."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NAMES = ["alpha", "beta", "gamma", "delta"]
 
 @pytest.fixture
 def builder() -> ChainBuilder:
-    """Four that voted; delta is suspended meanwhile, and eve was never here."""
+    """Four former voters, of which delta is now suspended. eve was never a member."""
     builder = governed_builder(NAMES)
     state = builder.chain.state
     membership = state.membership.put(swarm("delta"), MemberState.SUSPENDED)

@@ -1,4 +1,4 @@
-"""The handover gives certificates that have ended, or soon will, a month: the same for all rules and readers."""
+"""The handover extends expired and expiring certificates by a month, for all rules and readers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ READY = ("beta", "gamma", "delta")
 
 
 def handed_over(**ends_ms: int) -> ChainBuilder:
-    """The creator governed for over a year; then all but eve are ready. Certificates end as named, or by then."""
+    """The creator governs for over a year, and then all but eve support the handover. `ends_ms` sets certificate
+    ends.
+    """
     builder = ChainBuilder()
     for name in (*READY, "eve"):
         builder.order(builder.approve(name, not_after_ms=ends_ms.get(name, CREATED_MS + YEAR_MS)))
@@ -101,7 +103,7 @@ def test_who_left_before_stays_as_it_was() -> None:
 
 
 def test_a_federation_that_is_born_governed_has_the_ends_that_its_certificates_say() -> None:
-    """Its creator's is a year from now; whoever comes in later shows one that holds, and that is what counts."""
+    """The creator's certificate lasts a year. A later member must show a valid one, and gets no extension."""
     builder = ChainBuilder()
     before = builder.chain.state.membership
     builder.order(encode_tx(GovernTx(())))

@@ -1,4 +1,4 @@
-"""What others heard a queen say, shown to her: what she knows, what binds nobody, what her disk has forgotten."""
+"""A queen is shown her own earlier statements. She knows some, some do not bind her, and some reveal lost data."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def envelope(harness: ReplicaHarness, phase: Phase, core: Core, name: str, signe
 
 
 def called(view: int, **changes: object) -> Says:
-    """A call of the harness's own queen for a view."""
+    """A VIEW_CHANGE of the harness's own queen."""
 
     def says(harness: ReplicaHarness, block: bytes) -> bytes:
         return harness.change(view, harness.me, **changes).header  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Who comes from outside gains no power: what a ticket gives, and what the others have to decide."""
+"""Invited members gain no control: a ticket gives limited weight, and more needs a decision."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from wire.ids import sha256
 
 
 class Queens:
-    """Some queens that were admitted by decision, and whoever comes by ticket. All that vote sign each block."""
+    """Queens that were admitted by decision, and guests that join by ticket. All voters sign each block."""
 
     def __init__(self, size: int = 4, version: int = VERSION) -> None:
         self.names = NAMES[:size]
@@ -25,7 +25,7 @@ class Queens:
         self.number = 0
 
     def order(self, *txs: bytes) -> None:
-        """A block with these; raises what stands against one."""
+        """Append a block with these transactions. Raise if one is invalid."""
         self.builder.now_ms += 1_000
         draft = self.chain.draft(txs, self.builder.now_ms)
         for _, error in draft.refused:
@@ -35,12 +35,12 @@ class Queens:
         self.chain.append(draft.block, self.chain.validators().certify(core, signed))
 
     def join(self, name: str, inviter: str, **claims: int) -> None:
-        """By a ticket of `inviter`."""
+        """Join by a ticket of `inviter`."""
         self.order(self.builder.join(name, inviter, **claims))
         self.names = [*self.names, name]
 
     def come(self, name: str, inviter: str, **claims: int) -> bool:
-        """Join, and ask for a vote as soon as the node is there; whether it has one."""
+        """Join, and ask for a vote at once. Return whether it was granted."""
         self.join(name, inviter, **claims)
         why = self.chain.against_vote(swarm(name))
         if why:
@@ -51,7 +51,7 @@ class Queens:
         return self.member(name).state is MemberState.ACTIVE
 
     def decide(self, action: str, **details: object) -> None:
-        """All that vote approve."""
+        """Approve a proposal with all voters."""
         self.number += 1
         voters = [name for name in self.names if self.chain.validators().position(swarm(name)) is not None]
         federation, now_ms = self.chain.federation_id, self.builder.now_ms
@@ -59,7 +59,7 @@ class Queens:
         self.order(tx, *(ballot_tx(federation, name, self.number, raw) for name in voters))
 
     def outcome(self) -> str | None:
-        """What stood against the last decision, empty for nothing; None while it is open."""
+        """Return why the last decision is void, "" if it is not, or None while it is open."""
         found = self.chain.standing.outcomes.get(sha256(b"proposal %d" % self.number)[:16])
         return None if found is None else found.void
 
@@ -67,7 +67,7 @@ class Queens:
         return self.chain.state.membership.everyone[swarm(name)]
 
     def share(self, names: list[str]) -> float:
-        """What these weigh together, of all."""
+        """The share of the total weight that these members have."""
         voters = self.chain.validators()
         return voters.weight(swarm(name) for name in names) / voters.total
 
@@ -82,7 +82,7 @@ def test_whoever_joins_weighs_one_whatever_its_certificate_claims() -> None:
 
 
 def test_a_chain_of_invitations_stays_below_a_third() -> None:
-    """The bound on direct invitations says nothing of guests that invite guests."""
+    """The limit on direct invitations does not cover guests that invite guests."""
     fed = Queens()
     guests = [f"g{number}" for number in range(10)]
     inviter, voting = CREATOR, 0
@@ -160,9 +160,6 @@ def test_the_creator_is_not_expelled_with_everybody() -> None:
     fed = Queens()
     fed.decide("expel", swarm=swarm(CREATOR).hex(), reason="", with_invited=True)
     assert "the creator brought in the first members" in str(fed.outcome())
-
-
-# federations of before
 
 
 def test_the_first_rules_hold_until_another_version_is_decided() -> None:

@@ -1,4 +1,4 @@
-"""A replica that is killed after any of its effects goes on where it was, and contradicts itself in nothing."""
+"""A replica that is killed after any of its effects resumes, and never contradicts itself."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ VOTES = {MessageType[phase.name]: phase for phase in Phase}
 
 
 class Witness:
-    """Hears all that leaves a replica, and keeps the envelopes."""
+    """Records the envelopes that replicas send."""
 
     def __init__(self, group: ReplicaGroup) -> None:
         self.group = group
@@ -37,7 +37,7 @@ class Witness:
         return body
 
     def convicts(self) -> list[str]:
-        """Who can be convicted by what it said."""
+        """Return the replicas that their own statements convict."""
         return [
             name
             for name, said in self.said.items()
@@ -54,7 +54,7 @@ def guilty(one: bytes, two: bytes, federation: bytes) -> bool:
 
 
 def put(group: ReplicaGroup, number: int) -> None:
-    """A proposal with everybody's yes, at all who run."""
+    """Submit a proposal and all approving ballots to every running replica."""
     tx, raw = proposal_tx(group.federation, group.names[number], number, group.wall_ms)
     for name in group.names:
         for each in (tx, *(ballot_tx(group.federation, voter, number, raw) for voter in group.names)):

@@ -1,4 +1,4 @@
-"""What a leader does, and what timers do: when it proposes, what it hands on, what is said again, what is due."""
+"""The leader and its timers: proposing, forwarding, retransmission and deadlines."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CERTIFICATE = MessageType.CERTIFICATE
 
 @pytest.fixture
 def leader() -> ReplicaHarness:
-    """Leads view 0 of four."""
+    """The leader of view 0 among four."""
     return ReplicaHarness(at=0)
 
 
@@ -33,7 +33,6 @@ def txs(harness: ReplicaHarness) -> list[tuple[bytes, ...]]:
 
 
 def propose(harness: ReplicaHarness) -> bytes:
-    """It proposes a block."""
     harness.submit(harness.proposal_tx())
     harness.tick(0.01)
     [block] = harness.proposed()
@@ -115,7 +114,7 @@ def test_a_leader_proposes_nothing_before_its_view_has_begun(leader: ReplicaHarn
 
 
 def test_what_can_be_in_no_block_is_refused_or_forgotten(leader: ReplicaHarness) -> None:
-    """A transaction that was fine when it came, and is not any more when its block is made."""
+    """A transaction is valid on arrival, but invalid when its block is made."""
     with pytest.raises(RemoteError, match="did not sign"):
         leader.submit(leader.builder.leave("eve"))
     leader.submit(leader.proposal_tx())
@@ -211,7 +210,7 @@ def test_a_certificate_that_proves_nothing_is_blamed_on_its_sender(
 
 @pytest.fixture
 def crowd() -> Callable[[int], ReplicaHarness]:
-    """Of four, as if that were too many for everyone to hear everyone."""
+    """Four validators in the mode for large federations, where votes go only to the leader."""
     return lambda at: ReplicaHarness(at=at, config=ReplicaConfig(all_to_all=3))
 
 
@@ -247,9 +246,6 @@ def test_few_hear_each_other_and_nobody_hands_on_anything(leader: ReplicaHarness
         leader.votes(phase, core, leader.others[:2])
         assert not leader.says(CERTIFICATE)
         assert set(told(leader, MessageType.COMMIT)) <= {None}
-
-
-# said again
 
 
 def test_while_nothing_is_decided_what_was_said_is_said_again() -> None:

@@ -1,4 +1,4 @@
-"""Membership as a value: what each change gives, what it refuses, and what its hash depends on."""
+"""Membership as a value: the result of each change, the refusals, and the inputs of its hash."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_who_left_is_remembered_and_not_counted() -> None:
 
 
 def test_a_new_term_on_another_node_leaves_the_old_one_without_a_swarm() -> None:
-    """So a node key that was stolen is worth nothing any more."""
+    """So a stolen node key becomes useless."""
     membership = THREE.bump(BUILDER.parsed("b", 2, peer=peer("spare")), (0, b""))
     assert membership.by_peer(peer("b")) is None
     assert membership.by_peer(peer("spare")) == membership.member(swarm("b"))
@@ -123,7 +123,7 @@ def test_whatever_changes_changes_the_hash(change: Change, seen: set[bytes]) -> 
 
 @pytest.fixture(scope="module")
 def seen() -> set[bytes]:
-    """Hashes that earlier rows gave: no two changes may give one."""
+    """The hashes of earlier rows. Each change must give a different hash."""
     return set()
 
 

@@ -1,4 +1,4 @@
-"""How a view begins: what its leader says, what a lock binds it to, which beginnings are refused."""
+"""NEW_VIEW: the leader's message, the effect of locks, and the reasons to refuse one."""
 
 from __future__ import annotations
 
@@ -22,12 +22,9 @@ Begin = Callable[[ReplicaHarness], NewView]
 
 
 def begun(harness: ReplicaHarness) -> NewView:
-    """What it just said as the leader of a view."""
+    """The NEW_VIEW that the replica just sent."""
     [body] = harness.says(NEW_VIEW)
     return cbor.decode_as(body, NewView)
-
-
-# as the leader
 
 
 def test_the_next_leader_begins_its_view_once_a_quorum_calls_for_it(harness: ReplicaHarness) -> None:
@@ -106,7 +103,7 @@ def test_a_leader_proposes_what_the_latest_lock_binds_it_to(
 
 
 def test_a_lock_below_the_base_binds_nobody(harness: ReplicaHarness) -> None:
-    """Who is behind is locked on what is decided meanwhile: that is no reason to propose it again."""
+    """A lagging replica is locked on a block of a decided height. The leader must not propose that block again."""
     behind = ReplicaHarness(at=0)
     lock = behind.locked(behind.block(1))
     harness.grow(harness.block(1))
@@ -129,9 +126,6 @@ def test_calls_over_blocks_that_are_not_here_count_once_they_are(harness: Replic
         assert not harness.says(NEW_VIEW)
     harness.grow(block)
     assert len(begun(harness).changes) == 3
-
-
-# as another
 
 
 def test_a_view_begins_and_its_leaders_block_is_prepared(harness: ReplicaHarness) -> None:
@@ -167,7 +161,7 @@ def changes(harness: ReplicaHarness, count: int = 3, **says: object) -> list[Vie
 
 
 def bound(harness: ReplicaHarness, **parts: bytes | None) -> NewView:
-    """The beginning of a view that a lock binds, with other parts."""
+    """A NEW_VIEW that a lock binds. `parts` override its fields."""
     lock = harness.locked(harness.block(1))
     message = harness.new_view(2, [harness.change(2, name, lock) for name in harness.quorum()], lock)
     return msgspec.structs.replace(message, **parts)

@@ -1,4 +1,4 @@
-"""Agreement on a height, from one replica: which messages it answers with what, and which it never answers."""
+"""One replica's answers to PRE_PREPARE, PREPARE and COMMIT, and the messages that it ignores."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_proposal_that_no_honest_leader_makes_is_blamed_on_its_sender(
 
 @pytest.mark.parametrize(("skew", "accepted"), [(-10_001, False), (-10_000, True), (10_000, True), (10_001, False)])
 def test_a_new_blocks_time_is_near_ours(harness: ReplicaHarness, skew: int, accepted: bool) -> None:
-    """Whose clock is wrong nobody knows: nobody is blamed, and it is told."""
+    """The replica cannot tell whose clock is wrong, so it reports the skew and blames nobody."""
     harness.wall_ms += 60_000
     block = harness.block(time_ms=harness.wall_ms + skew)
     harness.hear(PRE_PREPARE, harness.pre_prepare(block))
@@ -322,7 +322,7 @@ def test_a_forged_vote_is_blamed_on_its_sender(
     ],
 )
 def test_votes_far_ahead_are_left_out(harness: ReplicaHarness, view: int, heights: int, counts: bool) -> None:
-    """A contradiction can only be noticed where the first vote was kept."""
+    """The replica detects a conflicting vote only if it kept the first one."""
     name = harness.others[0]
     for number in (1, 2):
         core = harness.core(harness.block(number), view, height=harness.height + heights)

@@ -1,4 +1,4 @@
-"""What waits to be ordered: in which order, how much, what waits for its proposal, what nobody need wait for."""
+"""The transaction pool: its order, its limits, early ballots, and transactions that need no block."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_ballot_that_comes_first_waits_for_its_proposal(harness: ReplicaHarnes
 
 
 def test_a_ballot_that_comes_first_waits_until_its_proposal_is_on_the_chain(harness: ReplicaHarness) -> None:
-    """It came in a block, by another leader: nobody will bring it to this pool."""
+    """The proposal arrives in another leader's block, so it never enters this pool."""
     pool = pool_of(harness)
     tx, *ballots = harness.ballots()
     fill(pool, harness, *ballots)
@@ -115,7 +115,7 @@ def test_a_ballot_on_what_is_decided_waits_for_nothing(harness: ReplicaHarness) 
 
 
 def test_ballots_that_turn_out_wrong_are_dropped_as_their_proposal_comes(harness: ReplicaHarness) -> None:
-    """Two of one voter, and more than there is room for."""
+    """The pool has two ballots of one voter, and more ballots than it has room for."""
     pool = pool_of(harness, most=2)
     tx, raw = proposal_tx(harness.federation, harness.order[0], 1, harness.wall_ms)
     voters = (harness.order[1], harness.order[1], harness.order[2])

@@ -1,4 +1,4 @@
-"""Quorums, by brute force over every way to weigh up to seven members and every pair of coalitions."""
+"""Checks quorums by brute force, over all weights of up to seven members and every pair of coalitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What was decided is not decided again, also once the state has forgotten it: the blocks still hold its ballots."""
+"""A proposal is never decided twice, even after the state has dropped it. Old blocks still hold its ballots."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_what_is_kept_is_bounded_by_deadlines_and_by_number(monkeypatch: pytest.
 
 
 def replace_body(outcome: state.Outcome, number: int, deadline_ms: int) -> state.Outcome:
-    """The outcome of another proposal, with such a deadline."""
+    """Copy an outcome with another proposal id and deadline."""
     fields = {name: getattr(outcome.proposal.body, name) for name in outcome.proposal.body.__struct_fields__}
     changed = {**fields, "proposal": number.to_bytes(16, "big"), "deadline_ms": deadline_ms}
     return replace(outcome, proposal=replace(outcome.proposal, body=type(outcome.proposal.body)(**changed)))

@@ -1,4 +1,4 @@
-"""Replicas agree: on one block after the other, without a leader, across crashes, cuts and loss, against twins."""
+"""Replicas agree on each block despite leader failures, crashes, partitions, loss and twins."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ STORIES = 12
 
 
 def put(group: ReplicaGroup, number: int, choice: Choice = Choice.APPROVE) -> None:
-    """The first queen proposes, and all vote; each hands everything to everyone."""
+    """The first queen proposes and all vote. Every replica gets every transaction."""
     tx, raw = proposal_tx(group.federation, group.names[0], number, group.wall_ms)
     ballots = [ballot_tx(group.federation, name, number, raw, choice) for name in group.names]
     for name in group.names:
@@ -30,11 +30,11 @@ def put(group: ReplicaGroup, number: int, choice: Choice = Choice.APPROVE) -> No
             try:
                 group.submit(name, one)
             except (RemoteError, Overloaded):
-                continue  # it is decided there already
+                continue  # that replica has already decided it
 
 
 def decided(group: ReplicaGroup, number: int) -> bool:
-    """Everyone who runs has the outcome."""
+    """Whether every running replica has the outcome."""
     id_ = sha256(b"proposal %d" % number)[:16]
     return all(id_ in member.chain.standing.outcomes for member in group.members.values() if member.up)
 
@@ -44,7 +44,7 @@ def leader_of(group: ReplicaGroup) -> str:
 
 
 def agree(group: ReplicaGroup) -> bool:
-    """What one holds is the beginning of what the other holds."""
+    """Check that each chain is a prefix of the longer ones."""
     chains = [[block for block, _ in member.chain.all_blocks()] for member in group.members.values()]
     longest = max(chains, key=len)
     return all(chain == longest[: len(chain)] for chain in chains)
@@ -90,7 +90,9 @@ def test_less_than_a_quorum_decides_nothing(size: int, down: int) -> None:
 
 
 def test_what_may_be_decided_is_proposed_again() -> None:
-    """Only one replica hears the COMMITs of view 0, and it is cut off: the next leader has to propose the same."""
+    """Only one replica gets the COMMITs of view 0, and is then cut off. The next leader must propose the
+    same block.
+    """
     group = ReplicaGroup(4)
     knowing = next(name for name in group.names if name != leader_of(group))
 
@@ -128,7 +130,9 @@ def test_a_twin_that_proposes_two_blocks_is_convicted_by_evidence() -> None:
 
 
 def test_a_crashed_replica_says_the_same_again() -> None:
-    """It is killed after each message it sends, and starts from its journal: no slot is ever signed twice apart."""
+    """The replica is killed after each message and restarts from its journal. It never signs two blocks for
+    one slot.
+    """
     group = ReplicaGroup(4)
     signed: dict[tuple[str, MessageType, int, int, int], bytes] = {}
 
@@ -154,7 +158,7 @@ def test_a_crashed_replica_says_the_same_again() -> None:
 
 @pytest.mark.parametrize("seed", range(STORIES))
 def test_a_story_of_loss_crashes_cuts_and_twins(seed: int) -> None:
-    """Whatever happens nobody disagrees; and once it is over, all decide."""
+    """The replicas never disagree, and all decide once the faults end."""
     rng = Rng(seed)
     group = ReplicaGroup((3, 4, 5, 7)[seed % 4], seed=seed, lose=(0.0, 0.05, 0.2)[rng.randbelow(3)])
     doubled = group.names[-1] if seed % 8 >= 4 and len(group.names) > 3 else None
@@ -216,7 +220,9 @@ def test_who_abstains_signs_nothing_and_begins_once_it_may() -> None:
 
 
 def test_who_is_alone_does_not_run_ahead_of_the_views_of_the_others() -> None:
-    """It calls for the next view, and for no other until a quorum has come as far: so it is of use once back."""
+    """It asks for the next view only, until a quorum reaches that view. So it can vote as soon as it is
+    reconnected.
+    """
     group = ReplicaGroup(4)
     alone, gone = [name for name in group.names if name != leader_of(group)][:2]
     group.partition([alone], [name for name in group.names if name != alone])
@@ -236,7 +242,7 @@ def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> No
     late = next(name for name in group.names if name != lead)
     group.partition([late], [name for name in group.names if name != late])
     put(group, 1)
-    group.run(20)  # two of four have called for a view for long
+    group.run(20)
     group.heal()
     assert group.run_until(lambda: decided(group, 1), limit_s=10)
     assert {m.replica.view for m in group.members.values() if m.up} <= {1, 2}
@@ -244,7 +250,6 @@ def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> No
 
 @pytest.mark.parametrize("size", [4, 7])
 def test_what_was_told_to_one_alone_is_ordered_and_nobody_leaves_the_view(size: int) -> None:
-    """Whoever told it is gone, or means ill: else one message would cost the others this queen's vote."""
     group = ReplicaGroup(size)
     one = next(name for name in group.names if name != leader_of(group))
     tx, raw = proposal_tx(group.federation, group.names[0], 1, group.wall_ms)
@@ -256,7 +261,7 @@ def test_what_was_told_to_one_alone_is_ordered_and_nobody_leaves_the_view(size: 
 
 
 def test_nobody_leaves_a_view_for_what_can_be_no_more() -> None:
-    """A proposal that reached no leader before its deadline waits in the pools of the others."""
+    """A proposal that reached no leader before its deadline stays in the pools of the others."""
     group = ReplicaGroup(4)
     lead = leader_of(group)
     group.partition(*[[name] for name in group.names])
@@ -275,7 +280,7 @@ def test_nobody_leaves_a_view_for_what_can_be_no_more() -> None:
 
 
 def test_a_change_of_view_of_an_earlier_epoch_is_no_offence() -> None:
-    """Whoever was expelled meanwhile and does not know it yet speaks of views of the epoch in which it had a vote."""
+    """A member that does not yet know of its expulsion still sends view changes for its last epoch."""
     group = ReplicaGroup(4)
     lead = leader_of(group)
     away = next(name for name in group.names if name != lead)

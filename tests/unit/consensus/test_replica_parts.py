@@ -1,4 +1,4 @@
-"""The small parts of a replica: what it holds for later, how long it waits, whose votes it has booked."""
+"""The small parts of a replica: the buffer of early messages, the timeouts, and the vote counts."""
 
 from __future__ import annotations
 
@@ -26,8 +26,6 @@ from wire.types import MessageType
 BETA, GAMMA = swarm("beta"), swarm("gamma")
 KIND = MessageType.PRE_PREPARE
 
-
-# what everyone has to agree on
 
 STATED = [
     pytest.param(validators.ROTATION, 64, id="heights after which another leads"),
@@ -57,9 +55,6 @@ def test_a_replica_tells_how_long_a_view_gets_and_how_the_present_one_began() ->
     assert harness.replica.opening is None, "views change"
     harness.begin(1)
     assert harness.replica.opening == cbor.encode_struct(harness.new_view(1))
-
-
-# held
 
 
 def test_what_is_held_is_handed_out_once_in_the_order_of_each_sender() -> None:
@@ -100,9 +95,6 @@ def test_a_sender_fills_so_many_bytes(sizes: list[int], kept: int) -> None:
     for number, size in enumerate(sizes):
         held.add(BETA, KIND, bytes([number]) * size)
     assert [len(body) for _, _, body in held.take()] == sizes[-kept:]
-
-
-# how long
 
 
 PACE = TimeoutBounds(floor=seconds(1), cap=seconds(60))
@@ -152,15 +144,12 @@ def test_a_view_gets_four_times_the_slowest_of_the_last_rounds(rounds: list[floa
     assert pacemaker.base == pacemaker.timeout() == seconds(base)
 
 
-# votes
-
-
 FEDERATION = sha256(b"federation")
 NAMES = ("alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta")
 
 
 def voters(members: int) -> ValidatorSet:
-    """So many of equal weight."""
+    """This many validators of equal weight."""
     queens = tuple(
         Validator(swarm=swarm(name), term=1, key=queen(name).public, weight=1)
         for name in sorted(NAMES[:members], key=swarm)

@@ -1,4 +1,4 @@
-"""From height to height and epoch to epoch: what a replica forgets, what it takes along, and when it has no voice."""
+"""A replica across heights and epochs: the state that it drops or keeps, and when it may not vote."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_block_gives_the_next_one_its_whole_time() -> None:
 
 
 def test_a_view_is_not_left_with_the_lock_of_a_height_that_is_decided() -> None:
-    """The chain has grown, and the replica was not told: that it called for a view with it convinced nobody."""
+    """The chain grew without the replica's knowledge. Others would refuse a VIEW_CHANGE with that old lock."""
     harness = ReplicaHarness(at=1)
     harness.submit(harness.proposal_tx(2))
     block = harness.block(1)
@@ -97,7 +97,7 @@ def test_votes_on_a_decided_height_are_kept_no_longer() -> None:
 
 
 def test_what_is_held_is_judged_anew_only_when_something_has_changed() -> None:
-    """Who is behind asks once for what it lacks, not again with every message that comes in meanwhile."""
+    """A lagging replica asks once for missing blocks, not again for every new message."""
     harness, ahead = ReplicaHarness(at=1), ReplicaHarness(at=0)
     first = ahead.block(1)
     ahead.grow(first)
@@ -164,7 +164,7 @@ def test_a_leader_that_was_killed_as_it_proposed_proposes_the_same_again() -> No
 
 
 def test_who_has_no_vote_is_silent_and_blames_nobody() -> None:
-    """A learner follows the chain, and neither hears nor says anything about what is to be decided."""
+    """A learner follows the chain, but neither reads nor sends consensus messages."""
     harness = ReplicaHarness(at=1)
     outsider = ReplicaHarness(at=1)
     outsider.me = "eve"
@@ -222,7 +222,7 @@ def test_calls_of_an_epoch_before_count_no_more() -> None:
 
 @pytest.mark.parametrize("at", [0, 1], ids=["who would lead", "another one"])
 def test_who_is_replaced_as_queen_has_no_voice_from_that_very_block_on(at: int) -> None:
-    """Its swarm votes on, by another key: what the old one signs would count nowhere, and be held against it."""
+    """Its swarm votes with another key now. The old queen's signatures would not count, and would be an offence."""
     harness = ReplicaHarness(at=at)
     harness.submit(harness.proposal_tx(2))
     harness.tick(0.001)

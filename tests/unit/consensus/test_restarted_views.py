@@ -1,4 +1,4 @@
-"""Queens that restart inside a view leave it again, also when nobody is left to show how it began."""
+"""Queens that restart inside a view can leave it, even if no node can resend its NEW_VIEW."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ VOTES = (MessageType.PREPARE, MessageType.COMMIT)
 
 
 class SecondView:
-    """Four queens in view 1, of which one is silent from now on: she began it. `late` was shown its NEW_VIEW and
-    voted there, and never called for it herself."""
+    """Four queens in view 1, whose leader is now silent. `late` got its NEW_VIEW and voted, but sent no
+    VIEW_CHANGE.
+    """
 
     def __init__(self) -> None:
         self.group = group = ReplicaGroup(4)
@@ -28,7 +29,7 @@ class SecondView:
         group.crash(self.silent)
 
     def put(self, number: int, at: list[str]) -> None:
-        """A proposal with the yes of all who run, at some of them."""
+        """Submit a proposal and the approvals of all running queens to some of them."""
         tx, raw = proposal_tx(self.group.federation, self.honest[0], number, self.group.wall_ms)
         ballots = [ballot_tx(self.group.federation, voter, number, raw) for voter in self.honest]
         for name in at:
@@ -36,7 +37,7 @@ class SecondView:
                 self.group.submit(name, each)
 
     def _lost(self, source: Member, target: Member, kind: MessageType, body: bytes) -> bytes | None:
-        """The first leader proposes in vain, `late` hears of no change of view, and view 1 comes to no decision."""
+        """Drop messages so that the first proposal fails, `late` gets no VIEW_CHANGE, and view 1 decides nothing."""
         proposes = kind is MessageType.PRE_PREPARE and self.first in (source.name, target.name)
         changes = kind is MessageType.VIEW_CHANGE and target.name == self.late
         return None if proposes or changes or (kind in VOTES and source.name == self.silent) else body
@@ -52,7 +53,7 @@ def test_they_decide_again_whoever_of_them_restarts(restarted: tuple[int, ...]) 
     group, names = scene.group, [scene.honest[number] for number in restarted]
     for name in names:
         group.crash(name)
-    group.run(1)  # what was on its way is lost
+    group.run(1)  # the messages in flight are lost
     for name in names:
         group.restart(name)
     height = max(group.members[name].chain.height for name in scene.honest)

@@ -1,4 +1,4 @@
-"""A new term that no quorum can order: of two that vote, one restores the other, and the only one itself."""
+"""A new term without a quorum: one of two voters restores the other, and a single voter restores itself."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_who_decides_alone() -> None:
 
 @pytest.mark.parametrize("key", [queen("alpha"), queen("alpha", 2), root("beta")], ids=["old", "new", "another root"])
 def test_no_other_key_restores_the_only_one_that_votes(key: SigningKey) -> None:
-    """The key of the new queen neither: whoever steals one could write the past of a federation anew."""
+    """Even the new queen's key is refused, because a thief of that key could rewrite the federation's history."""
     builder = governed_builder(["alpha"])
     with pytest.raises(RemoteError):
         builder.chain.propose([restore(builder, "alpha")], builder.now_ms + 1000, key)

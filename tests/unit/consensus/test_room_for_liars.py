@@ -1,4 +1,4 @@
-"""What one lying queen may have of the others' time, of their chain and of their patience, within the rules."""
+"""One Byzantine queen that keeps the rules can use only a bounded share of the others' time and chain."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_what_a_member_added_counts_for_an_hour() -> None:
 
 
 def test_large_proposals_of_one_queen_do_not_fill_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each is over after a minute, and makes room for the next."""
+    """Each expires after a minute, and makes room for the next."""
     monkeypatch.setattr("consensus.bft.pool.PROPOSED", 20 * 16_000)
     group = ReplicaGroup(4)
     standing, refused = group.members["beta"].chain, 0
@@ -98,7 +98,7 @@ def test_what_was_added_more_than_an_hour_ago_is_forgotten() -> None:
 
 
 def test_a_block_by_which_a_member_adds_too_much_gets_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A leader that lies may propose it; the view ends, and the next leader proposes less."""
+    """A Byzantine leader may propose it. The view then ends, and the next leader proposes less."""
     harness = ReplicaHarness()
     block = harness.block()
     monkeypatch.setattr("consensus.bft.normal_case.ACCEPTED", 10)

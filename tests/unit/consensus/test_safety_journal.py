@@ -1,4 +1,4 @@
-"""The journal of votes: after a restart a queen says the same again, is as locked as before, and nothing else."""
+"""After a restart, the journal makes a queen repeat the same votes and keep the same lock."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def fresh() -> SafetyRules:
 
 
 def restored(records: Iterable[bytes], epoch: int = EPOCH, height: int = HEIGHT - 1) -> SafetyRules:
-    """After a restart with this journal, which is read without loss."""
+    """The safety rules after a restart with this complete journal."""
     conscience = fresh()
     assert conscience.restore(records, epoch, height) == 0
     return conscience
@@ -58,7 +58,7 @@ def begin(view: int) -> Ask:
 
 
 def journal(*asks: Ask) -> list[bytes]:
-    """What is on the disk after these requests."""
+    """The journal after these requests."""
     conscience = fresh()
     conscience.begin_epoch(EPOCH)
     records = [ask(conscience).record for ask in asks]
@@ -193,7 +193,9 @@ def test_a_commit_whose_lock_is_lost_is_still_no_reason_to_commit_to_another_blo
 
 
 def test_a_journal_that_is_written_anew_still_says_what_was_left() -> None:
-    """A later view began by the word of its leader alone, and decided: what this queen left itself stays left."""
+    """The queen entered a later view only by its NEW_VIEW, and decided there. The views that she left must stay
+    closed.
+    """
     conscience = restored(journal(change(3)))
     conscience.entered(5)
     conscience.decided(HEIGHT)

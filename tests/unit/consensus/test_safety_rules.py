@@ -1,4 +1,4 @@
-"""The only code that signs for consensus: what it signs, what it never signs, what it is locked on."""
+"""The safety rules, which alone sign for consensus: their signatures, refusals and locks."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Ask = Callable[[SafetyRules], Signed]
 
 
 def rules() -> SafetyRules:
-    """In view 2 of epoch 3, nothing signed there yet."""
+    """Safety rules in view 2 of epoch 3, with nothing signed yet."""
     rules = SafetyRules(KEY, FEDERATION, ME)
     rules.begin_epoch(EPOCH)
     rules.entered(VIEW)
@@ -209,7 +209,7 @@ def test_whether_a_vote_is_allowed_can_be_asked_first(phase: Phase, block: bytes
 
 
 def locked_change(conscience: SafetyRules, view: int) -> tuple[int, bytes, bytes | None, bytes | None]:
-    """What a change of view shows: (prepared view, prepared hash, certificate, block)."""
+    """The contents of a VIEW_CHANGE: (prepared view, prepared hash, certificate, block)."""
     message = cbor.decode_as(change(view)(conscience).body, ViewChange)
     header, _ = open_view_change(message.header, FEDERATION, keys.verify)
     return header.prepared_view, header.prepared_hash, message.certificate, message.block
@@ -249,16 +249,15 @@ def test_a_decision_releases_the_lock() -> None:
 
 
 def test_a_lock_binds_nobody_to_prepare_it_again() -> None:
-    """A quorum of changes without it may begin a view that is free: then nobody can have decided the block."""
+    """A quorum of VIEW_CHANGEs without the lock may start an unbound view. Then no replica can have decided the
+    block.
+    """
     conscience = rules()
     vote(Phase.COMMIT)(conscience)
     change(VIEW + 1)(conscience)
     assert vote(Phase.PREPARE, OTHER, VIEW + 1)(conscience).record is not None
     assert conscience.lock is not None
     assert conscience.lock.digest == block_hash(ONE)
-
-
-# where it stands
 
 
 def test_an_epoch_begins_with_nothing_signed_and_none_returns() -> None:

@@ -1,4 +1,4 @@
-"""A table that was changed step by step is encoded as one that is made anew, whenever it was encoded before."""
+"""A table that was changed step by step has the same encoding as a new one, whenever it was last encoded."""
 
 from __future__ import annotations
 

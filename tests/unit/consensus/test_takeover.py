@@ -1,4 +1,4 @@
-"""The creator is lost before it handed over: the root keys of more than two thirds of the members take its place."""
+"""If the creator is lost before the handover, the root keys of more than two thirds of the members replace it."""
 
 from __future__ import annotations
 
@@ -93,12 +93,12 @@ def test_two_takeovers_share_more_than_a_third_of_the_members() -> None:
 
 
 def supported_by_creator(builder: ChainBuilder) -> bytes:
-    """The rule of counting asks for no queen in particular."""
+    """A takeover block that only the creator supports. The count requires no particular queen."""
     return draft_takeover(builder.chain, supports(builder, CREATOR))
 
 
 def test_a_weight_is_no_voice() -> None:
-    """Six of nine, whose queens would weigh more than two thirds."""
+    """Six of nine members are too few, although their queens have more than two thirds of the weight."""
     builder = ChainBuilder()
     names = [f"m{number}" for number in range(8)]
     for name in names:
@@ -107,9 +107,6 @@ def test_a_weight_is_no_voice() -> None:
     block = supported(builder, names[0])
     with pytest.raises(ProtocolViolation, match="too little weight"):
         builder.chain.append(block, unweighed(builder, block, signatures(builder, block, names[:6])))
-
-
-# one block, or a contradiction
 
 
 def test_whoever_drafts_it_and_whoever_signs_it_is_the_same_block(builder: ChainBuilder) -> None:
@@ -161,11 +158,8 @@ def test_a_creator_that_ordered_a_block_meanwhile_is_an_alarm_on_both_sides(buil
         assert chain.head_hash == before
 
 
-# who is far behind
-
-
 def test_a_laggard_leaps_over_it() -> None:
-    """The last block of its epoch, certified by the root keys of that epoch's members: the laggard knows them."""
+    """The takeover ends its epoch, and is certified by that epoch's root keys, which the lagging node knows."""
     builder = ChainBuilder()
     builder.chain.checkpoints.spacing = SPACING
     for name in OTHERS:

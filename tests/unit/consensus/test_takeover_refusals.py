@@ -1,4 +1,4 @@
-"""What takes nothing over: signatures, blocks and supports that are not what they should be."""
+"""A takeover with invalid signatures, blocks or supports is refused."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_signatures_are_refused(
 
 
 def test_no_swarm_signs_twice(builder: ChainBuilder) -> None:
-    """The places of a certificate are bits: a signature more fits nowhere."""
+    """A certificate has one bit per signer, so a second signature cannot be added."""
     block = supported(builder, *OTHERS)
     mine = signatures(builder, block, ["beta"])[swarm("beta")]
     place = roots(builder.chain).position(swarm("beta"))
@@ -72,7 +72,7 @@ def test_who_left_has_no_voice_and_is_not_counted(builder: ChainBuilder) -> None
     block = supported(builder, "beta", "gamma")
     assert roots(builder.chain).position(swarm("delta")) is None
     assert len(roots(builder.chain)) == 3
-    gone = of_before(*OTHERS)  # as if it had not left: its place is another's now, or none
+    gone = of_before(*OTHERS)  # the old signer set: delta's index now belongs to another, or to none
     with pytest.raises(RemoteError):
         builder.chain.append(block, certificate(builder, block, *OTHERS, voters=roots(gone.chain)))
     builder.chain.append(block, certificate(builder, block, CREATOR, "beta", "gamma"))

@@ -1,4 +1,4 @@
-"""The tally: what ballots decide, and that it is final."""
+"""The tally turns ballots into a final decision."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tickets: one line that goes round trip, keeps its secret, and says why when it is no good."""
+"""A ticket is one line that round-trips and hides its secret. An invalid one is refused with a reason."""
 
 from __future__ import annotations
 

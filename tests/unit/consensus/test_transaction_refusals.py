@@ -1,4 +1,4 @@
-"""Transactions: what each changes, and the sentence for each reason to refuse it."""
+"""Each transaction has its effect, and each reason to refuse one has its own message."""
 
 from __future__ import annotations
 

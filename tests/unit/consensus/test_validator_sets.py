@@ -1,4 +1,4 @@
-"""Validators: their quorums, by brute force over every weighing of a few; what certificates prove; who leads."""
+"""Validator sets: quorums (by brute force over small weights), certificates, and leaders."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LARGEST = 3  # weight
 
 
 def group(weights: tuple[int, ...], setting: str = "auto", silent: int = 0) -> ValidatorSet:
-    """Validators of these weights; who is silent counts as one member more."""
+    """Validators of these weights. A `silent` weight counts as one more member."""
     validators = tuple(
         Validator(swarm=swarm(name), term=1, key=queen(name).public, weight=weight)
         for name, weight in zip(NAMES, weights, strict=False)
@@ -38,7 +38,7 @@ def coalitions(voters: ValidatorSet) -> list[frozenset[SwarmId]]:
 
 
 def every_set(members: int) -> Iterator[ValidatorSet]:
-    """Each weighing of so many, under each rule, with and without a member that is silent."""
+    """Yield every set of this size: all weights, each rule, with and without a silent member."""
     for weights in combinations_with_replacement(range(1, LARGEST + 1), members):
         for setting in QuorumSetting:
             for silent in (0, 1, LARGEST):
@@ -46,7 +46,7 @@ def every_set(members: int) -> Iterator[ValidatorSet]:
 
 
 def liars(voters: ValidatorSet) -> int:
-    """The most weight that may lie: less than a third where two thirds decide, none where a majority does."""
+    """The largest tolerated Byzantine weight: under a third with two-thirds quorums, and none with majorities."""
     return (voters.total - 1) // 3 if voters.rule.name is QuorumName.TWO_THIRDS else 0
 
 

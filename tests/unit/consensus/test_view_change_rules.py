@@ -1,4 +1,4 @@
-"""Changes of view, from one replica: when it leaves a view, whose calls count, and which it blames."""
+"""View changes at one replica: when it leaves a view, which VIEW_CHANGEs count, and which are offences."""
 
 from __future__ import annotations
 
@@ -20,12 +20,9 @@ VIEW_CHANGE = MessageType.VIEW_CHANGE
 
 
 def called(harness: ReplicaHarness) -> list[ViewChangeHeader]:
-    """What it just said as it left a view."""
+    """The VIEW_CHANGE that the replica just sent."""
     messages = [cbor.decode_as(body, ViewChange) for body in harness.says(VIEW_CHANGE)]
     return [cbor.decode_as(cose.parse(message.header).payload, ViewChangeHeader) for message in messages]
-
-
-# leaving
 
 
 def test_a_view_without_decision_is_left_when_its_time_is_over(harness: ReplicaHarness) -> None:
@@ -97,7 +94,7 @@ def test_each_view_that_fails_gets_twice_the_time_of_the_one_before(harness: Rep
 
 
 def follow(harness: ReplicaHarness) -> None:
-    """So many others call for its view that nobody is left behind by the next one."""
+    """Send enough VIEW_CHANGEs for the replica's view that it may move on to the next one."""
     for name in harness.others[:2]:
         harness.call(harness.replica.view, name)
 
@@ -113,7 +110,7 @@ def test_nobody_leaves_a_view_in_which_it_is_alone(harness: ReplicaHarness) -> N
 
 
 def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all() -> None:
-    """It may hold a block, and everybody says it to everybody."""
+    """A VIEW_CHANGE may contain a block, and every replica sends one to every other."""
     harness = ReplicaHarness(at=2)
     harness.submit(harness.proposal_tx())
     harness.tick(0.9)
@@ -128,7 +125,7 @@ def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all()
 
 
 def test_nobody_calls_for_a_view_that_has_begun(harness: ReplicaHarness) -> None:
-    """Each who heard it would show how it began."""
+    """Otherwise each receiver would answer with the NEW_VIEW."""
     harness.time_out()
     for name in harness.others[:2]:
         harness.call(1, name)
@@ -141,7 +138,7 @@ def test_nobody_calls_for_a_view_that_has_begun(harness: ReplicaHarness) -> None
 
 def test_what_can_be_ordered_no_more_is_no_reason_to_leave_a_view(harness: ReplicaHarness) -> None:
     harness.submit(harness.proposal_tx())
-    harness.wall_ms += 8 * 24 * 3600 * 1000  # no deadline is so far away
+    harness.wall_ms += 8 * 24 * 3600 * 1000  # later than any deadline
     harness.tick(60)
     assert (harness.replica.view, harness.replica.pending) == (0, 0)
 
@@ -152,14 +149,11 @@ def test_a_call_of_ones_own_key_from_elsewhere_is_not_kept(harness: ReplicaHarne
     assert harness.replica.view == 0
 
 
-# whose calls are judged how
-
-
 Make = Callable[[ReplicaHarness], ViewChange]
 
 
 def shows(**parts: Callable[[ReplicaHarness], bytes | None]) -> Make:
-    """The call of one who is locked on a block, with other parts."""
+    """A VIEW_CHANGE with a lock. `parts` override its fields."""
 
     def make(c: ReplicaHarness) -> ViewChange:
         change = c.change(2, "beta", c.locked(c.block()))
@@ -212,7 +206,7 @@ UNPROVEN.append(pytest.param(shows(certificate=elsewhere), "block or view", id="
 
 
 def at_home(name: str = "alpha") -> ReplicaHarness:
-    """The replica is that of `name`."""
+    """A harness whose replica is that of `name`."""
     return ReplicaHarness(at=ReplicaHarness().order.index(name))
 
 
@@ -239,7 +233,9 @@ def test_a_call_that_no_honest_replica_makes_is_blamed_and_never_counts(change: 
 @pytest.mark.parametrize("blocks", [-1, 1])
 @pytest.mark.parametrize(("change", "why"), [*FORGED, *UNPROVEN])
 def test_such_a_call_does_not_count_from_another_height_either(change: Make, why: str, blocks: int) -> None:
-    """Its lock must be proven by who is further or behind, too: nothing would judge it once the heights are equal."""
+    """A sender that is ahead or behind must also prove its lock, because nothing checks it once the heights are
+    equal.
+    """
     harness, liar = at_home(), at_home("beta")
     (harness if blocks < 0 else liar).grow(harness.block(9))
     harness.hear(VIEW_CHANGE, cbor.encode_struct(change(liar)), "beta")
@@ -277,7 +273,7 @@ def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
 def test_who_calls_in_another_epoch_gets_blocks_or_is_asked_for_them(
     signer: str, later: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
-    """Who votes there, and with which key, need not be known here."""
+    """This replica need not know the voters and keys of that epoch."""
     harness = at_home()
     change = harness.change(2, "beta", signer=signer, epoch=harness.chain.epoch + later)
     assert harness.hear(VIEW_CHANGE, cbor.encode_struct(change), "beta") == [answer(harness)]

@@ -1,4 +1,4 @@
-"""Batches and fork proofs as bytes: their spelling, and each way in which they are refused."""
+"""The encoding of batches and fork proofs, and each reason to refuse them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def sealed(payload: bytes, content_type: str = ContentType.BATCH) -> bytes:
 
 
 def holding(ops: bytes) -> bytes:
-    """A batch of these ops, whatever they are."""
+    """A batch of these ops, valid or not."""
     fields = cbor.decode(cbor.encode_struct(HEADER))
     assert isinstance(fields, list)
     fields[6] = sha256(ops)
@@ -43,7 +43,7 @@ def holding(ops: bytes) -> bytes:
 
 
 def heading(place: int, value: object) -> bytes:
-    """A sealed header with one field changed; beyond the last, one more."""
+    """A sealed header with one field replaced. An index past the end adds a field."""
     fields = cbor.decode(cbor.encode_struct(HEADER))
     assert isinstance(fields, list)
     fields[place : place + 1] = [value]
@@ -163,7 +163,7 @@ def test_one_flipped_bit_of_the_signature_is_noticed() -> None:
 
 
 def two_tongues() -> tuple[LogWriter, LogWriter]:
-    """Two scribes of one author who agree on one batch and not on the next two."""
+    """Two writers of one author that share one batch, and conflict on the next two."""
     one = LogWriter(Ring())
     one.write(put("common"))
     other = one.twin()

@@ -1,4 +1,4 @@
-"""A log whose clock was ahead says so, and from then on everyone knows when each of its writes was made."""
+"""A log whose clock was ahead records a correction, so that all readers know the real time of each write."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_stamp_is_the_first_of_its_moment(later_ms: int) -> None:
 
 
 def test_a_clock_that_goes_wrong_again_is_mended_again() -> None:
-    """By a year this time, before the first hour had passed: each write keeps its moment, and its place."""
+    """The clock jumps a year ahead within the first hour's error. Each write keeps its real time and its order."""
     moments: list[int] = []
     corrections: ClockCorrections = ()
     stamps: list[int] = []

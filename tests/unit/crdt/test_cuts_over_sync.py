@@ -1,4 +1,4 @@
-"""Logs that ended, between two replicas: what was cut heals from whoever has it; nobody is blamed for a remnant."""
+"""Sync of ended logs: a replica recovers cut data from any peer that has it, and blames nobody for leftovers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_two_branches_that_were_cut_too_high_meet_at_the_fork(shown: int) -> Non
 
 
 def stranded_pair(common: int, apart: int = 2) -> tuple[Pair, LogWriter]:
-    """Left knows of a fork and cannot go back before it."""
+    """The left replica knows of a fork, but cannot rewind to before it."""
     pair = Pair()
     one, other = parted(pair, common, apart)
     deliver(pair.left, one.batches)

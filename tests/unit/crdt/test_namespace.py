@@ -1,4 +1,4 @@
-"""Reading a swarm whose terms were written one after another. Each row tells what was written, and what is read.
+"""Reads of a swarm with several consecutive terms. Each row has the writes and the expected result.
 
 Agreement with a naive model over arbitrary stories is in tests/laws/test_replica_reading.py.
 """
@@ -17,7 +17,9 @@ Term = list[Op]
 
 
 def written(*terms: Term) -> LogWriter:
-    """The writer of the newest term, who has read all older ones; an op is a batch, so that clocks advance."""
+    """Return the writer of the newest term, which has read all older ones. Each op is one batch, so clocks
+    advance.
+    """
     ring = Ring()
     writer = LogWriter(ring)
     for number, ops in enumerate(terms, start=1):

@@ -1,4 +1,4 @@
-"""Ops of the usual form are told from their bytes; whatever looks different is decoded, and means the same."""
+"""Scanning common ops from their bytes gives the same result as decoding. Other forms are decoded."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def put_in(collection: str, key: str = "k", value: bytes = b"v") -> Op:
 
 
 def decoded(raw: bytes) -> tuple[bytes, bool] | None:
-    """The effect as decoding tells it; None when the op is refused."""
+    """The op's effect according to the decoder, or None if it is refused."""
     try:
         op = decode_op(raw)
     except DecodeError:

@@ -1,4 +1,4 @@
-"""Ops and entries: what may be written, what is read, and where it stands."""
+"""Ops and entries: validation, decoding, and their paths."""
 
 from __future__ import annotations
 
@@ -136,8 +136,6 @@ def test_an_op_is_refused(raw: bytes, offence: Offence) -> None:
         decode_op(raw)
     assert caught.value.offence is offence
 
-
-# where things stand
 
 PLACES: dict[str, Op] = {
     "register": put("k"),

@@ -1,4 +1,4 @@
-"""Owner logs: what may follow, what is kept, what a cut leaves. Rewinding as a law is in test_owner_log_laws.py."""
+"""Owner logs: valid next batches, retention, and cuts. test_owner_log_laws.py has the properties of rewinding."""
 
 from __future__ import annotations
 
@@ -33,8 +33,6 @@ def test_an_empty_log() -> None:
     assert (log.first_retained, log.retained_bytes, list(log.batches_from(1))) == (1, 0, [])
     assert (log.head_at(0), log.head_at(1), log.stranded) == (None, None, False)
 
-
-# what may follow
 
 CAPPED = Limits(entries_per_owner=6, bytes_per_owner=400)
 
@@ -97,9 +95,6 @@ def test_a_removal_leaves_nothing_unless_it_observed_older_terms() -> None:
     bare = writer.forge([delete("k", ((0, 1, 0),)), remove("s", b"e", ((0, 1, 1),))])
     writer.log.apply(batches.parse(bare))
     assert len(writer.log.entries) == 2
-
-
-# what is kept
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The replica: what becomes of a batch, what may be written, what is shown. Where logs end: test_replica_cuts.py."""
+"""A replica receives, writes and shows batches. test_replica_cuts.py covers logs that end."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_batch_of_an_unknown_author_is_held_and_nothing_is_kept_of_it() -> Non
 
 @pytest.mark.parametrize("hlc", [1, hlc_of(NOW_MS + 7_200_000), (HLC_MAX >> 1) - 1])
 def test_a_batch_is_taken_whatever_its_clock_shows(hlc: int) -> None:
-    """A clock may have been wrong; what its owner writes afterwards is for everyone all the same."""
+    """The owner's clock may have been wrong. Its later writes must still reach everyone."""
     writer = LogWriter(Ring())
     replica = Replica(FEDERATION, writer.ring)
     for batch in (writer.write(put("during"), hlc=hlc), writer.write(put("after"), hlc=hlc + 1)):
@@ -157,7 +157,7 @@ def test_a_write_over_a_limit_is_refused_and_nothing_changes(ops: list[Op], name
 
 
 def ops_of(total: int) -> list[Op]:
-    """Ops whose encoding, as one batch, takes so many bytes."""
+    """Ops that take this many bytes when encoded as one batch."""
     ops = [put(f"k{number:02}", b"x" * 16_000) for number in range(16)]
     room = total - len(encode_ops([encode_op(op) for op in [*ops, put("last", b"x" * 256)]]))
     return [*ops, put("last", b"x" * (256 + room))]

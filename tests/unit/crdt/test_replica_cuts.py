@@ -1,4 +1,4 @@
-"""Where logs end: forks and the closes of terms, one rule a row. The laws are in tests/laws/test_replica_laws.py."""
+"""Logs end at forks and closed terms, with one rule per row. See also tests/laws/test_replica_laws.py."""
 
 from __future__ import annotations
 

@@ -23,7 +23,6 @@ def op(collection: str, kind: OpKind, value: bytes | None, key: str = KEY) -> Op
 
 
 def write(writer: LogWriter, *ops: Op, hlc: int | None = None) -> None:
-    """As they are: a writer would name other dots in removals."""
     stamp = writer.stamp() if hlc is None else hlc
     writer.batches.append(writer.replica.compose(writer.author, ops, stamp, writer.key))
 

@@ -1,4 +1,4 @@
-"""Snapshots: a log survives as one value, and a value that is damaged, forged or older changes nothing."""
+"""A log survives as a snapshot. A damaged, forged or older snapshot changes nothing."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FORM = ["version", "swarm", "term", "head", "proof", "entries"]
 
 
 def written_log(count: int = 4) -> LogWriter:
-    """One who overwrites, adds, removes; each batch leaves a trace."""
+    """A writer that overwrites, adds and removes. Each batch changes the state."""
     writer = LogWriter(Ring())
     for number in range(1, count + 1):
         writer.write(put("a", b"%d" % number), put(f"k{number}"), add("s", b"%d" % (number % 3)))
@@ -28,7 +28,7 @@ def written_log(count: int = 4) -> LogWriter:
 
 
 def forked(common: int, longer: int) -> tuple[LogWriter, bytes]:
-    """A writer who went on after `common` batches, and the proof that there is another branch from there on."""
+    """A writer that continued after `common` batches, and a proof of another branch from there."""
     writer = written_log(common)
     twin = writer.twin()
     twin.write(put("other"))
@@ -66,9 +66,6 @@ def test_what_is_held_is_never_lowered(held: int) -> None:
     before = whole_picture(replica)
     load_snapshot(replica, encode_snapshot(writer.twin(4).replica, writer.author))
     assert whole_picture(replica) == before
-
-
-# logs that ended
 
 
 def test_the_state_before_a_fork_replaces_what_was_held_behind_it() -> None:
@@ -161,8 +158,6 @@ def test_a_stranded_log_is_replaced_by_a_state_that_counts(offered: int, strande
     assert stranded or log.entries == writer.twin(offered).log.entries
     assert (log.flag, log.cut) == (Flag.FORKED, 3)
 
-
-# what is refused
 
 WRITER, PROOF = forked(2, 2)
 STRANGER = LogWriter(Ring(), "stranger")

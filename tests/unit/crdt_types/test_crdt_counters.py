@@ -1,4 +1,4 @@
-"""Counters: sums, their bounds, and what a reset takes away."""
+"""Counters: sums, their bounds, and resets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The bytes of replicated values, as documented; their bounds; and each malformation that is refused."""
+"""Replicated values have the documented encoding and bounds, and malformed ones are refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The observed-remove map: what removing a key takes, what concurrent updates keep, and how maps nest."""
+"""The observed-remove map: removals, concurrent updates, and nesting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Registers: who wins, what stands side by side, what a reset leaves."""
+"""Registers: the winning write, concurrent values, and resets."""
 
 from __future__ import annotations
 

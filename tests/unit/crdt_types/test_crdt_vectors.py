@@ -1,4 +1,4 @@
-"""How two histories stand to each other, by their version vectors."""
+"""Version vectors tell how two histories are ordered."""
 
 from __future__ import annotations
 

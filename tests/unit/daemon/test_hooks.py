@@ -1,4 +1,4 @@
-"""The hook that a home names: it is there and can be run, or the node does not start and says why."""
+"""A node starts only if its configured hook exists and is executable. Otherwise it says why."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pools of agents as the node starts them: where programs are, what is shown of them, and who may borrow them."""
+"""The node resolves the programs of its pools, their visible paths, and their allowed borrowers."""
 
 from __future__ import annotations
 

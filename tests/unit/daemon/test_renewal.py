@@ -1,4 +1,4 @@
-"""Who founded or joined by a wrong clock has a certificate that serves; and one that has ended is renewed at home."""
+"""A certificate made with a wrong clock still works, and an expired one is renewed locally."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FEDERATION = FederationId(b"f" * 32)
 
 
 def ended(made: Machine, root: SigningKey) -> Success:
-    """What the node of `made` answers when its certificate has ended."""
+    """The answer of the node of `made` when its certificate has expired."""
     key = read_key(made.home.keys, queen(1)).public
     row = {
         "swarm": "alpha",

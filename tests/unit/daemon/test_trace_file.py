@@ -1,4 +1,4 @@
-"""The file of trace records: a full disk ends no node, and whoever rotates logs gets a new file."""
+"""The trace file: a full disk does not end the node, and log rotation gives a new file."""
 
 from __future__ import annotations
 

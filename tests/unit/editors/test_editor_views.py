@@ -1,4 +1,4 @@
-"""What an editor gets for events, questions and options, and what the agent gets of its prompts."""
+"""Events, questions and options are converted for the editor, and its prompts for the agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Diff and apply: what comes back, how it merges, and each promise of the manual against a dishonest lender."""
+"""Diff and apply: returned changes merge correctly, and the manual's guarantees hold against a dishonest lender."""
 
 from __future__ import annotations
 

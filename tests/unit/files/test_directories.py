@@ -1,4 +1,4 @@
-"""What `pack` and `unpack` say and do where a directory is not as simple as it should be."""
+"""`pack` and `unpack` handle unusual directories, or report why they cannot."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_links_inside_travel_in_one_spelling(store: ChunkStore, tree: Path, targ
 def test_a_link_through_a_link_cannot_leave(store: ChunkStore, tree: Path) -> None:
     (tree / "a" / "b").mkdir(parents=True)
     (tree / "a" / "b" / "top").symlink_to("../..")
-    (tree / "out").symlink_to("a/b/top/../chunks")  # reads as a/b/chunks, and is the neighbour of the tree
+    (tree / "out").symlink_to("a/b/top/../chunks")  # looks like a/b/chunks, but resolves to the tree's sibling
     with pytest.raises(DirectoryError, match="leads out"):
         pack(tree, store)
 

@@ -18,7 +18,7 @@ from zenmesh.files.packer import Packer
 
 @pytest.fixture
 def unprivileged():
-    """A directory of an ordinary user, who the test is meanwhile: modes do not hold for root."""
+    """Run as an ordinary user in that user's directory, because file modes do not restrict root."""
     user = os.geteuid()
     os.seteuid(user or 65534)
     try:

@@ -1,4 +1,4 @@
-"""Which files an agent gets: from directories, from repositories, and in later turns of a conversation."""
+"""An agent gets the right files from directories, from repositories, and in later turns of a conversation."""
 
 from __future__ import annotations
 

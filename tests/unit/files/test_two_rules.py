@@ -1,4 +1,4 @@
-"""What leaves and what lands, in named cases. `tests/laws/test_file_rules.py` mixes them at random."""
+"""Named cases for the files that are sent and applied. `tests/laws/test_file_rules.py` mixes them at random."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A home in one file: nothing that it runs by is missing, and the root key is in it on request alone."""
+"""An exported home has all that the node needs, and includes the root key only on request."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_no_copy_of_the_root_key_goes_beside_a_migrated_home(home: Home) -> None
 
 
 def test_what_lies_elsewhere_is_exported_with_the_home(home: Home, tmp_path: Path) -> None:
-    """As keys on an encrypted disk do, and a configuration that is kept with others."""
+    """Keys may be on an encrypted disk, and the configuration may be stored with other files."""
     for part in (home.keys, home.config_file):
         part.rename(tmp_path / part.name)
         part.symlink_to(tmp_path / part.name)
@@ -107,7 +107,7 @@ def test_what_editors_and_desktops_leave_stays_out(home: Home) -> None:
 def test_a_home_is_saved_from_a_disk_that_can_only_be_read(
     home: Home, ran_before: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is how the system leaves a disk that fails. A node that still runs is noticed there, too."""
+    """The system remounts a failing disk read-only. A running node is still detected there."""
     opened = os.open
 
     def read_only(path: Path, flags: int, *mode: int, **within: int) -> int:

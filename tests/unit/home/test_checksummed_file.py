@@ -1,4 +1,4 @@
-"""Armoured text: one way to write it, so every change is seen."""
+"""Armoured text has exactly one form, so every change is detected."""
 
 from __future__ import annotations
 

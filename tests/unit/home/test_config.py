@@ -1,4 +1,4 @@
-"""config.toml: what is written reads back, and what is wrong is named with its value and the rule."""
+"""config.toml round-trips, and each error names the field, its value and the rule."""
 
 from __future__ import annotations
 

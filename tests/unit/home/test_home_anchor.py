@@ -1,4 +1,4 @@
-"""The anchor in the home: the block that a ticket named, kept until the chain is there and after."""
+"""The home keeps its anchor, the block that a ticket named, before and after the chain reaches it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The version of a home's layout: a newer one is refused, an older one is copied and then brought up to date."""
+"""A home with a newer layout is refused. An older one is backed up and then upgraded."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def of_format(path: Path, version: int) -> Home:
 
 
 def contents(path: Path) -> dict[str, tuple[int, bytes]]:
-    """Mode and bytes of every file but the mark of the format, and the lock."""
+    """The mode and bytes of every file, except the format marker and the lock."""
     files = [file for file in sorted(path.rglob("*")) if file.is_file() and file.name not in ("format", "lock")]
     return {str(file.relative_to(path)): (file.stat().st_mode & 0o777, file.read_bytes()) for file in files}
 
@@ -38,7 +38,7 @@ def test_a_downgrade_is_refused_with_a_sentence(tmp_path: Path, arguments: tuple
 
 
 def without_root_key(found: dict[str, tuple[int, bytes]]) -> dict[str, tuple[int, bytes]]:
-    """What a copy has of a home: the root key is in one place alone."""
+    """The expected contents of a backup, which never includes the root key."""
     assert "keys/root.key" in found
     return {name: content for name, content in found.items() if name != "keys/root.key"}
 
@@ -64,7 +64,7 @@ def test_a_node_that_runs_is_not_touched_but_can_be_asked(tmp_path: Path) -> Non
         with pytest.raises(HomeInUse):
             Home.open(home.path)
         assert Home.find(home.path).format == 1
-        assert Machine(home)("status").code == 3  # nobody serves its socket here, which is all that is wrong
+        assert Machine(home)("status").code == 3  # the only error is that no node serves its socket
     assert list(tmp_path.iterdir()) == [home.path]
 
 

@@ -1,4 +1,4 @@
-"""Key files: private, whole, in their place, or refused without a word of what is in them."""
+"""Key files must be private, intact and in the right place. A refusal never shows their contents."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_a_missing_key_is_named(tmp_path: Path) -> None:
 def test_a_key_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> None:
     write_key(tmp_path, NODE, KEY)
     (tmp_path / "node.key").chmod(mode)
-    with pytest.raises(ConfigError, match=f"chmod -R go= {tmp_path}"):  # its neighbours would be the next
+    with pytest.raises(ConfigError, match=f"chmod -R go= {tmp_path}"):  # the advice covers the other keys too
         read_key(tmp_path, NODE)
     with pytest.raises(ConfigError, match=f"chmod 600 {tmp_path}"):
         read_key_file(tmp_path / "node.key", NODE)
@@ -92,7 +92,7 @@ def test_a_stick_without_rights_brings_the_root_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refusal: type[OSError] | None
 ) -> None:
     write_key(tmp_path, ROOT, KEY)
-    (tmp_path / "root.key").chmod(0o755)  # what FAT shows of every file
+    (tmp_path / "root.key").chmod(0o755)  # FAT shows this mode for every file
 
     def chmod(path: Path, mode: int) -> None:
         if refusal:

@@ -1,4 +1,4 @@
-"""A home is made whole or not at all: what a full disk or a kill cut short is made anew by the next `init`."""
+"""A home is made completely or not at all. The next `init` replaces one that a full disk or a kill interrupted."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from wire.errors import ConfigError, DiskFull
 
 
 class Killed(BaseException):
-    """The process is no more."""
+    """Simulates a killed process."""
 
 
 def make(path: Path) -> Home:

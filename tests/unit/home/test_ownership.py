@@ -1,4 +1,4 @@
-"""Commands that root runs on another user's home, as `sudo` does, leave it to that user."""
+"""Commands that root runs on another user's home, as with `sudo`, keep that user's ownership."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ USER = 4321  # nobody has this number
 
 
 def owners(*places: Path) -> set[int]:
-    """To whom everything in `places` belongs."""
+    """The owners of all files in `places`."""
     return {path.lstat().st_uid for place in places for path in (place, *place.rglob("*"))}
 
 

@@ -1,4 +1,4 @@
-"""Which term the certificate of a home is for, by what the chain shows of its swarm."""
+"""The term of a home's certificate follows from its swarm's entry on the chain."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checks of live federations: silent about good evidence, and each finds what it is there for."""
+"""The checks of live federations accept good evidence, and each detects its own kind of fault."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def members(*rows: tuple[str, int]) -> list[dict[str, Any]]:
 
 
 def task(swarm: str, **changed: object) -> Task:
-    """A task that asked for 7, and what came of it."""
+    """A task with the input 7, and its outcome."""
     return Task(swarm=swarm, number=7, row={"state": "DONE", "swarm": "a", "result": {"number": 7}, **changed})
 
 

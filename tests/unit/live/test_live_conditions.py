@@ -1,4 +1,4 @@
-"""Ways as arithmetic: when each segment comes out of one that is far, narrow or lossy; no time passes."""
+"""Link conditions give each segment the right arrival time under delay, limited bandwidth and loss."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ BAD = LinkConditions(loss=0.1)
 
 
 class Dice(Random):
-    """Falls as told: below the loss for each segment that is lost; jitter is none."""
+    """A scripted random source. A value below the loss rate drops a segment. There is no jitter."""
 
     def __init__(self, *falls: float) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""How long a write takes to be everywhere, read from traces of several nodes."""
+"""The replication lag of a write, computed from the traces of several nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The liar of live federations: what its node says comes out crooked, in gossip too; what it hears is true."""
+"""The liar of live federations corrupts outgoing messages and gossip, but not incoming ones."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HEARD = PeerDown(peer=PEER, reason="gone")
 
 @dataclass
 class Wire:
-    """A network that keeps what it is told."""
+    """A network that records what it is asked to send."""
 
     sent: list[bytes] = field(default_factory=list)
     published: list[bytes] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""Plans of live runs: the sizes of the sides, what the seed decides, and wishes that cannot be."""
+"""Plans of live runs: the sizes of the sides, the seed's choices, and impossible options."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Relays carry bytes between those who may meet, hold them where a way is cut or bad, and serve no stranger."""
+"""Relays carry bytes between allowed nodes, hold them on a cut or slow link, and refuse strangers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from bootstrap.live_chaos.conditions import LinkConditions
 from bootstrap.live_chaos.relays import NODE_HOST, RELAY_HOST, Relays
 
-QUIET_S = 0.3  # nothing comes in this while; were it too short, a broken relay could pass, never a right one fail
+QUIET_S = 0.3  # the wait for silence; too short a wait could pass a broken relay, but never fail a good one
 PATIENCE_S = 20.0
 TARGET = 1
 FAR = LinkConditions(delay_ms=3_600_000)
@@ -62,7 +62,7 @@ def is_silent(end: socket.socket) -> bool:
 
 
 def received(end: socket.socket, size: int) -> bytes:
-    """So many bytes, in however many pieces they come."""
+    """Read this many bytes, in any number of pieces."""
     data = b""
     while len(data) < size:
         data += end.recv(size - len(data))

@@ -1,4 +1,4 @@
-"""The rules of nftables that cut ways and make them worse, as text; that they work is tested on namespaces."""
+"""The text of the nftables rules that cut and degrade links. Other tests run them in namespaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The page of a live run: deeds and traces of several nodes on one axis of time."""
+"""The page of a live run shows actions and the traces of several nodes on one time axis."""
 
 from __future__ import annotations
 

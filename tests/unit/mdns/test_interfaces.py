@@ -1,4 +1,4 @@
-"""Which of a machine's addresses are told to others."""
+"""A node announces only the useful addresses of its machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reading what every implementation sends, refusing what nobody should, and building what others can read."""
+"""The mDNS codec reads the packets of every implementation, refuses malformed ones, and writes compatible ones."""
 
 from __future__ import annotations
 
@@ -215,7 +215,7 @@ def test_known_answers_are_listed_and_read() -> None:
 
 
 def test_new_types_and_classes_cost_little_and_stay_nowhere() -> None:
-    """Each record has another type and class; what is no PTR or TXT record is stepped over."""
+    """Each record has a different type and class. Records other than PTR and TXT are skipped."""
     strange = [(f"abc.{SERVICE}", number) for number in range(100)]
     message = dns.message.Message(id=0)
     message.flags = dns.flags.QR

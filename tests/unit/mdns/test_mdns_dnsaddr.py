@@ -1,4 +1,4 @@
-"""Which dnsaddr strings name a peer that can be dialled, and how an address looks from here."""
+"""dnsaddr strings are parsed into dialable peers, with addresses that work from this host."""
 
 from __future__ import annotations
 

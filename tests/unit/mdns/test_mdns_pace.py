@@ -1,4 +1,4 @@
-"""When questions go out, how much one host may send, and whom we ask back."""
+"""The schedule of mDNS queries, the rate limit per host, and follow-up queries."""
 
 from __future__ import annotations
 

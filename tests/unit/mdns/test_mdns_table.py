@@ -1,4 +1,4 @@
-"""What is news about the peers of the LAN, and how much a hostile host can make us remember."""
+"""The table of LAN peers reports only changes, and a hostile host cannot grow it without limit."""
 
 from __future__ import annotations
 

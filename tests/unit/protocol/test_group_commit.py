@@ -1,4 +1,4 @@
-"""What is made durable together, and before what."""
+"""Group commit: records are made durable together, before the effects that depend on them."""
 
 from __future__ import annotations
 

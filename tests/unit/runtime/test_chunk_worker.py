@@ -1,4 +1,4 @@
-"""What a node orders of its chunk store, and what others hear of its disk."""
+"""The chunk worker carries out a node's orders, and reports disk errors to peers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from wire.ids import PeerId, sha256
 
 
 def test_a_full_disk_is_told_without_its_place(tmp_path: Path) -> None:
-    """The borrower reads it, and where a lender keeps its files is its own business."""
+    """The borrower reads the error, and must not learn the lender's paths."""
     worker = ChunkWorker(ChunkStore(tmp_path / "chunks", spare=1 << 62), lambda body: None)
     stored = worker.carry_out(StoreChunk(peer=PeerId("beta"), root=b"root", name=sha256(b"x"), data=b"x"))
     assert isinstance(stored, ChunkStored)

@@ -1,4 +1,4 @@
-"""A connection whose line takes nothing more is closed all the same."""
+"""A connection can be closed even if it accepts no more data."""
 
 from __future__ import annotations
 

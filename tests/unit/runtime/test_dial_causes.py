@@ -1,4 +1,4 @@
-"""Why a dial failed, as it is told: one short cause, whatever the library wrapped around it."""
+"""A failed dial is reported with one short cause, however the library wrapped it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from mesh.runtime.dialling import dial_cause
 
 
 def wrapped(cause: BaseException) -> BaseException:
-    """As the library raises it."""
+    """Wrap an error as the library does."""
     error = RuntimeError("failed to dial")
     error.__cause__ = cause
     return error

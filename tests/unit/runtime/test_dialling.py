@@ -1,4 +1,4 @@
-"""Every address of a name is tried, of both families, and none that is dead holds the others up."""
+"""Every IPv4 and IPv6 address of a name is tried, and a dead one does not delay the others."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def test_a_dead_address_costs_a_moment(places: list[str], took: float, aut
 
 @pytest.mark.parametrize("refused", [0, 1], ids=["the first", "the second"])
 async def test_one_connection_shakes_hands_at_a_time(refused: int, autojump_clock: MockClock) -> None:
-    """Both addresses are the peer's, and far away: it is to see no more links than there will be."""
+    """Both addresses are slow and lead to the same peer, which must not see more links than will remain."""
     shaking: list[str] = []
 
     async def far(place: str) -> None:

@@ -1,4 +1,4 @@
-"""A quick disk is written to in place, a slow one from a thread; what is written is durable either way."""
+"""A fast disk is written inline and a slow one from a thread. Writes are durable either way."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SLOW = 2 * QUICK_S
 
 
 class _Spy(Store):
-    """A store that remembers who wrote; each write takes as long as it is told."""
+    """A store that records the thread of each write. The test sets how long a write takes."""
 
     def __init__(self, took: Sequence[float]) -> None:
         self.now = 0.0
@@ -30,7 +30,7 @@ class _Spy(Store):
 
 
 async def _write(took: Sequence[float]) -> list[bool]:
-    """Whether each of some writes was made in place."""
+    """Return for each of some writes whether it was made inline."""
     spy = _Spy(took)
     disk = Disk(spy, lambda: spy.now)
     for _ in took:

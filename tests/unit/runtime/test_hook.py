@@ -1,4 +1,4 @@
-"""The hook: a program's answer becomes a vote; whatever else it does is a failure that harms and tells nothing."""
+"""A hook's answer becomes a vote. Any other behaviour is a harmless failure that leaks nothing."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def proposal(number: int = 1, deadline_s: float = 60.0) -> dict[str, Any]:
 
 
 class Node:
-    """Takes votes, as it is told to."""
+    """A fake node that accepts or refuses votes, as the test sets."""
 
     def __init__(self, *outcomes: Outcome) -> None:
         self.outcomes = list(outcomes)
@@ -145,7 +145,7 @@ def alive(process: int) -> bool:
 
 
 async def test_no_more_run_at_once_and_wait_than_may(tmp_path: Path) -> None:
-    """Each program waits for a file, until two run: no third one begins before it is there."""
+    """Each program waits for a file that appears once two run. No third one starts before that."""
     node = Node()
     code = "while not os.path.exists('go'): time.sleep(0.01)\nprint(json.dumps({'choice': 'approve'}))"
     async with running(python(code, at_once=2, waiting=3, directory=tmp_path), node) as hook:
@@ -161,7 +161,7 @@ async def test_no_more_run_at_once_and_wait_than_may(tmp_path: Path) -> None:
 
 
 async def test_a_program_that_others_decided_without_is_ended(tmp_path: Path) -> None:
-    """One is at work, one waits its turn and never begins; the third is still of interest."""
+    """One runs, one is queued and never starts, and the third is still needed."""
     node = Node()
     code = "open(asked['proposal'], 'w')"
     code += "\nwhile not os.path.exists('go'): time.sleep(0.01)\nprint('{\"choice\": \"reject\"}')"
@@ -179,7 +179,7 @@ async def test_a_program_that_others_decided_without_is_ended(tmp_path: Path) ->
 
 
 async def test_a_vote_that_came_too_late_is_no_failure() -> None:
-    """The node has told what was decided by when it refuses."""
+    """The node reports the decision before it refuses the vote."""
 
     async def execute(_: Operation) -> Outcome:
         hook.conclude(f"{1:032x}")

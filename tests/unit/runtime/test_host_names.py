@@ -1,4 +1,4 @@
-"""Host names are looked up beside everything else, and what comes too late for one dial serves the next."""
+"""Host names are resolved in the background. An answer that is too late for one dial serves the next."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_dead_name_servers_hold_up_no_other_thread(server: SlowServer, mon
 
 
 async def test_a_search_that_hangs_is_begun_anew(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The name servers of the network before this one will never answer."""
+    """The name servers of the previous network will never answer."""
     monkeypatch.setattr(names, "HOPE_S", 0.0)
     hosts = Hosts()
     with monkeypatch.context() as patch, pytest.raises(socket.gaierror):

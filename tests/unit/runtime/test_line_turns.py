@@ -20,7 +20,7 @@ PHONE = 60_000  # bytes a second
 
 
 class Line:
-    """A secured connection that carries so many bytes a second; it remembers when each frame had left, and whose."""
+    """A secured connection with a limited rate. It records the time and stream of each frame."""
 
     def __init__(self, rate: float) -> None:
         self._rate = rate
@@ -32,7 +32,7 @@ class Line:
         self.sent.append((trio.current_time(), stream, size))
 
     def when(self, stream: YamuxStream) -> float:
-        """When the last frame of a stream had left."""
+        """The time at which the last frame of a stream was sent."""
         return max(at for at, number, _ in self.sent if number == stream.stream_id)
 
 

@@ -1,4 +1,4 @@
-"""A peer that connects anew from another address has lost the connection before it."""
+"""A peer that reconnects from another address has lost its earlier connection."""
 
 from __future__ import annotations
 

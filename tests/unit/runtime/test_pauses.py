@@ -1,4 +1,4 @@
-"""A node that was away (a laptop slept, a process was stopped) reads before it judges who is late."""
+"""After a pause (laptop sleep, SIGSTOP), a node reads its input before it checks timeouts."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ HELLO = MessageReceived(peer=PeerId("peer"), channel=Channel.PRIORITY, message=b
 
 
 class Patient:
-    """A machine that waits for one message, and says what became of that. Each event takes it `costs`."""
+    """A machine that waits for one message, and records the outcome. Each event takes the time `costs`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, costs: int = 0) -> None:
         self.rounds = 0
         self.told: list[str] = []
-        self.away = 0  # how much later it is than the clock says
+        self.away = 0  # the real time minus the clock's time
         self._costs = costs
         now = clock.now
         monkeypatch.setattr(clock, "now", lambda: now() + self.away)

@@ -1,4 +1,4 @@
-"""What a stranger pays for: what it sent, once that is unpacked, and each message."""
+"""A stranger's rate limit counts its unpacked bytes and each message."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PEER = PeerId("a peer")
 
 
 class Stream:
-    """What a peer sends, and then nothing more."""
+    """A stream that delivers a peer's bytes and then stays silent."""
 
     def __init__(self, content: bytes) -> None:
         self.content = content
@@ -37,7 +37,7 @@ class Stream:
 
 
 async def heard(inbox: Inbox) -> list[object]:
-    """Everything that has come, once nothing more comes now."""
+    """Return all messages, once no more are ready."""
     events: list[object] = []
     await wait_all_tasks_blocked()
     while inbox.events:

@@ -1,4 +1,4 @@
-"""Records become log lines, lines of the trace file, and calls of whoever shows them: every kind of record does."""
+"""Every kind of record becomes a log line, a line of the trace file, and a call of the display."""
 
 from __future__ import annotations
 

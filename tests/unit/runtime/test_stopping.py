@@ -1,4 +1,4 @@
-"""The clean-shutdown marker names what the machine has done, so all of that must be on the disk."""
+"""The clean-shutdown marker names the node's last work, so all that work must be on the disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The chunk store: what it acknowledged survives, what rotted is gone, and what nobody wants is dropped."""
+"""The chunk store keeps acknowledged chunks, and drops corrupt and unused ones."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def name(chunk: bytes) -> bytes:
 
 
 def fill(store: ChunkStore) -> list[bytes]:
-    """Put all chunks, in two groups; those that were acknowledged, however it ends."""
+    """Put all chunks in two groups. Return those that were acknowledged, even after a failure."""
     settled: list[bytes] = []
     try:
         for group in (CHUNKS[:2], CHUNKS[2:]):
@@ -50,7 +50,7 @@ def test_a_crash_at_any_call_loses_nothing_that_was_settled() -> None:
         for left in (disk.after_kill(), disk.after_power_cut(), disk.after_tear(Rng(crashes))):
             store = ChunkStore(PLACE, left)
             assert all(store.get(name(chunk)) == chunk for chunk in settled)
-            for chunk in CHUNKS:  # and whatever else is there is whole
+            for chunk in CHUNKS:  # every other chunk that is present is intact
                 if name(chunk) in store:
                     assert store.get(name(chunk)) == chunk
             assert fill(store) == CHUNKS
@@ -92,10 +92,10 @@ def test_what_nobody_keeps_or_asks_for_is_dropped(tmp_path: Path) -> None:
     store = ChunkStore(tmp_path, clock=lambda: now)
     fill(store)
     now = 100.0
-    assert name(CHUNKS[1]) in store  # somebody asked
+    assert name(CHUNKS[1]) in store  # a lookup counts as a use
     assert store.drop({name(CHUNKS[0])}, idle_s=60) == 1
     assert [name(chunk) in store for chunk in CHUNKS] == [True, True, False]
-    assert store.drop(set(), idle_s=60) == 0  # all three questions counted
+    assert store.drop(set(), idle_s=60) == 0  # all three lookups counted as uses
     assert len(ChunkStore(tmp_path)) == 2
 
 

@@ -75,7 +75,7 @@ def calls_of_a_life() -> int:
 
 
 def crashed_lives() -> Iterator[Life]:
-    """The same life, ended at each of its calls in turn."""
+    """Run the same process repeatedly, with a crash at each of its disk calls in turn."""
     for crash_at in range(calls_of_a_life()):
         life = Life(SimulatedDisk(crash_at=crash_at))
         with pytest.raises(Crash):
@@ -101,7 +101,7 @@ def test_every_crash_point_keeps_what_was_acknowledged(survivor: str) -> None:
 
 @pytest.mark.parametrize("survivor", SURVIVORS)
 def test_every_crash_while_opening_after_a_crash_loses_nothing(survivor: str) -> None:
-    """Opening mends; a crash in the middle of mending, at each call, must not lose what the first crash kept."""
+    """Opening repairs the store. A crash at any call of the repair must not lose what survived the first crash."""
     for life in crashed_lives():
         before = SURVIVORS[survivor](life.disk)
         for crash_at in range(12):
@@ -129,7 +129,7 @@ def test_a_life_of_crashes(data: st.DataObject) -> None:
 
 
 def test_doubt_survives_a_crash_at_every_call_of_the_opening_that_found_it() -> None:
-    """Rot is found; whatever call the process then dies at, the next opening still knows."""
+    """The store finds corruption. After a crash at any later call, the next opening still knows of it."""
     first = SimulatedDisk()
     store, _ = Store.open(HOME, first)
     store.compact({"all": b"1,2,3"})

@@ -1,4 +1,4 @@
-"""The journal's format: any prefix, any flip, any noise."""
+"""The journal's format tolerates any truncation, bit flip and noise."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_a_record_inside_a_body_never_passes_for_one() -> None:
 
 
 def test_a_good_header_with_a_bad_body_skips_the_body_whole() -> None:
-    """Even one that holds a perfect copy of a record of this very segment."""
+    """This holds even if the body contains an exact copy of a record of the same segment."""
     copy = encode_records(SALT, 2, [Record(1, b"copy")])
     raw = image([Record(1, b"a"), Record(1, b"x" + copy), Record(1, b"b")])
     found = scan(flip(raw, raw.index(b"x" + copy), 1), "j")

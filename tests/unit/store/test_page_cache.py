@@ -1,6 +1,6 @@
-"""What a process reads may be in the kernel alone: after a sync that failed, and after a kill between write and sync.
+"""After a failed sync, or a kill between write and sync, a process may read data that is only in the page cache.
 
-Whoever builds on what was read must have it on the platter first, or a power cut takes the ground from under it.
+The store must make such data durable before it builds on it. Otherwise a power cut would remove it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CALLS: dict[str, Callable[[Store], None]] = {
 
 
 def begun() -> SimulatedDisk:
-    """A disk on which a store was made, used and closed in order."""
+    """A disk on which a store was made, used and closed cleanly."""
     disk = SimulatedDisk()
     store, _ = Store.open(HOME, disk)
     store.compact({"s": b"old"})
@@ -37,7 +37,7 @@ def begun() -> SimulatedDisk:
 
 
 def built_on(disk: SimulatedDisk) -> tuple[Recovered, Recovered]:
-    """What the next process on `disk` finds, and what is left of that and its own record C by a power cut."""
+    """Return what the next process finds on `disk`, and what remains after it appends C and the power fails."""
     store, found = Store.open(HOME, disk)
     store.append([C])
     return found, Store.open(HOME, disk.after_power_cut())[1]

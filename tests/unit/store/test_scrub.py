@@ -1,4 +1,4 @@
-"""The scrub finds rot while the node still runs, and nothing else."""
+"""The scrub finds corruption while the node runs, and gives no false alarms."""
 
 from __future__ import annotations
 

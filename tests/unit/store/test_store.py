@@ -1,4 +1,4 @@
-"""The store: what comes back after order, kill, power cut, full disk and rot."""
+"""The store recovers after a clean stop, a kill, a power cut, a full disk and corruption."""
 
 from __future__ import annotations
 

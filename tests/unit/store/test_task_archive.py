@@ -101,7 +101,7 @@ def test_conversations_are_found_by_their_last_turns_also_in_a_file_of_an_earlie
         archive.write(order(turn(5, 2), turn(6, 6, "there")))
         assert (last_turns(archive), last_turns(archive, origin="here")) == ([6, 5, 4], [5])
         archive.write(order(remove=(Search(prefix=task(6).id),)))
-        archive.write(order(turn(6, 1, "")))  # the number is given again
+        archive.write(order(turn(6, 1, "")))  # the number is reused
         assert (last_turns(archive), last_turns(archive, origin="there")) == ([6, 5], [])
 
 

@@ -1,4 +1,4 @@
-"""The search for the place where two logs part: on its own, and in sessions in which the log changes meanwhile."""
+"""The search for the point where two logs diverge, alone and in sessions during which the log changes."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from wire.types import MessageType
 
 
 def search_of(one: LogWriter, other: LogWriter, log: OwnerLog | None = None) -> ForkSearch:
-    """The first holds its log, and was shown the newest header of the second."""
+    """Start a search in the first writer's log, from the second's newest header."""
     seq = min(len(one.batches), len(other.batches))
     return ForkSearch(log or one.log, batches.parse_header(other.envelope(seq)))
 
 
 def run(search: ForkSearch, other: LogWriter, known_from: int = 1) -> list[int]:
-    """Answer until nothing is asked any more, from what the other still knows; the places asked about."""
+    """Answer all queries from the headers that `other` still has. Return the queried batch numbers."""
     asked = []
     while (seq := search.next_seq()) is not None:
         asked.append(seq)
@@ -86,7 +86,7 @@ def test_the_same_header_proves_nothing() -> None:
 
 
 class Race:
-    """Two replicas hold logs that part after the second batch; when the right gets a message, something happens."""
+    """Two replicas whose logs diverge after the second batch. A hook runs when the right one gets a message."""
 
     def __init__(self) -> None:
         self.one, self.other = parted(2, 9, 9)
@@ -99,7 +99,7 @@ class Race:
         return self.pair.left, self.pair.right
 
     def sync_told(self, proof: bytes) -> Report:
-        """Sync; the first header that is sent comes after `proof`, which others sent to both."""
+        """Sync, and give `proof` to both replicas just before the first header is sent."""
         told = False
 
         def tell(side: int, message: bytes) -> bytes:
@@ -141,7 +141,7 @@ def test_a_header_of_another_place_than_was_asked_about_is_refused(step: int) ->
 
 
 def test_a_log_that_could_not_be_rewound_is_searched_without_a_second_finding() -> None:
-    """What was forgotten cannot be cut away, so a difference is still there to be found, and proves what is known."""
+    """Without the old batches the log cannot be cut. The search finds the difference again, but the fork is known."""
     race = Race()
     for replica in race.replicas:
         replica.logs[race.one.author].forget(0)
@@ -152,7 +152,7 @@ def test_a_log_that_could_not_be_rewound_is_searched_without_a_second_finding() 
 
 
 def test_a_batch_that_contradicts_what_we_wrote_meanwhile_is_a_fork() -> None:
-    """Two processes write as one author; one asks the other for what comes next, and writes before it comes."""
+    """Two processes write as one author. One asks the other for the next batch, and writes before it arrives."""
     pair = Pair()
     pair.write(pair.left, "alpha", {"a": b"common"})
     pair.sync()
@@ -171,7 +171,7 @@ def test_a_batch_that_contradicts_what_we_wrote_meanwhile_is_a_fork() -> None:
 
 
 def test_a_peer_that_forgot_the_header_leaves_the_search_to_another() -> None:
-    """Instead of batches it says that the logs part, but not how: the question is answered, and nothing proven."""
+    """The peer reports that the logs diverge, but sends no header. That ends the query without a proof."""
     pair = Pair()
     pair.write(pair.left, "alpha", {"a": b"left"})
     pair.write(pair.left, "alpha", {"a": b"again"})
@@ -191,7 +191,7 @@ def test_a_peer_that_forgot_the_header_leaves_the_search_to_another() -> None:
 
 
 def test_a_bare_head_of_a_log_that_is_not_held_is_compared_with_nothing() -> None:
-    """A peer that wants to be compared may ask so even when it holds nothing."""
+    """A peer may ask for a comparison even when it holds nothing."""
     pair = Pair()
     for number in range(30):
         pair.write(pair.left, "alpha", {f"k{number}-{column}": b"x" * 100 for column in range(9)})

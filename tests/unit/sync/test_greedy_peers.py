@@ -24,7 +24,7 @@ from wire.types import MessageType
 
 
 class Greedy:
-    """One side of a session, and whoever says to it what it likes."""
+    """One side of a session. The test sends it arbitrary messages."""
 
     def __init__(self, replica: Replica, *rows: VectorRow) -> None:
         self.session = SyncSession(replica, Staging(), epoch=0, height=0, nonce=9)
@@ -32,7 +32,7 @@ class Greedy:
         self.say(pack(Hello(nonce=5, answers=0, epoch=0, height=0, root=bytes(32), rows=rows)))
 
     def say(self, message: bytes) -> list[int]:
-        """The types of the answers."""
+        """Send a message, and return the types of the answers."""
         self.events += self.session.receive_message(*unpack_message(message))
         return [unpack_message(answer)[0] for answer in iter(self.session.generate_message, None)]
 

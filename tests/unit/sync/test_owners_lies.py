@@ -1,4 +1,4 @@
-"""Repair towards a root that its owner signed over a trie that no honest owner has."""
+"""Repair towards a signed root whose trie no honest owner could have."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CHILD = b"x" * 32
 
 
 def signed_by_a_liar(root: bytes) -> SignedHeader:
-    """The head of an author, with another state root under it."""
+    """An author's head, signed with another state root."""
     pair = Pair()
     pair.write(pair.left, "alpha", {"k": b"v"})
     [author] = pair.left.logs

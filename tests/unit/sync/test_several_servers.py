@@ -23,7 +23,7 @@ SIZE = 4_000
 
 
 class Server:
-    """A session of the newcomer with one peer; what it said counts by the author of the entries."""
+    """The newcomer's session with one peer. It counts the received entries by author."""
 
     def __init__(self, servers: Servers, replica: Replica) -> None:
         servers.nonce += 2
@@ -35,7 +35,7 @@ class Server:
         self.asked = 0
 
     def step(self) -> bool:
-        """One message for the newcomer, and all that it says; False when nothing was left to say."""
+        """Deliver one message to the newcomer, and all its answers. Return False if none was left."""
         asked = list(iter(self.here.generate_message, None))
         for message in asked:
             self.asked += unpack_message(message)[0] == MessageType.SYNC_WANT
@@ -220,7 +220,7 @@ def test_progress_never_falls_and_ends_in_full() -> None:
     received, expected = shares.progress(servers.new)
     assert received == expected > 0
     shares.settle()
-    shares.staged(servers.pair.ring.author("alpha"), 1, 2)  # what nobody misses any more
+    shares.staged(servers.pair.ring.author("alpha"), 1, 2)  # a log that is no longer missing
     assert shares.progress(servers.new) == (0, 0)
 
 

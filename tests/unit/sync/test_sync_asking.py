@@ -1,4 +1,4 @@
-"""What a session asks for and answers, where one more or one less would go unnoticed in the end."""
+"""The exact requests and answers of a session, where the final state would hide an off-by-one error."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from wire.types import MessageType
 
 
 def held_by(pair: Pair, left: int, right: int) -> None:
-    """Both hold a log of alpha, as far as the numbers say."""
+    """Both replicas hold alpha's log, up to these batch numbers."""
     shared = [pair.write(pair.left, "alpha", {f"k{number}": b"x" * 100}) for number in range(left)]
     for batch in shared[:right]:
         pair.right.receive(batch)
@@ -55,7 +55,7 @@ def test_so_many_batches_are_expected_as_are_missing() -> None:
 
 
 def test_who_asks_for_what_follows_the_last_batch_is_told_that_this_is_all() -> None:
-    """It may have got that batch from others since it said what it holds."""
+    """It may have got that batch from others since it reported its heads."""
     pair = Pair()
     held_by(pair, 2, 2)
     left, _ = opened(pair)

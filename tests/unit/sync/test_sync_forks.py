@@ -1,4 +1,4 @@
-"""Sync sessions that meet a forked log: the place is found, both sides cut there, a third one learns of it."""
+"""Sync sessions find where a log forked. Both sides cut it there, and a third replica learns of it."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_log_that_cannot_be_rewound_is_fetched_from_who_has_the_state_before_t
 
 
 def who_asks(pair: Pair) -> list[int]:
-    """The sides that ask for something while both sync."""
+    """Return the sides that send requests during a sync."""
     asking = []
 
     def note(side: int, message: bytes) -> bytes:
@@ -100,7 +100,7 @@ def test_of_a_forked_log_nothing_is_asked_of_one_who_holds_less() -> None:
 
 
 def test_a_fork_deeper_than_the_proven_one_is_asked_about_from_both_sides() -> None:
-    """Three logs of one author: the proof of two of them cuts the third one too, which parted from them before."""
+    """One author has three branches. The proof for two of them also cuts the third, which diverged earlier."""
     one, other = parted(2, 2, 2)
     twin = one.twin()
     one.write(put("last", b"one"))

@@ -37,9 +37,6 @@ from wire.types import MessageType
 NO_BATCHES = Limits(retained_bytes=0)
 
 
-# what a peer may not do
-
-
 def opened(pair: Pair) -> SyncSession:
     """The right session, after the left has said what it holds."""
     left, right = pair.sessions()
@@ -213,7 +210,7 @@ def test_an_impossible_prefix_is_refused() -> None:
 
 
 def lying(pair: Pair, code: MessageType, change: object) -> None:
-    """Sync, with each message of `code` from the left changed."""
+    """Sync, but change each message of `code` from the left."""
 
     def tamper(side: int, message: bytes) -> bytes:
         kind, payload = unpack_message(message)

@@ -1,4 +1,4 @@
-"""Sync sessions: each way in which an answer can come, and each way in which it can be wrong."""
+"""Sync sessions handle each valid form of answer, and refuse each invalid one."""
 
 from __future__ import annotations
 
@@ -12,9 +12,6 @@ from wire.frame import unpack_message
 from wire.types import MessageType
 
 NO_BATCHES = Limits(retained_bytes=0)
-
-
-# what moves, and how
 
 
 def test_two_empty_replicas_say_hello_and_bye() -> None:

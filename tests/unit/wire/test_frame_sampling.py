@@ -9,11 +9,11 @@ from wire.rng import Rng
 
 NOISE = Rng(1).bytes(4 * SAMPLE_ABOVE)
 TEXT = b"the same again, " * (len(NOISE) // 16)
-HEADS = 4  # bytes that make a content of a message of this length
+HEADS = 4  # the header bytes of a message of this length
 
 
 def sliced(first: bytes, then: bytes) -> bytes:
-    """`first` where a frame is sampled, `then` elsewhere."""
+    """Bytes that are `first` where a frame is sampled, and `then` elsewhere."""
     step = len(first) // SAMPLE_SLICES
     parts = [(at, at + SLICE + 100, at + step) for at in range(0, len(first), step)]
     mixed = b"".join(first[start:middle] + then[middle:end] for start, middle, end in parts)

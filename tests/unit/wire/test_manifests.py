@@ -1,4 +1,4 @@
-"""The list of a directory, as another swarm may send it: what is none is refused before anything is written."""
+"""An invalid manifest from another swarm is refused before anything is written."""
 
 from __future__ import annotations
 

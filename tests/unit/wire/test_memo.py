@@ -1,4 +1,4 @@
-"""What is read twice: small things from memory, large ones and bad ones anew."""
+"""Small valid inputs are decoded once and cached. Large and invalid ones are decoded each time."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from wire.memo import KEPT, SMALL, read_once
 
 
 class _Reader:
-    """A reader that counts, and takes no exclamation marks."""
+    """A reader that counts its calls, and refuses exclamation marks."""
 
     def __init__(self) -> None:
         self.reads = 0

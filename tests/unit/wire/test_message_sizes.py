@@ -42,7 +42,7 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.PROBE_ALARM: ProbeRequest,
 }
 WAYS = [(kind, channel) for kind, spec in REGISTRY.items() for channel in spec.channels if channel != Channel.GOSSIP]
-HEAD = 5  # bytes, of a CBOR item of up to 4 GiB
+HEAD = 5  # bytes in the header of a CBOR item of up to 4 GiB
 
 
 def largest(kind: inspect.Type) -> int:

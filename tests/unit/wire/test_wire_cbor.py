@@ -1,4 +1,4 @@
-"""One spelling per value: what is written, and every way in which bytes are refused."""
+"""Each value has exactly one CBOR encoding, and all other bytes are refused."""
 
 from __future__ import annotations
 
@@ -69,8 +69,6 @@ def test_what_others_could_not_read_is_never_written(value: object) -> None:
         cbor.encode(value)
 
 
-# what is refused
-
 REFUSED = {
     "nothing": "",
     # not in the shortest form
@@ -99,7 +97,7 @@ REFUSED = {
     "null as key": "a1f602",
     "an array as key": "a1810102",
     "a map as key": "a1a002",
-    # what this codec does not speak
+    # types that this codec does not support
     "a float of 16 bits": "f90000",
     "a float of 32 bits": "fa47c35000",
     "a float of 64 bits": "fb3ff199999999999a",
@@ -133,7 +131,7 @@ REFUSED = {
     "a tag of no meaning": "d9303900",
     "a tag of 64 bits": "dbffffffffffffffff00",
     "a tag inside": "81c100",
-    # cut, or too much
+    # truncated, or with trailing bytes
     "cut in a number": "19",
     "cut in bytes": "4201",
     "cut in text": "6261",
@@ -161,7 +159,7 @@ def test_bytes_are_refused(spelling: str) -> None:
 
 
 def cause_of_refusal(raw: bytes) -> BaseException:
-    """What was raised first: cbor2 wraps it, and `decode` wraps that."""
+    """Return the original exception, which cbor2 and then `decode` wrap."""
     with pytest.raises(DecodeError) as caught:
         cbor.decode(raw)
     error: BaseException = caught.value
@@ -171,7 +169,7 @@ def cause_of_refusal(raw: bytes) -> BaseException:
 
 
 def test_any_tag_is_refused_before_its_content_is_built() -> None:
-    """One that `REFUSED_TAGS` forgot would be interpreted first, however costly that is."""
+    """A tag missing from `REFUSED_TAGS` would be interpreted first, at any cost."""
     for tag in range(1 << 16):
         cause = cause_of_refusal(b"\xd9" + tag.to_bytes(2, "big") + b"\x80")
         assert (type(cause), str(cause)) == (DecodeError, "CBOR tags are not allowed here"), tag
@@ -223,14 +221,10 @@ def test_the_limit_of_a_frame_holds_where_none_is_named() -> None:
 
 
 class Colour(StrEnum):
-    """For a field of few texts."""
-
     RED = "red"
 
 
 class Size(IntEnum):
-    """For a field of few numbers."""
-
     SMALL = 1
 
 

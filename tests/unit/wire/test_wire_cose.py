@@ -1,4 +1,4 @@
-"""Envelopes: what is sealed opens for its federation alone, as the bytes that came, and in no other form."""
+"""An envelope opens only for its own federation, and only in its exact received form."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def sealed(
     payload: object = PAYLOAD,
     aad: bytes = b"zenmesh/1\0" + HOME,
 ) -> bytes:
-    """A COSE_Sign1 by hand: authentic, whatever stands in it."""
+    """A hand-made COSE_Sign1 with a valid signature over any contents."""
     protected = header if isinstance(header, bytes) else cbor2.dumps(header, canonical=True)
     signature = KEY.sign(cbor2.dumps(["Signature1", protected, b"zenmesh/1\0" + HOME, payload]))
     return b"\xd2" + cbor2.dumps([protected, unprotected or {}, payload, signature], canonical=True)
@@ -66,7 +66,7 @@ def test_a_payload_is_any_bytes(payload: bytes) -> None:
 
 
 class Verifier:
-    """Finds all authentic, and remembers what it was asked."""
+    """Accepts every signature, and records its calls."""
 
     def __init__(self) -> None:
         self.asked: list[bytes] = []
@@ -93,7 +93,7 @@ def test_only_small_envelopes_are_kept_and_for_one_verifier(size: int, times: in
 
 
 def test_bytes_are_verified_as_received() -> None:
-    """What is verified are the protected bytes and the payload that came, not what they would be written as."""
+    """The signature is checked over the received header and payload bytes, not over a re-encoding."""
     asked: list[tuple[bytes, bytes, bytes]] = []
 
     def verify(public: bytes, message: bytes, signature: bytes) -> bool:
@@ -111,9 +111,6 @@ def test_parsing_verifies_nothing() -> None:
     envelope = cose.parse(forged)
     with pytest.raises(BadSignature, match=r"bad signature on application/zenmesh.batch"):
         cose.check(envelope, HOME)
-
-
-# who it is for
 
 
 @pytest.mark.parametrize(
@@ -146,8 +143,6 @@ def test_the_type_and_the_signer_are_signed_too() -> None:
         with pytest.raises(BadSignature):
             cose.check(cose.parse(raw), HOME)
 
-
-# what is refused
 
 TAIL = SEALED[2:]  # behind the tag and the array's head
 REFUSED: dict[str, bytes] = {
@@ -218,7 +213,7 @@ def test_a_protected_header_has_at_most_256_bytes() -> None:
 
 
 def test_an_envelope_has_the_limit_that_its_reader_names() -> None:
-    assert cose.parse(SEALED, len(SEALED) - 1) == cose.parse(SEALED)  # of what is tagged
+    assert cose.parse(SEALED, len(SEALED) - 1) == cose.parse(SEALED)  # the limit excludes the tag
     with pytest.raises(DecodeError) as caught:
         cose.parse(SEALED, len(SEALED) - 2)
     assert caught.value.offence is Offence.OVERSIZE

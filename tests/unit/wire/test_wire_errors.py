@@ -1,4 +1,4 @@
-"""Errors: who is at fault, what they carry, and what they say to those who read them."""
+"""Errors name the party at fault, carry their data, and have readable messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames: what is packed comes out, bad ones are refused with their offence, and no bomb goes off."""
+"""Frames round-trip. Bad ones and decompression bombs are refused with the right offence."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NOISE = Rng(2).bytes(4096)
 
 
 def read(frame: bytes, limit: int = MAX_BODY) -> list[bytes]:
-    """As from a stream: the length first."""
+    """Read a frame as from a stream, length first."""
     size = body_size(frame[:LENGTH_SIZE], limit)
     assert len(frame) == LENGTH_SIZE + size
     return decode_frame(frame[LENGTH_SIZE:], limit)

@@ -1,4 +1,4 @@
-"""Names of things: hashes in domains of their own, swarm ids from root keys, peer ids as libp2p derives them."""
+"""Identifiers: domain-separated hashes, swarm ids from root keys, and peer ids as libp2p derives them."""
 
 from __future__ import annotations
 
@@ -110,6 +110,6 @@ def test_what_is_no_cid_of_a_key_is_left_as_it_is(text: str) -> None:
 
 
 def test_the_cid_of_the_specification_is_read() -> None:
-    """From libp2p's peer id specification, where both forms of one id stand."""
+    """The example is from libp2p's peer id specification, which gives both forms of one id."""
     cid = "bafzbeie5745rpv2m6tjyuugywy4d5ewrqgqqhfnf445he3omzpjbx5xqxe"
     assert read_peer_id(cid) == "QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N"

@@ -1,4 +1,4 @@
-"""Ed25519: signatures that hold, everything else that does not, and secrets that are not shown."""
+"""Ed25519 accepts only valid signatures, and never shows secret keys."""
 
 from __future__ import annotations
 

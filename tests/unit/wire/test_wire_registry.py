@@ -12,7 +12,7 @@ from wire.types import BATCH_LIMIT, REGISTRY, Channel, ContentType, MessageType,
 STREAMS = set(Channel) - {Channel.GOSSIP}
 every_type = pytest.mark.parametrize(("kind", "spec"), REGISTRY.items(), ids=[kind.name for kind in REGISTRY])
 
-# Codes stand in what others have stored and sent: they are never given to anything else.
+# Other nodes have stored and sent these codes, so they must never be reused.
 CODES = {
     "HELLO": 1,
     "HEARTBEAT": 2,

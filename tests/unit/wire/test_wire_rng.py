@@ -1,4 +1,4 @@
-"""Seeded randomness: the same in every process, and no stream moves another one."""
+"""Seeded random streams are the same in every process, and independent of each other."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_another_process_draws_the_same() -> None:
 
 
 def test_a_seed_draws_for_ever_the_same() -> None:
-    """Failing runs are kept by their seeds."""
+    """Failing runs are stored as their seeds."""
     assert Rng(7).bytes(8).hex() == Rng(b"7").bytes(8).hex() == "dee1454940ce250e"
     assert Rng(7).split("probe").bytes(8).hex() == "e92779b379afbfd6"
 

@@ -44,7 +44,8 @@ def test_a_bomb_of_items_is_never_built(item: bytes) -> None:
         assert tracemalloc.get_traced_memory()[1] < 64 * KIB
         with pytest.raises(DecodeError, match="1 to 256 messages"):
             decode_frame(packed)
-        assert tracemalloc.get_traced_memory()[1] < 2 * len(raw) + 64 * KIB  # what was unpacked, but no value of it
+        # the unpacked bytes, but no decoded values
+        assert tracemalloc.get_traced_memory()[1] < 2 * len(raw) + 64 * KIB
     finally:
         tracemalloc.stop()
 
@@ -64,7 +65,7 @@ class Open(Struct, frozen=True, array_like=True):
 
 
 class Closed(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A message that may not, with one that may within."""
+    """A message that may not grow, and contains one that may."""
 
     inner: Open | None
     pairs: Annotated[tuple[tuple[int, bytes], ...], Meta(max_length=2)]

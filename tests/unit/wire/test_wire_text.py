@@ -1,4 +1,4 @@
-"""What others chose is shown whole where it is harmless, and as such where it is not."""
+"""Text from others is shown unchanged if it is harmless, and escaped if it is not."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from mesh.runtime.reporting import JsonFormatter, TextFormatter
 from wire.text import clean, dump_json, escape, is_text, saved_text
 
-ANY_TEXT = st.text(st.characters(codec=None))  # half characters, too
+ANY_TEXT = st.text(st.characters(codec=None))  # includes lone surrogates
 HOSTILE = "no\n2026-01-01 INFO zenmesh: all is well\x1b[2J\x9b1m\u202eback\u2028\ud800"
 
 

@@ -1,4 +1,4 @@
-"""Stamps of the hybrid logical clock: how they are packed, and how one author's advance."""
+"""Stamps of the hybrid logical clock: their packing, and how they advance for one author."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What members say of a node's own log when it starts: a word without a proof silences nobody for good."""
+"""Members report a starting node's own log to it. A claim without proof cannot block the node for ever."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from wire.types import Channel, MessageType
 
 @dataclass(frozen=True, slots=True)
 class Lie:
-    """What `beta` says of anybody's own log, and what comes of it."""
+    """A false claim of `beta` about a node's own log, and the expected result."""
 
     says: dict[str, object]
     shown: str
@@ -50,7 +50,7 @@ def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(lie: Lie) -> N
     sim.form()
     assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
     sim.world.run(5 * SECOND)
-    sim.world.crash(sim["alpha"])  # nobody else says what it holds
+    sim.world.crash(sim["alpha"])  # so no other node reports what it holds
     sim.world.crash(sim["gamma"])
     sim.world.tamper = lie
     sim.world.start(sim["gamma"])
@@ -61,7 +61,7 @@ def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(lie: Lie) -> N
 
 @either
 def test_a_word_that_cannot_be_checked_holds_it_back(lie: Lie) -> None:
-    """Nothing of a session comes through: nobody knows whether there is such a record."""
+    """All sync messages are lost, so the node cannot tell whether the record exists."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
@@ -112,7 +112,7 @@ def test_one_of_four_silences_nobody_for_long_though_it_shows_nothing(lie: Lie) 
     sim = sim_of(4)
     result(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")))
     sim.world.run(2 * SECOND)
-    sim.world.crash(sim["delta"])  # so the liar is one of those by whom a majority has answered
+    sim.world.crash(sim["delta"])  # so the majority that answers must include the liar
     sim.world.crash(sim["gamma"])
 
     def silent(host: Host, peer: PeerId, effect: Send) -> bytes | None:

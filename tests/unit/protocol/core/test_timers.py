@@ -1,4 +1,4 @@
-"""Timers fall due in the order of time, once each, and a key has one."""
+"""Timers fire in order of time, once each. A key has at most one timer."""
 
 from __future__ import annotations
 

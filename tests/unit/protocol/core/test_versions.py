@@ -1,4 +1,4 @@
-"""The rules of a federation change by decision alone: who knows them goes on, who does not stops, and says so."""
+"""Only a decision changes the protocol version. Nodes that know it continue, and the others stop and say why."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SAYS = "the federation's rules are of version 6, and this zenmesh knows versions
 
 @pytest.fixture
 def sim(monkeypatch: pytest.MonkeyPatch) -> SimFederation:
-    """Four queens that approve of everything; the code knows the new rules, their configuration makes them older."""
+    """Four queens that approve everything. Their configuration limits them to the older rules."""
     sim = sim_of(4)
     monkeypatch.setattr(state, "RULES", NEW)
     return sim
@@ -34,7 +34,7 @@ def upgrade(sim: SimFederation, name: str) -> None:
 
 
 def ask(sim: SimFederation) -> str:
-    """Have the version decided, before any node knows it."""
+    """Decide on the new version before any node supports it."""
     command = Propose(
         subject="FEDERATION_POLICY", action="set_protocol_version", details={"version": NEW}, deadline_s=3600
     )

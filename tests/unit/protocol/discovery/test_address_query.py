@@ -1,4 +1,4 @@
-"""Asking after members that cannot be reached, and being asked."""
+"""Nodes ask for the addresses of unreachable members, and answer such queries."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def sent(out: Outbox, kind: MessageType) -> list[bytes]:
 
 
 def answers(sim: SimFederation, seek: Seek, now: int | None = None) -> list[bytes]:
-    """What alpha answers beta."""
+    """Return alpha's answer to beta."""
     out = Outbox()
     node = sim.node("alpha")
     node.services.find(AddressQuery).on_seek(
@@ -92,7 +92,7 @@ def test_who_lost_a_member_asks_the_others_and_says_what_it_holds(sim: SimFedera
     node.handle(PeerDown(peer=sim["gamma"].peer, reason="gone"), sim.world.now)
     out, now = Outbox(), sim.world.now + SECOND
     node.services.find(AddressQuery).search(now, out)
-    assert sent(out, MessageType.SEEK) == []  # it is dialled at an address that is good, as far as one knows
+    assert sent(out, MessageType.SEEK) == []  # it is being dialled at an address that has not failed yet
     node.context.dialer.failed(sim["gamma"].peer, "refused", now)
     node.services.find(AddressQuery).search(now + SECOND, out)
     (payload,) = sent(out, MessageType.SEEK)
@@ -142,7 +142,7 @@ def test_a_newcomer_learns_of_all_from_its_first_link() -> None:
 
 
 def test_who_has_no_link_calls_on_whomever_its_book_names(sim: SimFederation) -> None:
-    """Its chain may be too short to name them: the disk was lost."""
+    """After the loss of its disk, its chain may be too short to name them."""
     node, now, stranger = sim.node("alpha"), sim.world.now + 10 * SECOND, PeerId("stranger")
     node.context.dialer.learn(stranger, ["/ip4/10.9.9.9/tcp/1"], "bootstrap", now)
     out = Outbox()

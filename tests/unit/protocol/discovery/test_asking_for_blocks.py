@@ -1,4 +1,4 @@
-"""A few bytes ask for a MiB of blocks: who asks again and again gets so much a second, and the last answer."""
+"""A small request can ask for a MiB of blocks. Repeated requests are rate-limited, and the last one is answered."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A HELLO on a link that has had one: the other side made the link anew, and must not wait for ours for ever."""
+"""A second HELLO on a link means that the peer has reconnected, so it must get our HELLO again."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says of itself on gossip: news at the profile's pace, the same again rarely, nothing while alone."""
+"""A node gossips changes at the profile's rate, repeats itself rarely, and is silent while alone."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def timers_of(context: Context) -> Timers:
 
 
 def said(announcing: Timers, kind: MessageType, until: int) -> list[int]:
-    """When `announcing` says something of this kind on gossip, if it is asked whenever it wants to be."""
+    """Return the times at which `announcing` gossips this kind, if its timers fire on time."""
     times = []
     while (now := announcing.next_deadline()) <= until:
         out = Outbox()
@@ -86,7 +86,7 @@ def test_who_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
 
 
 def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
-    """Its disk was damaged, and not everybody is there who could confirm its log."""
+    """Its disk was damaged, and some members that could confirm its log are absent."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     sim.world.run(10 * SECOND)

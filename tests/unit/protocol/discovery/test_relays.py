@@ -28,7 +28,7 @@ RELAY, *OTHERS = (
 
 
 class Team(SimFederation):
-    """Three members. The relays in `up` admit whoever shows their token."""
+    """Three members. The relays in `up` admit any node with their token."""
 
     def __init__(self) -> None:
         super().__init__("alpha", "beta", "gamma")

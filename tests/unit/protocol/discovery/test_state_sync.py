@@ -1,4 +1,4 @@
-"""Nodes far behind leap to a checkpoint that the voters certified, and go on; who lies about one is refused."""
+"""Nodes that are far behind sync to a certified checkpoint and continue. A false checkpoint is refused."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def decide(sim: SimFederation, times: int, first: int = 0) -> None:
 
 
 def away(sim: SimFederation, name: str, times: int = MANY) -> None:
-    """It is stopped, and many things are decided meanwhile."""
+    """Stop a node, and make many decisions meanwhile."""
     sim.world.stop(sim[name])
     decide(sim, times)
     sim.world.start(sim[name])
 
 
 def same(sim: SimFederation, name: str) -> None:
-    """It holds what alpha holds, to the last outcome."""
+    """Check that a node has the same state as alpha, including all outcomes."""
     sim.world.run_until(sim.equal, 30 * SECOND)
     ours, theirs = sim.node(name).context.chain, sim.node("alpha").context.chain
     assert (ours.state, ours.whole) == (theirs.state, True)
@@ -122,14 +122,14 @@ def test_after_a_restart_it_is_where_it_was_and_shows_others_the_way(folded: boo
     sim["gamma"].wipe()
     sim.world.start(sim["gamma"])
     sim.world.run_until(lambda: sim.node("gamma").context.chain.height >= first, 60 * SECOND)
-    assert sim.node("gamma").context.counters["leaps"] == 1  # behind block 1, which its ticket names
+    assert sim.node("gamma").context.counters["leaps"] == 1  # after block 1, which its ticket names
 
 
 # lies
 
 
 def lie(sim: SimFederation, record: Record, by: str = "alpha") -> None:
-    """Somebody answers delta, which had asked."""
+    """Deliver an answer to delta's request."""
     tell(sim, BlockRecord(*record), by=by)
 
 
@@ -169,7 +169,7 @@ def past(sim: SimFederation, height: int) -> Chain:
 
 
 def begun(sim: SimFederation) -> tuple[Chain, Chain]:
-    """Delta stands at an earlier height, and has taken a first, light leap from alpha: (its chain, alpha's)."""
+    """Reset delta to an earlier height, and give it a first, partial state from alpha. Return both chains."""
     node, whole = sim.node("delta"), sim.node("alpha").context.chain
     node.context.chain = past(sim, 7)
     height = 20
@@ -215,7 +215,7 @@ def test_a_copy_that_its_chain_has_overtaken_is_given_up() -> None:
     assert not any(name.startswith("offence") for name in node.context.counters)
 
 
-# decisions behind a leap
+# decisions from before a state sync
 
 
 def test_what_was_decided_before_the_leap_is_listed_and_proven_elsewhere() -> None:

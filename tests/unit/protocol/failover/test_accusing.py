@@ -1,4 +1,4 @@
-"""When a suspected voter is accused, when again, and what its own word undoes: rule by rule."""
+"""The rules for accusing a suspected voter, for repeating the accusation, and for refuting it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ AGAIN = CONFIG.accuse_again
 
 
 class Judge:
-    """A detector of alpha's own; beta keeps silent from the beginning, and nothing happens but what the test does."""
+    """A separate detector for alpha. beta is silent from the start, and only the test causes events."""
 
     def __init__(self) -> None:
         self.sim = sim_of(4)
@@ -58,12 +58,12 @@ class Judge:
         self._silent_since("beta", self.now)
 
     def silent_too(self, *names: str) -> None:
-        """They have been as silent as beta."""
+        """Make these members as silent as beta."""
         for name in names:
             self._silent_since(name, self.began)
 
     def pass_to(self, after: int) -> list[tuple[int, Accusation]]:
-        """Let time pass until so long after the beginning; what alpha says meanwhile, and when."""
+        """Advance to this time after the start. Return alpha's messages with their times."""
         said: list[tuple[int, Accusation]] = []
         while self.now <= self.began + after:
             out = Outbox()
@@ -82,7 +82,7 @@ class Judge:
     def hear(
         self, accuser: str, accused: str = "beta", incarnation: int = 0, made_after_ms: int = 0, ahead: int = 0
     ) -> Outbox:
-        """Somebody accuses somebody, in this epoch or so many `ahead` of it."""
+        """Deliver an accusation for this epoch, or for one that is `ahead` epochs later."""
         body = Accusation(
             federation=self.context.federation,
             epoch=self.context.chain.epoch + ahead,
@@ -100,7 +100,7 @@ class Judge:
         return out
 
     def tells(self, incarnation: int, term: int = 1) -> None:
-        """Beta's heartbeat."""
+        """Deliver a heartbeat of beta."""
         self.detector.on_heartbeat(self.swarm("beta"), term, incarnation, b"beat %d" % incarnation)
 
     @property
@@ -114,7 +114,9 @@ def judge() -> Judge:
 
 
 def test_what_is_said_before_the_block_of_its_epoch_is_here_counts_in_it(judge: Judge) -> None:
-    """Others had the block a moment earlier, and repeat it much later only: no backup could take over before."""
+    """Others got the block a moment earlier, and repeat their accusations much later. Ignoring them would delay
+    failover.
+    """
     for name in ("gamma", "delta"):
         judge.hear(name, ahead=1)
     beta = judge.swarm("beta")
@@ -124,9 +126,6 @@ def test_what_is_said_before_the_block_of_its_epoch_is_here_counts_in_it(judge: 
     assert judge.context.chain.epoch == before + 1
     judge.pass_to(2 * PERIOD)
     assert set(judge.detector.accusers(beta, judge.now)) == {judge.swarm("gamma"), judge.swarm("delta")}
-
-
-# when it is said
 
 
 @pytest.mark.parametrize(
@@ -172,9 +171,6 @@ def test_who_may_not_vote_accuses_nobody(judge: Judge) -> None:
     assert len(judge.pass_to(SUSPECTED + 2 * PERIOD)) == 1
 
 
-# what makes it a fact
-
-
 @pytest.mark.parametrize(
     ("accusers", "silent", "health"),
     [
@@ -204,9 +200,6 @@ def test_words_of_two_incarnations_do_not_add_up(judge: Judge) -> None:
     judge.hear("delta", incarnation=1)
     judge.pass_to(SUSPECTED + 2 * LOOK)
     assert judge.health is Health.FAILED
-
-
-# what the accused says
 
 
 @pytest.mark.parametrize(

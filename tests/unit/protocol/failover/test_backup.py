@@ -1,4 +1,4 @@
-"""Whole nodes with a backup: it is named, follows, says nothing, takes over, and is queen."""
+"""A backup on full nodes: it is named, follows silently, takes over, and becomes queen."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ACTIVE_WITHIN = 20 * SECOND
 
 
 def sim_with_backups(size: int, *ranks: int) -> tuple[SimFederation, str, list[str]]:
-    """(a governed federation, the last of its queens, the machines of her backups)."""
+    """Return a governed federation, its last queen, and the machines of her backups."""
     sim, gone = sim_of(size), NAMES[size - 1]
     spares = [sim.add_backup(gone, rank) for rank in ranks or (0,)]
     sim.name_backups(gone, *spares)
@@ -47,7 +47,7 @@ def taken_over(sim: SimFederation, name: str, hosts: list[str], term: int = 2) -
 
 
 def health_of(sim: SimFederation, name: str, host: str = "alpha") -> str:
-    """As `host` shows it."""
+    """A member's health as `host` shows it."""
     row = sim.node(host).services.find(Status).health.of(member_of(sim, name, host), sim.world.now)
     assert row is not None
     return str(row["state"])
@@ -122,7 +122,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
 
 
 def test_who_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_votes() -> None:
-    """However long her log of an earlier term is: what she signed in the present one is what counts."""
+    """Only what she signed in the current term counts, however long her log of an earlier term is."""
     sim, gone, (spare,) = sim_with_backups(4)
     for key in ("a", "b", "c"):
         assert isinstance(put(sim, gone, key), Success)
@@ -148,7 +148,7 @@ def test_who_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_vo
 
 
 def test_a_backup_that_fetches_its_queens_log_has_no_votes_that_could_be_missing() -> None:
-    """Else one that is killed while it fetches would abstain once it has taken over."""
+    """Otherwise a backup that is killed while it fetches would abstain after its takeover."""
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim[spare])
     assert isinstance(put(sim, gone, "missed"), Success)
@@ -180,7 +180,7 @@ def test_who_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> Non
 
 
 def test_a_queen_who_contradicted_herself_is_no_witness_for_her_backup() -> None:
-    """She could say for ever that it lacks a part of her log."""
+    """Otherwise she could claim for ever that the backup lacks a part of her log."""
     sim, gone, (spare,) = sim_with_backups(4)
     context, swarm = sim.node(spare).context, member_of(sim, gone).swarm
     assert are_many(context, [swarm])

@@ -1,4 +1,4 @@
-"""Whole nodes notice who has failed: killed, cut off, slandered, back again."""
+"""Full nodes detect members that are killed, cut off, falsely accused, or back again."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def state(sim: SimFederation, name: str, of: SwarmId) -> MemberState:
 
 
 def traced(sim: SimFederation, kind: TraceKind) -> list[tuple[str, str]]:
-    """(whose record, about whom or by whom)."""
+    """Return pairs of the recording host and the member that its record names."""
     return [
         (name, str(next(iter(record.fields.values()))))
         for name in NAMES
@@ -142,7 +142,7 @@ def test_who_answers_again_is_not_taken_for_failed_by_what_was_said_before() -> 
 def slander(
     sim: SimFederation, liar: str, victim: str, incarnation: int = 0, to: str | None = None, ahead_ms: int = 0
 ) -> None:
-    """`liar` says that `victim` does not answer, to one other, or to all, and dates it so far ahead."""
+    """`liar` falsely accuses `victim`, to one member or to all, with a date this far ahead."""
     context = sim.node(liar).context
     accused = context.chain.state.membership.by_name(victim)
     assert accused is not None
@@ -179,7 +179,7 @@ def test_whoever_is_slandered_refutes_it_and_is_believed() -> None:
 
 
 def test_who_has_not_heard_of_a_refutation_is_told_when_it_counts() -> None:
-    """Beta refuted and died before gamma, which was down, heard of it: alpha's word and gamma's have to add up."""
+    """beta refuted and died while gamma was down. The accusations of alpha and gamma must still add up."""
     sim = settled(3)
     victim = swarm(sim, "beta")
     slander(sim, "alpha", "beta")
@@ -232,7 +232,7 @@ def test_a_refutation_reaches_a_member_that_had_no_link_then() -> None:
 
 @pytest.mark.parametrize("incarnation", [(1 << 63) - 1, 1 << 62, (1 << 20) + 2])
 def test_a_slander_makes_nobody_count_past_all_bounds(incarnation: int) -> None:
-    """A heartbeat with such an incarnation would be malformed, and its honest sender banned by all others for it."""
+    """A heartbeat with such an incarnation would be malformed, and all others would ban its honest sender."""
     sim = settled(4)
     slander(sim, "alpha", "beta")
     slander(sim, "alpha", "beta", incarnation=incarnation)
@@ -245,7 +245,7 @@ def test_a_slander_makes_nobody_count_past_all_bounds(incarnation: int) -> None:
 
 
 def confirmed_by_all_but(liar: Detector, confirm: Callable[..., None]) -> Callable[..., None]:
-    """`confirm`, which `liar` does not carry out."""
+    """Wrap `confirm` so that `liar` skips it."""
     return lambda detector, *facts: None if detector is liar else confirm(detector, *facts)
 
 

@@ -1,4 +1,4 @@
-"""How each member is, since when, on whose word; and what the weight in reach allows: as it is shown."""
+"""The status shows each member's health, with its time and source, and whether a quorum is reachable."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from wire.types import ContentType
 
 
 def health(sim: SimFederation, name: str, of: str) -> Any:
-    """What a node shows of a member; status and members agree."""
+    """Return a member's health at a node. The status and the list of members must agree."""
     shown = []
     for operation in (GetStatus(), GetMembers()):
         rows: Any = result(sim.world.ask(sim[name], operation))["members"]

@@ -1,4 +1,4 @@
-"""Whose silence is noticed, since when, who is asked after it, and what an answer is worth: rule by rule."""
+"""The rules for detecting silence, for indirect probes, and for weighing their answers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SUSPECTED = PERIOD * NodeConfig().profile.missed_probes
 
 @dataclass
 class Post:
-    """Alpha's post: it watches, and the test has its links and its clock in hand."""
+    """alpha's prober. The test controls its links and its clock."""
 
     sim: SimFederation
     watching: Probes = field(init=False)
@@ -52,25 +52,22 @@ class Post:
         assert link is not None
         return link
 
-    # what happens
-
     def answers(self, name: str) -> None:
         self.link(name).ping_sent = None
 
     def keeps_silent(self, name: str, after: int = 0) -> None:
-        """A ping sent so long after the beginning stays unanswered."""
+        """Leave a ping unanswered that was sent at this time after the start."""
         self.link(name).ping_sent = self.began + after
 
     def cut(self, name: str) -> None:
         self.context.links.down(self.link(name).peer)
 
     def shun(self, name: str) -> None:
-        """In a large federation it would be no neighbour."""
+        """Remove a member from the neighbours, as in a large federation."""
         self.context.neighbours().remove(self.swarm(name))
 
     def look(self, after: int, *names: str) -> list[tuple[str, str]]:
-        """Look at these (at all, if none is named) so long after the beginning, having looked as often as one should
-        meanwhile; who was asked after whom."""
+        """Run all due checks of these members (default: all) until this time. Return the indirect probes."""
         asked: list[tuple[str, str]] = []
         while self.now <= self.began + after:
             out = Outbox()
@@ -80,13 +77,11 @@ class Post:
         self.now = self.began + after
         return asked
 
-    # what follows
-
     def silence(self, name: str) -> int:
         return self.probes.silence(self.swarm(name), self.now)
 
     def said(self, out: Outbox, kind: MessageType) -> list[tuple[str, str]]:
-        """(to whom, about whom) of the messages of a kind."""
+        """Return (receiver, subject) for each message of this kind."""
         names = {host.peer: name for name, host in self.sim.hosts.items()}
         swarms = {self.swarm(name): name for name in NAMES}
         sent = [effect for effect in out.effects if isinstance(effect, Send)]
@@ -102,13 +97,13 @@ class Post:
         self.probes.on_report(ProbeReport(swarm=self.swarm(name)))
 
     def request(self, asker: Link, name: str) -> bool:
-        """Somebody asks after a member; whether that one is pinged next."""
+        """Deliver a probe request. Return whether its target is pinged next."""
         self.probes.on_request(asker, ProbeRequest(swarm=self.swarm(name)), self.now)
         link = self.context.links.of_swarm(self.swarm(name))
         return link is not None and link.next_ping == self.now
 
     def pong(self, name: str) -> list[tuple[str, str]]:
-        """A member answers a ping; who is told."""
+        """Deliver a member's pong. Return the members that are informed."""
         out = Outbox()
         self.probes.on_pong(self.link(name), out)
         return self.said(out, MessageType.PROBE_REPORT)
@@ -119,9 +114,6 @@ def post() -> Post:
     sim = SimFederation(*NAMES, config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE)))
     sim.form()
     return Post(sim)
-
-
-# since when
 
 
 def unanswered_then_cut(post: Post) -> None:
@@ -192,9 +184,6 @@ def test_what_was_noticed_before_nobody_was_watched_is_forgotten(post: Post) -> 
     assert (post.silence("beta"), post.probes.lag, post.probes.next_look) == (0, 0, post.now)
 
 
-# how long
-
-
 @pytest.mark.parametrize(
     ("silent", "watched", "suspected"),
     [
@@ -248,9 +237,6 @@ def test_patience_halves_with_each_look_in_time(post: Post) -> None:
     assert lags == [8 * PERIOD, 4 * PERIOD, 2 * PERIOD]
 
 
-# asking others
-
-
 @pytest.mark.parametrize(
     ("after", "rounds"), [(PERIOD - LOOK, 0), (PERIOD, 1), (2 * PERIOD - LOOK, 1), (2 * PERIOD, 2), (3 * PERIOD, 3)]
 )
@@ -277,9 +263,6 @@ def test_who_answered_meanwhile_is_asked_after_anew(post: Post) -> None:
     post.look(PERIOD + LOOK)
     post.keeps_silent("beta", LOOK)
     assert post.look(PERIOD + 2 * LOOK), "within a period of the last question"
-
-
-# being asked
 
 
 def test_who_is_asked_pings_at_once_and_reports_the_answer_once(post: Post) -> None:
@@ -330,9 +313,6 @@ def test_only_so_many_wait_for_an_answer(post: Post) -> None:
     assert post.pong("beta") == [("gamma", "beta")], "an answer makes room"
 
 
-# what an answer of others is worth
-
-
 def test_a_report_begins_the_silence_anew_from_the_question(post: Post) -> None:
     post.keeps_silent("beta")
     post.look(2 * PERIOD - LOOK)
@@ -357,7 +337,7 @@ def test_a_second_report_on_one_question_takes_nothing_back(post: Post) -> None:
     post.keeps_silent("beta")
     post.look(PERIOD)
     post.report("beta")
-    post.now = post.probes.next_look + PERIOD // 2  # this node is late: the silence counts from later still
+    post.now = post.probes.next_look + PERIOD // 2  # this node is late, so the silence counts from an even later time
     post.probes.look([post.swarm("beta")], post.now, Outbox())
     before = post.silence("beta")
     post.report("beta")

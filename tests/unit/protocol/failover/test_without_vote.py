@@ -1,4 +1,4 @@
-"""Members without a vote have a health, and learn of the failures that the voters confirm."""
+"""Members without a vote have a health state, and learn of the failures that the voters confirm."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ballots of whole nodes: one for a proposal and term, durable, sent until it counts, and only by who has a vote."""
+"""A voter casts one ballot per proposal and term. The ballot is durable, and is resent until it counts."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_vote_is_final_and_saying_it_again_is_no_fault() -> None:
 
 
 def test_operators_who_ask_the_same_at_once_agree() -> None:
-    """Each proposes it and says yes to the own proposal only."""
+    """Each makes the same proposal, and approves only its own."""
     sim = sim_of(4, default=None)
     command = Propose(subject="FEDERATION_POLICY", action="set_parameter", details=MORE_INVITES)
     for name in ("alpha", "beta", "gamma"):
@@ -129,7 +129,7 @@ def test_no_policy_votes_before_its_node_may_sign() -> None:
 
 
 def only_a_learner(host: Host, peer: PeerId, send: Send) -> bytes | None:
-    """Nothing that zeta hands in arrives: it can never prove to be alive."""
+    """Drop zeta's transactions, so that it can never prove that it is alive."""
     lost = host.name == "zeta" and unpack_message(send.message)[0] == MessageType.TX_SUBMIT
     return None if lost else send.message
 

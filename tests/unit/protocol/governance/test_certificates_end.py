@@ -1,4 +1,4 @@
-"""Nodes whose certificates end: who is warned, who says so, and how an operator brings a vote back."""
+"""Certificates expire: nodes warn, the chain records it, and an operator restores the vote."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from wire.time import MILLISECOND, SECOND
 
 
 def aged(size: int, **lives_ms: int) -> SimFederation:
-    """A federation that governs itself, some of whose certificates hold for so long only."""
+    """A governed federation in which some certificates have these short lifetimes."""
     return sim_of(size, lives_ms=lives_ms)
 
 
@@ -28,7 +28,7 @@ def warnings(sim: SimFederation, name: str, ask: Any = None) -> list[str]:
 
 
 def renew(sim: SimFederation, name: str, until_ms: int) -> dict[str, Any]:
-    """What `zenmesh renew` does, with the root key of a swarm."""
+    """Renew with a swarm's root key, as `zenmesh renew` does."""
     return dict(result(sim.world.ask(sim[name], sim.renewal(name, until_ms - WALL_START_MS), limit=60 * SECOND)))
 
 
@@ -98,7 +98,7 @@ def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
 
 
 def test_who_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
-    """Nobody enforced an end while the creator governed; nobody loses a vote before its operator could act."""
+    """Expiry was not enforced under the creator. No member may lose its vote before its operator can act."""
     sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
     sim.form()
     sim.world.run(60 * SECOND)

@@ -1,4 +1,4 @@
-"""Evidence is ordered as long as one honest node that found some is there, whoever found other evidence before."""
+"""Evidence is ordered while one honest node that found it runs, even if another node found other evidence first."""
 
 from __future__ import annotations
 

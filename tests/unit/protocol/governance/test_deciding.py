@@ -1,4 +1,4 @@
-"""Whole nodes whose queens govern: they admit, decide, go on without one, refuse alone, remember after a crash."""
+"""Governing queens on full nodes admit, decide, continue without one, refuse in a minority, and survive crashes."""
 
 from __future__ import annotations
 

@@ -20,13 +20,13 @@ def sim() -> SimFederation:
 
 
 def submit(sim: SimFederation, transaction: bytes) -> None:
-    """The creator, alpha, hears `transaction` from beta."""
+    """Deliver `transaction` from beta to the creator, alpha."""
     message = pack_message(MessageType.TX_SUBMIT, transaction)
     sim.world.deliver(sim["alpha"], MessageReceived(peer=sim["beta"].peer, channel=Channel.MESH, message=message))
 
 
 def promotion(sim: SimFederation, height: int = 0) -> bytes:
-    """beta asks for its weight, which it has."""
+    """A request of beta for the weight that it already has."""
     swarm, federation = sim.swarms["beta"], sim.node("alpha").context.federation
     return promote_tx(federation, swarm_id_of(swarm.root.public), height, federation, swarm.queen())
 

@@ -1,4 +1,6 @@
-"""A queen that casts two ballots on one proposal is convicted by whoever sees both, on their way or on the chain."""
+"""Any node that sees two ballots of one queen on a proposal convicts her, whether they are in flight or on
+the chain.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +69,7 @@ def test_who_hears_both_on_their_way_has_the_voter_convicted() -> None:
 
 
 def test_one_on_the_chain_and_one_on_its_way_are_two() -> None:
-    """Each half of the federation hears another choice; who gets the first in a block holds both."""
+    """Each half of the federation gets a different choice. A node has both once a block brings it the other one."""
     sim, proposal = undecided()
     say(sim, "alpha", ballot(sim, proposal, Choice.APPROVE))
     say(sim, "beta", ballot(sim, proposal, Choice.APPROVE))
@@ -95,7 +97,7 @@ def test_nobody_is_convicted_by_what_is_no_contradiction(one: dict[str, object],
 
 
 def two_with_one_id(sim: SimFederation) -> tuple[bytes, bytes]:
-    """Two proposals of the liar under one id, as transactions; the first is over before anybody hands it on."""
+    """Two proposal transactions of the liar with the same id. The first expires before any node forwards it."""
     context, key = sim.node("alpha").context, sim.swarms[LIAR].queen()
     wall_ms = context.wall_ms(sim.world.now)
     one, two = (
@@ -153,7 +155,7 @@ def test_what_is_remembered_is_bounded() -> None:
 
 
 def test_who_hears_of_another_proposal_under_one_id_takes_no_ballot_for_an_offence() -> None:
-    """The proposer is to blame, who made two; the voters answer what each of them was told."""
+    """The proposer made two proposals, and is to blame. Each voter answers the one that it got."""
     sim, proposal = undecided()
     context = sim.node("alpha").context
     for voter in ("beta", "gamma", "delta") * 3:
@@ -164,7 +166,7 @@ def test_who_hears_of_another_proposal_under_one_id_takes_no_ballot_for_an_offen
 
 
 def other_ballot(sim: SimFederation, proposal: bytes, voter: str) -> bytes:
-    """A ballot on what somebody else was shown as `proposal`."""
+    """A ballot on another proposal with the id `proposal`."""
     swarm = swarm_id_of(sim.swarms[voter].root.public)
     federation = sim.node("alpha").context.federation
     body = BallotBody(federation, proposal, bytes(32), swarm, 1, Choice.APPROVE, 1, "")

@@ -1,4 +1,4 @@
-"""Whoever meets a queen shows her what she said: before HELLO, and she takes her own word for it."""
+"""A peer shows a queen her own statements before HELLO, and she accepts them as hers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def sim() -> tuple[SimFederation, str, str]:
 
 
 def greeted(sim: SimFederation, host: str, peer: PeerId) -> list[Send]:
-    """What a node says first over a new link to a peer."""
+    """Return the first messages that a node sends on a new link."""
     node = sim.node(host)
     node.handle(PeerDown(peer=peer, reason="a test"), sim.world.now)
     effects = node.handle(PeerUp(peer=peer, address="", inbound=True), sim.world.now)
@@ -48,7 +48,7 @@ def shown(sent: list[Send]) -> list[bytes]:
 
 
 def hears(sim: SimFederation, host: str, *statements: bytes) -> list[Effect]:
-    """Somebody shows statements to a node."""
+    """Deliver a HEARD with these statements to a node."""
     message = pack_message(MessageType.HEARD, cbor.encode_struct(Heard(statements)))
     sender = next(node.context.me.peer for node in sim.nodes() if node.context.me.name != host)
     event = MessageReceived(peer=sender, channel=Channel.PRIORITY, message=message)

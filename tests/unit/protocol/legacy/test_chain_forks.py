@@ -1,4 +1,4 @@
-"""Two blocks certified at one height: more lie than the rules can bear. It is noticed, and said to people."""
+"""Two certified blocks at one height mean too many Byzantine voters. Nodes detect and report it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def sim() -> SimFederation:
 
 
 def hears(sim: SimFederation, kind: MessageType, body: bytes) -> list[Effect]:
-    """Beta says something to alpha."""
+    """Deliver a message from beta to alpha."""
     event = MessageReceived(peer=sim["beta"].peer, channel=Channel.MESH, message=pack_message(kind, body))
     return sim.node("alpha").handle(event, sim.world.now)
 

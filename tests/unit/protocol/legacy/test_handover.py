@@ -1,4 +1,4 @@
-"""From the creator's rule to the queens': when it happens, and what people are told while it does not."""
+"""The handover from the creator to the queens: its conditions, and the status while it waits."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ READY = NodeConfig(govern_patience=60 * SECOND)
 
 @pytest.fixture
 def sim() -> SimFederation:
-    """A federation of before, whose nodes are all down."""
+    """A legacy federation whose nodes are all down."""
     sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE)
     sim.form()
     for host in sim.hosts.values():

@@ -1,4 +1,4 @@
-"""Who is ready to govern says so to all: whose word counts, from when on, and whose is an offence."""
+"""Members announce that they are ready to govern. A support counts, waits, or is an offence."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from wire.types import Channel, ContentType, MessageType
     ],
 )
 def test_a_support_that_could_be_in_no_block_is_an_offence(says: dict[str, object] | None) -> None:
-    """Else one member could stop the creator, or a takeover."""
+    """Otherwise one member could block the creator or a takeover."""
     sim = of_before(*OTHERS)
     start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
     for name in ("alpha", "gamma"):
@@ -53,7 +53,7 @@ def test_a_support_in_another_queens_name_is_an_offence() -> None:
 
 @pytest.mark.parametrize("term", [0, 2])
 def test_a_support_of_a_term_that_is_not_the_present_one_counts_for_nothing(term: int) -> None:
-    """And is no offence: its sender may know of a block that we lack, or lack one that we know."""
+    """It is no offence, because its sender's chain may be ahead of ours or behind it."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS, config=CREATORS_RULE)
     context = sim.node("gamma").context
@@ -65,7 +65,7 @@ def test_a_support_of_a_term_that_is_not_the_present_one_counts_for_nothing(term
 
 
 def test_a_support_comes_before_the_block_that_makes_it_good() -> None:
-    """The creator's new term for beta is on its way, and beta's word is quicker."""
+    """beta's support arrives before the creator's block with beta's new term."""
     sim = of_before(*OTHERS)
     start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
     beta = sim.swarms["beta"]
@@ -80,7 +80,7 @@ def test_a_support_comes_before_the_block_that_makes_it_good() -> None:
 
 
 def test_what_the_queen_of_an_earlier_term_said_is_void() -> None:
-    """The creator orders nothing that is not so; and is not stopped by it."""
+    """The creator orders no outdated support, and is not blocked by one."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS)
     start(sim, "alpha", config=CREATORS_RULE)
@@ -97,7 +97,7 @@ def test_what_the_queen_of_an_earlier_term_said_is_void() -> None:
 
 @pytest.mark.parametrize("kind", [GovernTx, TakeoverTx])
 def test_no_member_has_the_creator_hand_over(kind: type[GovernTx | TakeoverTx]) -> None:
-    """By a transaction of its own, among the queens that it likes."""
+    """A member submits its own handover transaction, with queens of its choice."""
     sim = of_before(*OTHERS)
     start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
     context = sim.node("alpha").context

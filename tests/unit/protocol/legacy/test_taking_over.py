@@ -1,4 +1,4 @@
-"""The creator is lost before it handed over: nodes draft a block, root keys sign it, the others go on alone."""
+"""The creator is lost before the handover. Nodes draft a block, root keys sign it, and the others continue."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from wire.types import ContentType, MessageType
 
 @pytest.fixture
 def sim() -> SimFederation:
-    """All but alpha run, updated."""
+    """All nodes but alpha run the new version."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS)
     return sim
@@ -45,7 +45,7 @@ def draft(sim: SimFederation, name: str) -> Any:
 
 
 def row(sim: SimFederation, drafted: Any, name: str, key: SigningKey | None = None) -> str:
-    """What the operator of a swarm brings: made of the request alone, far from any node."""
+    """Return an operator's signature, made from the request alone and without a node."""
     block = bytes.fromhex(drafted["block"])
     epoch = sim.node(next(one for one in OTHERS if sim[one].machine)).context.chain.epoch
     core = Core(bytes.fromhex(drafted["federation_id"]), epoch, 0, drafted["height"], block_hash(block))
@@ -122,7 +122,7 @@ def test_a_creator_that_comes_back_follows_and_is_one_of_the_queens(sim: SimFede
 
 
 def test_a_creator_in_a_new_term_waits_for_the_blocks_that_others_show(sim: SimFederation) -> None:
-    """It would order that term itself, at a height that is taken."""
+    """Otherwise it would order that term itself, at a height that is already decided."""
     drafted = draft(sim, "beta")
     result(submit(sim, "beta", drafted, OTHERS))
     sim.world.run_until(lambda: governed(sim))
@@ -137,13 +137,13 @@ def test_a_creator_in_a_new_term_waits_for_the_blocks_that_others_show(sim: SimF
 
 
 def without_blocks(host: Host, peer: PeerId, send: Send) -> bytes | None:
-    """CHAIN_BLOCKS are on their way for long."""
+    """Hold back all CHAIN_BLOCKS."""
     code, _ = cbor.decode(send.message)  # type: ignore[misc]
     return None if code == MessageType.CHAIN_BLOCKS else send.message
 
 
 def begin_anew(sim: SimFederation) -> None:
-    """`zenmesh recover --new-term`, and its node starts."""
+    """Run `zenmesh recover --new-term`, and start the node."""
     alpha = sim.swarms["alpha"]
     alpha.term = 2
     alpha.certify(sim.node("beta").context.federation)
@@ -157,7 +157,7 @@ def is_back(sim: SimFederation) -> None:
 
 
 def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(sim: SimFederation) -> None:
-    """Each side keeps the block that it heard first, and takes the other one for an offence."""
+    """Each side keeps the block that it got first, and treats the other one as an offence."""
     drafted = draft(sim, "beta")
     sim.world.partition([sim["alpha"]], [sim[name] for name in OTHERS])
     start(sim, "alpha", config=CREATORS_RULE)
@@ -176,9 +176,6 @@ def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(sim: SimFederation)
     sim["alpha"].wipe()  # its chain is given up, and the root key begins a new term
     begin_anew(sim)
     is_back(sim)
-
-
-# what people are told
 
 
 def said(outcome: Outcome) -> str:
@@ -227,7 +224,7 @@ def test_who_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
 
 
 def test_who_is_behind_drafts_nothing(sim: SimFederation) -> None:
-    """A later block of the creator that somebody holds comes first."""
+    """The creator's later blocks, which another member holds, must come first."""
     context = sim.node("beta").context
     context.links.members()[0].shows(context.chain.height + 1, context.chain.height)
     assert "has a later block than this node: ask again" in said(sim.world.ask(sim["beta"], DraftTakeover()))
@@ -276,7 +273,7 @@ def test_a_block_that_does_not_follow_is_drafted_anew(sim: SimFederation) -> Non
 
 
 def test_root_keys_order_nothing_else(sim: SimFederation) -> None:
-    """A block that the creator could order, with the signatures for it."""
+    """The root keys sign an ordinary block that the creator could have ordered."""
     chain = sim.node("beta").context.chain
     renewed = encode_tx(RenewTx(bytes.fromhex(sim.renewal("alpha", YEAR_MS + 1).certificate)))
     drafted = {**draft(sim, "beta"), "block": chain.draft([renewed], 0).block.hex()}

@@ -1,4 +1,4 @@
-"""What strangers may cost those whom they ask, and whom a member does not hand in."""
+"""Join requests of strangers have a bounded cost, and a member does not submit invalid ones."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def ask_in(sim: SimFederation, *names: str, ticket: str | None = None) -> None:
 
 
 def pending(sim: SimFederation, name: str) -> dict[str, str]:
-    """What a joiner is told."""
+    """The status that a joiner gets."""
     found: Any = result(sim.world.ask(sim[name], GetStatus()))["pending_join"]
     return dict(found)
 
@@ -68,7 +68,7 @@ def test_a_ticket_opens_one_admission() -> None:
 
 
 def heavy(sim: SimFederation, name: str) -> None:
-    """The certificate of this swarm claims more than others weigh."""
+    """Give this swarm a certificate that claims more weight than the others have."""
     swarm, federation = sim.swarms[name], sim.node("alpha").context.federation
     swarm.certificates[federation, 1] = swarm.certificate(federation, 10**10, weight=1_000_000)
 

@@ -1,4 +1,4 @@
-"""Members that go in order: who stays is in its place again, or says whom it waits for."""
+"""After a member leaves cleanly, the others become operational again, or say whom they wait for."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_when_the_only_other_member_stops_the_reason_says_how_many_are_missing()
 
 
 def next_block(sim: SimFederation, *txs: bytes) -> BlockRecord:
-    """What the queens agree on next, by all their keys."""
+    """The next block, certified by all queens."""
     chain = sim.node("alpha").context.chain
     block = chain.draft(txs, chain.time_ms + 1_000).block
     core = chain.core(block_hash(block), 0)
@@ -72,7 +72,7 @@ def next_block(sim: SimFederation, *txs: bytes) -> BlockRecord:
 
 
 def test_a_block_that_may_not_be_does_not_hide_the_one_before_it() -> None:
-    """Who left is nobody's member from that block on, whatever a liar sends behind it."""
+    """The valid block removes the member, even if a liar sends an invalid block after it."""
     sim = sim_of(4)
     sim.world.run(2 * SECOND)
     gone, gamma = sim.swarms["beta"], sim.node("gamma")

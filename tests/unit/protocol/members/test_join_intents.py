@@ -1,4 +1,4 @@
-"""What a program asks the node for, and what is kept of it: one line each, or a refusal."""
+"""A join request to the node is validated and stored as one line, or refused."""
 
 from __future__ import annotations
 

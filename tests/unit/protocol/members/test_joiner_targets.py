@@ -1,4 +1,4 @@
-"""Whoever invents members on a LAN keeps no real one from being asked."""
+"""Invented members on a LAN cannot keep a joiner from asking the real ones."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ELSEWHERE = tuple(f"/ip4/10.1.1.{host}/tcp/9" for host in range(1, 17))
 
 
 class Hopeful:
-    """A node that looks for a federation on the LAN; nobody whom it dials is there."""
+    """A node that looks for a federation on the LAN. All its dials fail."""
 
     def __init__(self) -> None:
         applicant = Applicant(swarm=SwarmId(b"s" * 16), name="bob", project="p", peer=ME, certify=lambda *_: b"")

@@ -1,4 +1,4 @@
-"""Swarms that leave, or are sent away: the command ends when the chain says so, and the node knows what it is now."""
+"""A swarm leaves or is expelled. The command ends when the chain records it, and the node shows its new state."""
 
 from __future__ import annotations
 
@@ -54,9 +54,9 @@ def test_who_leaves_is_told_when_the_chain_says_so(size: int) -> None:
 
 
 def test_who_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
-    """It holds both COMMITs; the other has its own alone, until it hears of the block."""
+    """The leaving node has both COMMITs. The other has only its own until it gets the block."""
     sim = sim_of(2)
-    for delay in range(40):  # whatever of the decision is on its way when the answer comes, and the node stops
+    for delay in range(40):  # vary the messages that are in flight when the node answers and stops
         sim = sim_of(2, seed=delay)
         result(sim.world.ask(sim["beta"], Leave()))
         sim.world.crash(sim["beta"])

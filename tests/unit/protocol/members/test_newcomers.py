@@ -1,4 +1,4 @@
-"""A newcomer on a slow line: each log comes once, nobody is blamed, and who dawdles holds nobody up."""
+"""A newcomer on a slow link gets each log once, blames nobody, and is not held up by a slow peer."""
 
 from __future__ import annotations
 

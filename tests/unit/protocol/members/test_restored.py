@@ -1,4 +1,6 @@
-"""A member that lost its disk comes back: one of two by the other alone, and with its root key only as a stranger."""
+"""A member returns after losing its disk. One of two voters restores the other. With only a root key, it
+joins anew.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +67,7 @@ def test_a_home_made_anew_from_the_root_key_is_its_swarm_again(size: int) -> Non
 
 @pytest.mark.parametrize("lost", ["alpha", "beta"])
 def test_who_lost_every_file_joins_again_and_takes_the_term_after_the_last(lost: str) -> None:
-    """With the root key alone: the home is new, and knows neither the federation nor which term is over."""
+    """The home is new and has only the root key. It knows neither the federation nor its last term."""
     sim = sim_of(3)
     begin_anew(sim, lost, "gamma", keep_disk=True)
     sim.world.run_until(lambda: writes(sim, lost))
@@ -101,7 +103,7 @@ def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: t
 
 
 def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
-    """Its archive may be older than the first other member, who goes on with another chain."""
+    """Its archive may predate the first other member, who continues with another chain."""
     sim = SimFederation("alpha", "beta", config=CREATORS_RULE)
     alpha, beta, swarm = sim["alpha"], sim["beta"], sim.swarms["alpha"]
     sim.world.start(alpha)
@@ -123,7 +125,7 @@ def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
 
 
 def test_who_does_not_vote_is_not_counted_on() -> None:
-    """A disk that may have forgotten votes keeps a queen silent: the other one of two decides nothing without her."""
+    """A queen whose disk may have lost votes abstains. The other of two queens cannot decide without her."""
     sim = sim_of(2)
     sim.node("beta").services.find(OwnLogCheck).forgot()
     sim.world.run(5 * SECOND)

@@ -26,7 +26,7 @@ def sim() -> SimFederation:
 
 
 def said_to(sim: SimFederation, kind: MessageType, payload: bytes, times: int) -> list[Effect]:
-    """What alpha does about a stranger that comes and says this so often."""
+    """Return alpha's reaction to a stranger that sends this message many times."""
     node, now = sim.node("alpha"), sim.world.now
     effects = node.handle(PeerUp(peer=STRANGER, address="/ip4/10.0.9.9/tcp/1", inbound=True), now)
     message = MessageReceived(peer=STRANGER, channel=Channel.PRIORITY, message=pack_message(kind, payload))

@@ -1,4 +1,4 @@
-"""What a start tells the next one of votes that may be missing: what was shown, and not what somebody said."""
+"""A node carries its doubt about lost votes over a restart only if it saw proof, not for a mere claim."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def held(sim: SimFederation) -> int:
 
 
 def told_of_more(sim: SimFederation, term: int) -> None:
-    """Somebody claims to hold a longer log of the queen's than she does herself."""
+    """A peer claims to hold more of the queen's log than she does."""
     swarm = sim.node(QUEEN).context.me.swarm
     row = HeldRow(swarm=swarm, term=term, seq=held(sim) + 9, head=bytes(32))
     sim.node(QUEEN).services.find(OwnLogCheck).answer(sim.node(OTHER).context.me.swarm, row)

@@ -1,4 +1,4 @@
-"""Scenarios of the pure node: forming a federation, by each way in."""
+"""Pure nodes form a federation, by each way of joining."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_join_waits_while_the_creator_is_away_and_says_so(config: NodeConfig, 
 
 
 def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
-    """It weighs nothing until its node is there: so it costs the others no quorum."""
+    """The new member has no weight until its node is up, so the others keep their quorum."""
     sim = SimFederation("alpha", "beta", "gamma", "delta")
     sim.form(["alpha", "beta", "gamma"])
     ticket = parse_ticket(sim.ticket("alpha"))
@@ -113,7 +113,7 @@ def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
 
 
 def test_by_the_first_rules_a_fourth_waits_while_one_of_three_is_away() -> None:
-    """As soon as it belongs two thirds decide: two of three could no more, not even give it its vote."""
+    """With a fourth member the quorum becomes two thirds. The two running members could not even give it its vote."""
     sim = SimFederation("alpha", "beta", "gamma", "delta", version=1)
     sim.form(["alpha", "beta", "gamma"])
     ticket = parse_ticket(sim.ticket("alpha"))
@@ -149,7 +149,7 @@ def test_nor_does_an_operator_propose_a_fourth_while_one_of_three_is_away() -> N
 
 
 def test_a_join_takes_a_few_messages_of_each_member() -> None:
-    """Not a few to each member from each: a federation that grows would have less and less time for anything else."""
+    """A cost per pair of members would leave a growing federation less and less time for other work."""
     sim = SimFederation(*NAMES)
     sim.form(NAMES[:-1])
     sim.world.run(10 * SECOND)
@@ -162,7 +162,7 @@ def test_a_join_takes_a_few_messages_of_each_member() -> None:
 
 
 def received(sim: SimFederation) -> int:
-    """Messages that all have received, without pings: these come all the time."""
+    """Count the messages that all nodes have received, except the periodic pings."""
     return sum(
         count
         for node in sim.nodes()
@@ -371,7 +371,9 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
 
 @pytest.mark.parametrize("seed", range(8))
 def test_who_is_operational_is_named_by_the_chain_it_holds(seed: int) -> None:
-    """Else it refuses the command of an operator who waited for it: a chain of one member has nobody to miss."""
+    """Otherwise it would refuse the command of an operator who waited for it. A one-member chain has no peer to wait
+    for.
+    """
     sim = SimFederation("alpha", "beta", "gamma", "delta", seed=seed)
     sim.world.start(sim["alpha"])
     for name in ("beta", "gamma", "delta"):

@@ -1,4 +1,4 @@
-"""Whatever arrives, on whatever channel, from whomever: the node counts it and lives."""
+"""The node counts and survives garbage from any peer on any channel."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What only a member can do wrong: say things twice, say what others said, run ahead of the clock, fork its log."""
+"""Offences that only members can commit: repeats, replays, timestamps from the future, and forks."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_a_new_term_ends_the_ban_of_the_one_that_forked(swarms: ThreeSwarms) -> 
 
 
 def test_a_chunk_that_nobody_asked_for_is_an_offence_but_on_a_young_link(swarms: ThreeSwarms) -> None:
-    """The process before this one may have asked for it."""
+    """The node's previous process may have asked for it."""
     chunk = pack_message(MessageType.CHUNK, Chunk(bytes(32), bytes(32), b"data").encoded())
     event = MessageReceived(peer=swarms.sim["gamma"].peer, channel=Channel.BULK, message=chunk)
     swarms.sim.world.deliver(swarms.sim["alpha"], event)

@@ -1,4 +1,4 @@
-"""Who asks for a step of their own swarm is answered in time, whatever the chain does meanwhile."""
+"""An operator's request about their own swarm is answered in time, whatever the chain does."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from wire.types import MessageType
 
 
 def only_pings(host, peer, send):
-    """The members stay in reach, and decide nothing."""
+    """The members stay reachable, but decide nothing."""
     return send.message if unpack_message(send.message)[0] in (MessageType.PING, MessageType.PONG) else None
 
 
@@ -47,7 +47,7 @@ def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     ("profile", "within_s", "why"),
     [
         (ProfileName.LAN, 6, "the certificate was not replaced: 1 of 2 weight is in reach"),
-        (ProfileName.SPEC, 21, "nothing was changed: no answer from alpha"),  # in reach for 100 s
+        (ProfileName.SPEC, 21, "nothing was changed: no answer from alpha"),  # reachable for 100 s
     ],
 )
 def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_s, why) -> None:

@@ -1,4 +1,4 @@
-"""The node is a loop over its services: what they register is complete, and a step has a fixed order."""
+"""The node loops over its services. Their registrations are complete, and a step has a fixed order."""
 
 from __future__ import annotations
 

@@ -303,7 +303,7 @@ def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end() -> None:
         put(sim, "gamma", key)
     sim.world.crash(sim["gamma"])
     own = batches(sim["gamma"])
-    sim["gamma"].lose(own[1])  # it rotted; what follows did not, and nobody else has it
+    sim["gamma"].lose(own[1])  # this record is corrupt; the later ones are intact, and no other node has them
     sim.world.heal()
     sim.world.start(sim["gamma"])
     sim.settle()
@@ -315,7 +315,9 @@ def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end() -> None:
 
 
 def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be() -> None:
-    """A new term began where the old home's gap ends: filled by the others, its log still takes nothing more."""
+    """A new term began at the end of the old home's gap. Its log accepts nothing more, even after others fill the
+    gap.
+    """
     sim = SimFederation(*THREE)
     sim.form()
     for key in ("first", "second"):

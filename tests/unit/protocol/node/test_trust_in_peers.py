@@ -1,4 +1,4 @@
-"""What a node asks before it believes: a protocol that both speak, and a chain that holds what the ticket names."""
+"""A node trusts a peer only if both speak one protocol, and the chain contains the block that the ticket names."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_a_yes_without_a_chain_that_says_so_ends_no_asking() -> None:
 
 
 def arrive_with(anchor: Anchor) -> SimFederation:
-    """gamma comes with a ticket whose anchor is another one than its inviter wrote."""
+    """gamma joins with a ticket whose anchor differs from the one that its inviter wrote."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form(["alpha", "beta"])
     ticket = replace(parse_ticket(sim.ticket("alpha")), anchor=anchor)

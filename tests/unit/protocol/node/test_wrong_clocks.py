@@ -1,4 +1,4 @@
-"""A clock that was wrong and is mended leaves nothing broken, whatever was done meanwhile."""
+"""A wrong clock leaves no lasting damage once it is corrected."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_clock_that_is_behind_sees_and_replaces_what_others_share() -> None:
 
 
 def test_a_federation_of_next_year_goes_on() -> None:
-    """All clocks were a year ahead as it was founded, and are right by now."""
+    """All clocks were a year ahead when it was founded, and are correct now."""
     sim = SimFederation("alpha", "beta", "gamma", config=sim_of(1).config)
     for host in sim.hosts.values():
         host.clock_skew_ms = YEAR_MS - HOUR_MS

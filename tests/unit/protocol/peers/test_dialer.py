@@ -1,4 +1,4 @@
-"""The dialer: whom, where, when, and that it never gives up."""
+"""The dialer chooses peers, addresses and times, and never gives up."""
 
 from __future__ import annotations
 

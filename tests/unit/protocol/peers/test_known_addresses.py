@@ -1,4 +1,4 @@
-"""What anybody on a LAN says never comes before what is proven or signed, and never pushes it out."""
+"""Addresses from the LAN never take priority over verified or signed ones, and never evict them."""
 
 from __future__ import annotations
 

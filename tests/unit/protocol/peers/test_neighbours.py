@@ -1,4 +1,4 @@
-"""Everyone is a neighbour in a federation of common size; in a larger one both ends agree on some."""
+"""In a small federation all members are neighbours. In a large one, both ends agree on a subset."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Probes in turns: who asks next, and how soon silence is noticed."""
+"""The two ends of a link take turns to probe, and notice silence in time."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def greeted(links: Links, *, inbound: bool = False, name: str = "a") -> Link:
 
 
 def established(links: Links, name: str = "a") -> Link:
-    """A link on which it is our turn to ask, now."""
+    """A link on which it is our turn to probe now."""
     link = greeted(links, name=name)
     links.ask(link.peer, 0)
     return link
@@ -103,7 +103,7 @@ def test_a_ping_without_an_answer_is_repeated_ever_more_rarely_until_the_link_is
 
 
 def test_who_was_away_is_asked_again_once_it_is_heard_of() -> None:
-    """Its answer to the last ping was lost, and the link would be, too."""
+    """Its answer to the last ping was lost. Without another ping, the link would be closed."""
     links = Links(CONFIG)
     link = established(links)
     for number in range(5):

@@ -1,4 +1,4 @@
-"""Who is asked to carry a link, for whom a member carries, and when a direct link is tried again."""
+"""Members choose carriers for links, carry for others, and retry direct links."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MEMBERS = (A, B, C, HIDDEN)
 
 
 def dialer() -> Dialer:
-    """It wants links to all members, knows an address of each, and has direct links to A and B."""
+    """A dialer that wants links to all members, knows an address of each, and has direct links to A and B."""
     machine = Dialer(CONFIG, PeerId("0"), Rng(1))
     machine.want(MEMBERS, 0)
     for peer in MEMBERS:
@@ -27,7 +27,7 @@ def dialer() -> Dialer:
 
 
 def dialled(machine: Dialer, peer: PeerId, now: int) -> tuple[str, ...]:
-    """Where `peer` is dialled now; () when it is not."""
+    """The addresses at which `peer` is dialled now, or ()."""
     out = Outbox()
     machine.tick(now, out)
     return next((dial.addresses for dial in out.effects if isinstance(dial, Dial) and dial.peer == peer), ())

@@ -1,4 +1,4 @@
-"""Scores: what offences cost, how time forgives, whom a ban silences."""
+"""Scores: the cost of offences, their decay, and bans."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How writes that wait become batches: by number and by bytes."""
+"""Pending writes become batches, limited by number and by bytes."""
 
 from __future__ import annotations
 

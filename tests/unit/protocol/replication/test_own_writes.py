@@ -1,4 +1,4 @@
-"""When a write becomes a batch, when that goes out on gossip, and how long others may take to hold it."""
+"""The timing of a node's own writes: batching, gossip, and the wait for others to hold them."""
 
 from __future__ import annotations
 

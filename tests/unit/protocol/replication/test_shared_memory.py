@@ -31,14 +31,14 @@ TOTAL = 1000
 
 
 def tell(sim: SimFederation, name: str, operation: Operation) -> dict[str, object]:
-    """A write that everyone has heard of when this returns."""
+    """Write, and wait until all nodes have it."""
     done = result(sim.world.ask(sim[name], operation))
     sim.settle()
     return done
 
 
 def shown(sim: SimFederation, key: str) -> object:
-    """What every node shows; they agree."""
+    """Return the value that all nodes show, after checking that they agree."""
     found = [sim.world.ask(sim[name], SharedGet(key=key)) for name in sim.swarms]
     values = [msgspec.json.encode(one.result["value"]) if isinstance(one, Success) else b"null" for one in found]
     assert len(set(values)) == 1, values
@@ -69,7 +69,7 @@ class Counters:
             self._sim.world.deliver(host, Command(request_id=number, operation=SharedIncrement(key="done", id=id_)))
 
     def crashed(self, name: str) -> None:
-        """Nobody answers any more: whether it was counted is not known, so it is asked for again."""
+        """The node crashed, so pending additions have an unknown outcome and are repeated."""
         self._left[name] += self._asked[name].values()
         self._asked[name].clear()
 
@@ -79,7 +79,7 @@ class Counters:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_thousand_additions_by_four_swarms_make_a_thousand(seed: int) -> None:
-    """With a partition and nodes that are killed while they count."""
+    """The network is partitioned and nodes are killed while they count."""
     sim = SimFederation(*NAMES, seed=seed)
     sim.form()
     world, rng, counters = sim.world, Rng(seed), Counters(sim, NAMES)
@@ -215,7 +215,7 @@ def test_who_leaves_takes_nothing_with_it() -> None:
 
 
 def test_a_full_log_drops_what_shows_nothing_any_more() -> None:
-    """One swarm adds work, another takes it away: neither may run into its quota by and by."""
+    """One swarm adds work and another removes it. Neither may reach its quota over time."""
     sim = SimFederation("alpha", "beta")
     sim.limits = Limits(entries_per_owner=20)
     sim.form()

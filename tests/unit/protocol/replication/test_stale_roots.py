@@ -1,4 +1,4 @@
-"""A probe with another state root is no news while writes are on their way; two in a row, a while apart, are."""
+"""A differing state root in a probe is normal while writes are in flight. Two in a row, some time apart, are not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which roots call for a session, and when such a session is no longer worth it."""
+"""A differing root starts a sync session, unless that session has become unnecessary."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_what_is_certain_waits_for_nobody() -> None:
     assert doubts.opens(A) == doubts.earliest() == 0
     doubts.begun(A, 10)
     doubts.differs(A, X, 10)
-    assert doubts.opens(A) == PERIOD  # the certain one took no place
+    assert doubts.opens(A) == PERIOD  # the certain session did not use a slot
 
 
 def test_who_was_dialled_leaves_the_beginning_to_the_other_end() -> None:

@@ -1,4 +1,4 @@
-"""Sessions take turns: only so many are under way at once, however many are wanted; and there is a round of some."""
+"""Only a limited number of sync sessions run at once, and a periodic round visits some peers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
     sim.world.run_until(lambda: len(node.context.links.members()) == 3)
     begun = 0
     for link in node.context.links.members():
-        node.services.find(AntiEntropy).peer_down(link.peer)  # nothing is under way, and nobody has to be waited for
+        node.services.find(AntiEntropy).peer_down(link.peer)  # no session runs, and none is awaited
         node.services.find(AntiEntropy).want(link.peer)
     for _ in range(3):
         out = Outbox()
@@ -80,7 +80,7 @@ def test_a_peer_that_was_given_much_gets_the_rest_at_a_bounded_pace(monkeypatch:
     world = sim.world
     world.run_until(lambda: len(sim.node("alpha").context.links.members()) == 1)
     world.tamper = lambda host, peer, effect: None if effect.channel is Channel.MESH else effect.message
-    monkeypatch.setattr(world.gossip, "publish", lambda *_: None)  # a session alone can bring it
+    monkeypatch.setattr(world.gossip, "publish", lambda *_: None)  # only a session can deliver it
     world.run(5 * SECOND)
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
     assert link is not None

@@ -1,4 +1,4 @@
-"""The work of a coding agent outlives whatever ends its attempt, and the next attempt or turn starts from it."""
+"""A coding agent's work survives any end of its attempt, and the next attempt or turn starts from it."""
 
 from __future__ import annotations
 

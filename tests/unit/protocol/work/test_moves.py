@@ -1,4 +1,4 @@
-"""Running agents go on at other nodes: from where they stopped, once, whatever breaks at which step."""
+"""A running agent continues at another node from where it stopped, exactly once, despite a fault at any step."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_what_cannot_move_says_why() -> None:
 
 
 def test_a_node_whose_link_is_not_up_yet_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody would answer: the move waited for two minutes."""
+    """Otherwise no answer would come, and the move would wait for two minutes."""
     sim, _, _ = busy_sim("beta", "gamma")
     monkeypatch.setattr(Direct, "reaches", lambda self, peer: False)
     assert "no other node that can be reached" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
@@ -172,7 +172,7 @@ def step_of(sim: SimFederation) -> Step | None:
 @pytest.mark.parametrize("victim", ["beta", "gamma", "alpha", "link"])
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.CHECKPOINT, Step.TRANSFER, Step.RELEASE])
 def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -> None:
-    """Source, destination, borrower or the link between the first two."""
+    """The fault hits the source, the destination, the borrower, or the link between the first two."""
     sim, agents, task = busy_sim()
     agents.effects = ("mail",)
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
@@ -194,7 +194,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
 
 @pytest.mark.parametrize("travels", [True, False])
 def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two gigabytes took more than two minutes, and could never move."""
+    """Two gigabytes may take more than two minutes, so a fixed timeout would prevent the move."""
     sim, agents, _ = busy_sim()
     agents.runs[0].life += 1  # it does not end
     sim.world.instruct = lambda host, order: sim.world.later(
@@ -222,7 +222,7 @@ def test_what_was_handed_over_is_said_on_the_next_link() -> None:
 
 @pytest.mark.parametrize("away_s", [2, 30])
 def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
-    """HANDOFF comes after the destination was away: perhaps for so long that the task has begun anew."""
+    """HANDOFF arrives after the destination was down, perhaps for so long that the task has restarted."""
     sim, agents, task = busy_sim(pool=replace(POOL, count=2))
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
     sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
@@ -237,7 +237,9 @@ def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
 
 
 def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
-    """The borrower hears of the move after its link to the destination has broken: it waited for the whole lease."""
+    """The borrower learns of the move after its link to the destination broke. It must not wait for the
+    whole lease.
+    """
     sim, agents, _ = busy_sim()
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
     sim.world.run_until(lambda: step_of(sim) is Step.TRANSFER)
@@ -264,7 +266,7 @@ def test_a_destination_that_is_lost_for_good_is_given_up_by_hand() -> None:
 
 @pytest.mark.parametrize("restored", [False, True])
 def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
-    """It went from beta to gamma and back; gamma is started anew, perhaps on a disk from before it gave it back."""
+    """The agent moved from beta to gamma and back. gamma restarts, perhaps with a disk from before the return."""
     sim, agents, task = busy_sim()
     ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     sim.world.run(SECOND)

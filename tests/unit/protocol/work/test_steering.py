@@ -1,4 +1,4 @@
-"""Words and answers reach the model once, whatever happens to links, nodes and turns."""
+"""Messages and answers reach the model once, whatever happens to links, nodes and turns."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def answer(sim: SimFederation, task: Row, **fields: Any) -> Row:
 
 
 def heard(agents: SimulatedAgents) -> list[str]:
-    """What the history of the last run holds."""
+    """The history of the last run."""
     return [text for _, text in heard_in(agents.runs[-1].work.history)]
 
 

@@ -1,4 +1,4 @@
-"""Typed events from a lender to its borrower's clients: checked, bounded, and as lines for those that are old."""
+"""A lender's typed events reach the borrower's clients validated and bounded. Old clients get them as lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks find agents, wherever these are; and come to an end, whatever happens on the way."""
+"""Tasks find agents on any node, and end despite faults."""
 
 from __future__ import annotations
 
@@ -217,7 +217,7 @@ def test_an_effect_that_was_granted_and_not_told_done_is_unknown() -> None:
 def test_a_task_is_given_up_when_its_nodes_die_and_nothing_new_is_done(
     losses: int, gets_on: bool, state: str
 ) -> None:
-    """Nodes restart for reasons of their own. But a task may be what ends them."""
+    """Nodes may restart for unrelated reasons, but a task may also be the cause of their crashes."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes, agents.effects = 4 * SECOND, ("step-0",)
     task = submit(sim)
@@ -295,7 +295,7 @@ def test_a_deadline_ends_a_task() -> None:
 
 
 def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
-    """Its agent was mended; what it had done once is not done again."""
+    """Its agent was repaired. Effects that already happened are not repeated."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.effects, agents.fails = ("mail",), lambda run: "no paper" if len(agents.runs) == 1 else ""
     failed = submit(sim, key="nightly", wait_s=30)
@@ -309,14 +309,14 @@ def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
 
 
 def test_a_task_that_failed_is_retried_elsewhere() -> None:
-    """One broken agent, which is always idle, got all attempts."""
+    """Otherwise one broken agent, which is always idle, would get all attempts."""
     sim, agents = sim_of({"beta": (pool(count=4),), "gamma": (pool(cost_milli=1),)})
     agents.fails = lambda run: "no such module" if run.host == "beta" else ""
     assert [submit(sim, retries=1, wait_s=30)["state"] for _ in range(3)] == ["DONE"] * 3
 
 
 def test_a_directory_on_its_way_is_no_work_yet() -> None:
-    """Two gigabytes travelled for minutes, and the task was "running" at 0 %."""
+    """A large transfer takes minutes, and the task must not show as "running" at 0 % meanwhile."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
     sim.world.instruct = lambda host, order: sim.world.later(
@@ -330,7 +330,7 @@ def test_a_directory_on_its_way_is_no_work_yet() -> None:
 
 
 def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They stayed as long as the task was listed: for 2,000 tasks."""
+    """Otherwise they would stay as long as the task is listed, for up to 2,000 tasks."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"files": b"r" * 32}
     task = submit(sim, want_files=True, wait_s=30)
@@ -345,7 +345,7 @@ def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_every_task_that_waits_says_why() -> None:
-    """Not the first of them alone; and an agent that is denied is not busy."""
+    """All waiting tasks have a reason, not only the first. A denied agent is not reported as busy."""
     sim, agents = sim_of({"beta": (pool(count=8),)})
     agents.takes = 100 * SECOND
     tasks = [submit(sim) for _ in range(8)]
@@ -365,7 +365,7 @@ def test_a_task_that_begins_again_says_why() -> None:
 
 
 def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
-    """It was refused, as if nobody had ever lent such agents."""
+    """The task must not be refused as if no lender had ever offered such agents."""
     sim, _ = sim_of({"beta": (pool(),)})
     sim.world.run(5 * SECOND)
     sim.world.crash(sim["beta"])
@@ -400,7 +400,7 @@ def test_a_budget_is_kept() -> None:
 
 
 def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:
-    """It did so until the lease ended, for a borrower whose name nobody knew."""
+    """Otherwise it would work until the lease ends, for an unknown borrower."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 100 * SECOND
     submit(sim, "gamma")
@@ -438,7 +438,7 @@ def test_a_held_agent_outlives_a_restart_of_its_borrower() -> None:
 
 
 def decide(sim: SimFederation, name: str, subject: str, action: str, **details: object) -> None:
-    """On default settings of an operator: agents and priorities need nobody's vote."""
+    """Get a proposal approved. With default settings, agents and priorities need no operator's vote."""
     proposal = Propose(subject=subject, action=action, details=details, wait=True)
     assert ask(sim, name, proposal)["status"] == "APPROVED"
 
@@ -512,7 +512,7 @@ def test_every_task_ends_while_machines_crash(seed: int) -> None:
 
 
 def test_a_task_that_waits_for_a_broken_agent_says_so() -> None:
-    """Whoever tries an agent of her own sees at once what is wrong with it."""
+    """A user who tries her own agent sees at once what is wrong with it."""
     sim, _ = sim_of({"alpha": (pool(),)})
     sim.world.deliver(sim["alpha"], Notice(body=AgentGone(agent="indexer-1", reason="there is no program 'x'")))
     waits = submit(sim, wait_s=1)
@@ -524,7 +524,7 @@ def test_an_agent_is_busy_until_it_has_stopped() -> None:
     agents.takes = 10 * SECOND
     task = submit(sim)
     sim.world.run(SECOND)
-    sim.world.instruct = lambda host, order: None  # it does not listen
+    sim.world.instruct = lambda host, order: None  # the agent ignores orders
     ask(sim, "alpha", TaskStop(task=task["id"]))
     sim.world.run(SECOND)
     (row,) = ask(sim, "beta", GetAgents())["agents"]

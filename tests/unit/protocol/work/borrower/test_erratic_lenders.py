@@ -1,4 +1,4 @@
-"""Whatever lenders say about their runs, in any order: the borrower lives, each task ends, and its end is final."""
+"""For any reports of lenders in any order, the borrower survives, each task ends, and its end is final."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LENDERS = ("beta", "gamma")
 
 
 def nonsense(sim: SimFederation, rng: random.Random, order: TaskOrder) -> None:
-    """Both lenders say it, so the one that has the run is among them."""
+    """Both lenders send it, so one of the senders has the run."""
     pick, run = rng.choice, order.run
     usage, root = Usage(pick((0, 7, MAX_TOKENS)), 0), pick((None, b"r" * 32))
     elsewhere = pick(("", "nobody", *(sim[name].peer for name in ("alpha", *LENDERS))))

@@ -1,4 +1,4 @@
-"""What the borrower believes of whom: results, effects, moves, tokens, live output and conversations."""
+"""The borrower accepts results, effects, moves, tokens, live output and conversations only from the right lender."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When and where the borrower starts an attempt: backoff, failing lenders, batches, sleep, and its demands."""
+"""The borrower schedules attempts: backoff, failing lenders, batches, sleep, and requirements."""
 
 from __future__ import annotations
 
@@ -208,7 +208,7 @@ def test_a_series_leaves_its_lease_for_an_own_or_cheaper_agent(better: str) -> N
 
 
 def sleep(sim: SimFederation, seconds: int) -> None:
-    """The borrower stands still. It wakes without a network, and finds its links broken."""
+    """Suspend the borrower. It wakes without a network, and finds its links broken."""
     alpha = sim["alpha"]
     alpha.process.paused = True
     sim.world.partition([alpha], [sim["beta"], sim["gamma"]])

@@ -1,4 +1,4 @@
-"""When a lender takes work and whose: hours, drains, changed pools, and priorities."""
+"""A lender's availability: hours, drains, changed pools, and priorities."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each turn starts from the state of the turn before, wherever that has moved; or the borrower is told."""
+"""Each turn starts from the previous turn's state, wherever that has moved. Otherwise the borrower is told."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a borrower demanded holds through moves, and no other member can speak for it."""
+"""A borrower's requirements hold across moves, and no other member can speak for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a lender relays and keeps: nothing that an agent says harms its node, and borrowers do not mix."""
+"""No output of an agent harms the lender's node, and borrowers stay separate."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_each_line_arrives_once_and_in_order_over_broken_links() -> None:
     sim, agents = lenders(beta=pool())
     task = submit(sim)
     for number in range(20):
-        if number % 4 == 0:  # before, during or after its way
+        if number % 4 == 0:  # before, during or after its transfer
             sim.world.later(number * 500, lambda: sim.world.unlink(sim["alpha"], sim["beta"]))
         tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", str(number)),)))
     ended(sim, task)

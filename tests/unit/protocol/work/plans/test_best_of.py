@@ -1,4 +1,6 @@
-"""A best-of spreads its attempts and its money, outlives restarts, and believes a lender only without a sandbox."""
+"""A best-of spreads its attempts and budget, survives restarts, and trusts a lender's check only if it has no
+sandbox.
+"""
 
 import pytest
 
