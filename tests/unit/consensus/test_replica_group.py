@@ -250,6 +250,7 @@ def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> No
 
 @pytest.mark.parametrize("size", [4, 7])
 def test_what_was_told_to_one_alone_is_ordered_and_nobody_leaves_the_view(size: int) -> None:
+    """The sender is gone or malicious. Without forwarding, one message would make this queen leave the view."""
     group = ReplicaGroup(size)
     one = next(name for name in group.names if name != leader_of(group))
     tx, raw = proposal_tx(group.federation, group.names[0], 1, group.wall_ms)

@@ -23,6 +23,7 @@ def op(collection: str, kind: OpKind, value: bytes | None, key: str = KEY) -> Op
 
 
 def write(writer: LogWriter, *ops: Op, hlc: int | None = None) -> None:
+    """Write the ops unchanged. `LogWriter.write` would put other dots into removals."""
     stamp = writer.stamp() if hlc is None else hlc
     writer.batches.append(writer.replica.compose(writer.author, ops, stamp, writer.key))
 
