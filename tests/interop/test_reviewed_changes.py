@@ -29,7 +29,7 @@ def options_of_the_guide(repo):
 
 
 @pytest.mark.parametrize("preset", ["claude", "codex"])
-def test_an_agent_mends_a_failed_check_and_follows_the_owners_comment(tmp_path, preset):
+def test_an_agent_fixes_a_failed_check_and_follows_the_owners_comment(tmp_path, preset):
     repo = repository(tmp_path / "api", API)
     with ScriptedModel(KEY) as model, Federation(tmp_path, subprocess.Popen) as federation:
         alice, bob = federation.form("alice", "bob")

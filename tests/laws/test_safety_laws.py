@@ -134,7 +134,7 @@ def test_no_two_statements_that_it_ever_signs_convict_it(story: list[list[Event]
 
 
 @given(epochs)
-def test_who_left_a_view_votes_in_no_lower_one(story: list[list[Event]]) -> None:
+def test_a_queen_that_left_a_view_votes_in_no_lower_one(story: list[list[Event]]) -> None:
     left: dict[int, int] = {}
     for raw in lived(story).envelopes():
         statement = cose.parse(raw)

@@ -65,16 +65,14 @@ def follows(chain: Chain, source: Chain, spacing: int, start: int) -> None:
 
 
 @given(creators, st.integers(1, 6), st.integers(0, 40))
-def test_leaps_over_what_a_creator_ordered_lead_where_replay_does(
-    builder: ChainBuilder, spacing: int, start: int
-) -> None:
+def test_state_sync_of_a_creators_chain_equals_replay(builder: ChainBuilder, spacing: int, start: int) -> None:
     chain = builder.chain
     follows(Chain.from_genesis(chain.genesis.raw), chain, spacing, min(start, chain.height))
 
 
 @settings(max_examples=settings().max_examples // 6)
 @given(st.lists(st.integers(0, 12), min_size=1, max_size=4), st.integers(2, 12), st.integers(0, 60))
-def test_leaps_over_what_queens_decided_lead_where_replay_does(epochs: list[int], spacing: int, start: int) -> None:
+def test_state_sync_of_a_governed_chain_equals_replay(epochs: list[int], spacing: int, start: int) -> None:
     chain = Told(epochs).chain
     follows(Chain.from_genesis(chain.genesis.raw), chain, spacing, min(start, chain.height))
 
@@ -118,7 +116,7 @@ def test_bytes_that_are_no_snapshot_are_refused(raw: bytes) -> None:
 
 @settings(max_examples=settings().max_examples // 6)
 @given(st.data())
-def test_a_disk_that_leaped_gives_the_same_chain_however_much_of_it_is_folded_or_cut(data: st.DataObject) -> None:
+def test_a_synced_disk_gives_the_same_chain_however_it_is_compacted_or_cut(data: st.DataObject) -> None:
     story = told()
     start = data.draw(st.sampled_from([0, 9, 30, 60]))
     chain = story.fresh()

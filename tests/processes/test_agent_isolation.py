@@ -16,7 +16,7 @@ from tests.support.processes import Federation
 pytestmark = pytest.mark.processes
 
 
-def test_a_sandbox_that_fails_only_for_the_node_is_reported_until_it_is_mended(tmp_path: Path) -> None:
+def test_a_sandbox_that_fails_only_for_the_node_is_reported_until_it_is_fixed(tmp_path: Path) -> None:
     bubblewrap()
     broken, key = tmp_path / "bwrap", tmp_path / "model.key"
     broken.write_text("#!/bin/sh\necho cannot mount proc >&2; exit 1\n")

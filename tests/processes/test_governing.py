@@ -81,7 +81,7 @@ def no_byte_can_be_another(text: bytes, genesis: Path, file: Path) -> None:
             assert zenmesh("verify", str(file), "--genesis", str(genesis), check=False).code == 1
 
 
-def test_of_three_two_go_on_without_the_one_that_was_killed_and_one_alone_refuses(tmp_path: Path) -> None:
+def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], default="approve")
         port = gamma.addresses()[0].split("/p2p/")[0]

@@ -141,7 +141,7 @@ def test_a_ticket_leads_over_a_cable_without_dhcp(tmp_path: Path) -> None:
         work_together(federation, lan, mdns=False)
 
 
-def test_who_is_online_elsewhere_is_met_over_its_cable(tmp_path: Path) -> None:
+def test_a_node_on_wifi_is_also_found_over_its_cable(tmp_path: Path) -> None:
     """A laptop is on Wi-Fi, and a small machine is connected to it by cable. Tickets name only the Wi-Fi address."""
     with Lan(2, dhcp=False) as lan, Federation(tmp_path) as federation:
         add_interface(lan, 0, "wlan0", "192.0.2.9/24")

@@ -15,7 +15,9 @@ from tests.support.endpoint import open_station
 PATIENCE_S = 20
 
 
-async def test_who_connects_anew_while_the_old_link_is_closed_is_linked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_connects_anew_while_the_old_link_is_closed_is_linked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with within(PATIENCE_S):
         async with open_station(200) as one, open_station(201) as other:
             await other.link(one.address)

@@ -147,7 +147,7 @@ async def test_a_legacy_asker_is_answered_directly() -> None:
         assert (message.id, message.answer[0].ttl) == (0x1234, codec.LEGACY_TTL_S)
 
 
-async def test_who_asks_from_another_port_and_listens_to_the_group_hears_the_answer() -> None:
+async def test_a_host_that_asks_from_another_port_and_listens_to_the_group_hears_the_answer() -> None:
     """rust-libp2p does this: it never reads from the port that it asks from."""
     lan = FakeLan()
     asker = lan.host("asker", "10.0.0.7")
@@ -206,7 +206,7 @@ async def test_a_real_node_is_found_among_a_thousand_invented_ones() -> None:
             assert other.peer in one.peers()
 
 
-async def test_who_wants_a_unicast_answer_gets_one() -> None:
+async def test_a_host_that_wants_a_unicast_answer_gets_one() -> None:
     lan = FakeLan()
     asker = lan.host("asker", "10.0.0.7")
     stranger = asker.stranger()
@@ -322,7 +322,7 @@ async def test_another_machines_loopback_is_not_believed() -> None:
         assert one.found == []
 
 
-async def test_who_only_looks_is_never_seen() -> None:
+async def test_a_host_that_only_looks_is_never_seen() -> None:
     lan = FakeLan()
     async with node(lan.host("a", "10.0.0.1"), 1) as one, node(lan.host("b", "10.0.0.2"), 2, passive=True) as looker:
         await trio.sleep(3)

@@ -113,7 +113,7 @@ def test_nobody_promises_in_two_terms_at_a_time(actions: list[AnyAction]) -> Non
         ),
     ],
 )
-def test_of_two_backups_one_is_queen_at_a_time(actions: list[AnyAction], queens: list[str] | None) -> None:
+def test_only_one_of_two_backups_is_queen_at_a_time(actions: list[AnyAction], queens: list[str] | None) -> None:
     writes = [
         Write(at_ms=500 * number + offset, host=host, key=f"{host}/{number}")
         for number in range(1, 70)

@@ -69,7 +69,7 @@ AGAIN = (Crash(at_ms=13_000, host="s2"), Start(at_ms=14_000, host="s2"))
 
 
 @pytest.mark.parametrize("restarts", [(), AGAIN], ids=["once", "and starts again"])
-def test_who_forgot_its_votes_abstains_until_the_next_epoch(
+def test_a_queen_that_forgot_its_votes_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its disk is rolled back by two decisions. The others' copies of its log reveal that only once. At the second
@@ -113,7 +113,7 @@ def taken_back(*actions: AnyAction) -> Scenario:
 
 
 @pytest.mark.parametrize("restarts", [(), (Crash(at_ms=15_000, host="s2"), Start(at_ms=15_500, host="s2"))])
-def test_who_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch(
+def test_a_queen_that_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its disk looks complete, but others received its view changes. It signs no more for that height or view."""
@@ -268,7 +268,7 @@ def test_certificates_end_while_queens_decide(
 
 
 @pytest.mark.parametrize("every", [4, 10])
-def test_who_was_away_leaps_to_what_the_others_decided(every: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_that_was_away_syncs_to_the_decided_state(every: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One host is down most of the time, and another loses its disk. The checkers verify that both reach the replayed
     state.
     """

@@ -59,7 +59,7 @@ def test_a_quorum_of_two_is_found_at_once() -> None:
     assert str(found.violation) == "certified: queen 1 believes PREPARE at height 8 on 2 of 4, and 3 decide"
 
 
-def test_a_vote_that_is_bound_by_no_lock_splits_the_council() -> None:
+def test_a_vote_that_ignores_locks_causes_two_decisions() -> None:
     """Queen 2 alone sees the decision of the first view; the next leader proposes another block, and none objects."""
     plan = {"views": 2, "grain": Grain.PHASE, "among": (OPEN, APART, ALONE)}
     found = hunted("new-view-ignores-prepared", **plan)

@@ -125,7 +125,7 @@ async def test_what_a_peer_said_before_it_was_trusted_counts_afterwards() -> Non
                 pass
 
 
-async def test_who_is_trusted_no_more_hears_no_more() -> None:
+async def test_a_peer_that_loses_trust_gets_no_more_gossip() -> None:
     with within(PATIENCE_S):
         async with open_station(1, trusts=EVERYBODY) as victim, open_station(2) as honest:
             await honest.link(victim.address)

@@ -41,7 +41,7 @@ async def test_one_process_takes_task_after_task(tmp_path: Path) -> None:
     assert (process, a, b) == (same, "a", "b")
 
 
-async def test_who_is_free_is_said_again_when_the_node_asks(tmp_path: Path) -> None:
+async def test_free_agents_are_reported_again_when_the_node_asks(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         ready = await driver.heard(AgentReady)
         assert ready == AgentReady(agent="test-1", type="test", version="1")
@@ -237,7 +237,9 @@ for line in heard():
         assert await driver.result("test-1", "late") == 2
 
 
-async def test_who_never_says_that_it_is_ready_has_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_agent_that_never_says_that_it_is_ready_has_a_problem(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A plain program in this mode either waits for its input or exits without any."""
     async with working(tmp_path, python("", mode=Mode.LINES)) as driver:
         assert 'needs mode = "once"' in (await driver.heard(AgentGone)).reason

@@ -242,7 +242,7 @@ def test_the_borrower_hears_what_the_work_waits_for(open_run, model):
     assert waits[2].text == "the model server limits the lender's rate (HTTP 429), and asks for 2 s"
 
 
-def test_a_title_neither_mends_nor_spoils_the_work(open_run, model):
+def test_a_title_neither_fixes_nor_spoils_the_work(open_run, model):
     run = open_run()
     model.queue.append(failure(429))
     assert [run.http.post(CHAT, json=body).status_code for body in (WORK, ASK)] == [429, 200]

@@ -163,7 +163,7 @@ def test_what_changes_nothing_and_has_no_fields_may_be_asked_for_by_get() -> Non
     ]  # fmt: skip
 
 
-def test_who_waits_for_a_decision_is_given_the_time_that_it_may_take() -> None:
+def test_a_client_that_waits_for_a_decision_is_given_the_time_that_it_may_take() -> None:
     proposal = Propose(subject="PRIORITY_CHANGE", action="set_priority", details={}, deadline_s=600, wait=True)
     assert routes.patience_s(proposal) > 600
     assert routes.patience_s(GetStatus()) == 0

@@ -121,10 +121,10 @@ RULES = {
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_who_is_honest_is_left_alone(rule: str) -> None:
+def test_an_honest_host_is_not_blamed(rule: str) -> None:
     assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_who_convicts_the_honest_is_found(rule: str) -> None:
+def test_convicting_an_honest_host_is_detected(rule: str) -> None:
     assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said

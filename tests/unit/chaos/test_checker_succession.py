@@ -81,7 +81,7 @@ def test_her_successor_is_stuck() -> None:
 
 
 @pytest.mark.parametrize("state", [MemberState.SUSPENDED, MemberState.TAKING_OVER])
-def test_who_was_suspended_or_took_over_is_followed_as_well(state: MemberState) -> None:
+def test_a_queen_that_was_suspended_or_took_over_is_followed_as_well(state: MemberState) -> None:
     palace = Palace()
     palace.stands(state)
     palace.after(0)

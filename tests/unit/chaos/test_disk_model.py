@@ -309,7 +309,7 @@ def test_a_wall_clock_is_off_jumps_and_stands_still_while_timers_go_on() -> None
     assert clocks.wall_ms(world.now) == WALL_START_MS + 22_000
 
 
-def test_a_mended_clock_is_right_and_never_went_back() -> None:
+def test_a_corrected_clock_is_right_and_never_went_back() -> None:
     world = quiet(1)
     world.hosts["s1"].process = None
     clocks = world.hosts["s1"].clocks

@@ -270,7 +270,7 @@ def test_in_nine_of_ten_seeds_the_queens_govern_and_agents_work() -> None:
     )
 
 
-def test_who_governs_may_be_given() -> None:
+def test_the_kind_of_governance_can_be_chosen() -> None:
     assert [generate(seed, 4, govern=True).govern for seed in range(8)] == [True] * 8
     assert [generate(seed, 4, govern=False).govern for seed in range(8)] == [False] * 8
     ruled = next(scenario for scenario in scenarios() if not scenario.govern)
@@ -341,7 +341,7 @@ def test_a_succession_is_made_hard_in_every_way(spares: tuple[str, ...]) -> None
         assert min(action.at_ms for action in gone) == 7_000
 
 
-def test_who_goes_goes_about_when_a_queen_fails() -> None:
+def test_departures_happen_near_the_failure_of_a_queen() -> None:
     near = [
         action.at_ms
         for seed in range(60)
@@ -353,7 +353,7 @@ def test_who_goes_goes_about_when_a_queen_fails() -> None:
 
 
 @pytest.mark.parametrize(("members", "most"), [(1, 0), (2, 0), (3, 1), (4, 1), (5, 1), (7, 2), (10, 3)])
-def test_whoever_is_hostile_or_frail_leaves_a_quorum(members: int, most: int) -> None:
+def test_hostile_and_frail_hosts_leave_a_quorum(members: int, most: int) -> None:
     hosts = [f"s{number}" for number in range(1, members + 1)]
     drawn = [few(Rng(seed), hosts, members) for seed in range(40)]
     assert {len(groups["hostile"]) + len(groups["frail"]) for groups in drawn} == {most}
@@ -372,7 +372,7 @@ def test_where_a_majority_decides_no_disk_forgets_a_vote() -> None:
 
 
 @pytest.mark.parametrize("swarms", [3, 4, 7])
-def test_a_core_of_a_council_can_decide(swarms: int) -> None:
+def test_the_core_of_a_governed_federation_can_decide(swarms: int) -> None:
     for seed in range(1, 15):
         world = World(Scenario(seed=seed, swarms=swarms, govern=True))
         world.hosts["s2"].rotten = True

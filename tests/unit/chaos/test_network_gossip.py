@@ -103,7 +103,7 @@ def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost() -> None:
     assert sorted(gossip_of(world, "s3")) == [b"one", b"two"]
 
 
-def test_who_is_outside_the_mesh_is_told_by_heartbeats() -> None:
+def test_a_host_that_is_outside_the_mesh_is_told_by_heartbeats() -> None:
     """Every first hop is lost. Hosts outside the mesh learn of the message later, and forward it."""
     world = circle(DEGREE_HIGH + 4)
     ways = [world.links.conditions(world.hosts["s1"], other) for other in list(world.hosts.values())[1:]]
@@ -119,7 +119,7 @@ def test_who_is_outside_the_mesh_is_told_by_heartbeats() -> None:
 
 
 @pytest.mark.parametrize("dead", ["down", "paused", "not trusted", "left"])
-def test_who_takes_no_part_relays_nothing(dead: str) -> None:
+def test_a_host_that_takes_no_part_relays_nothing(dead: str) -> None:
     world = chain()
     middle = world.hosts["s2"]
     match dead:
@@ -136,7 +136,7 @@ def test_who_takes_no_part_relays_nothing(dead: str) -> None:
     assert gossip_of(world, "s3") == []
 
 
-def test_who_does_not_take_part_publishes_nothing() -> None:
+def test_a_host_that_does_not_take_part_publishes_nothing() -> None:
     world = chain()
     world.gossip.gone(world.hosts["s1"])
     publish(world, "s1", b"news")

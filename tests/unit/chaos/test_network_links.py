@@ -320,7 +320,7 @@ def test_a_process_that_dies_is_missed_unless_the_power_is_cut() -> None:
         assert losses(world, "s2") == missed
 
 
-def test_who_speaks_on_a_half_open_link_learns_that_it_is_none() -> None:
+def test_sending_on_a_half_open_link_reveals_that_it_is_closed() -> None:
     world = pair()
     world.links.gone(world.hosts["s1"], silently=True)
     awake(world, world.hosts["s1"])

@@ -102,7 +102,7 @@ def test_a_restart_storm_ends_with_one_process() -> None:
     watching.ended(world, list(world.hosts.values()))
 
 
-def test_who_ends_in_order_tells_it_and_leaves_a_clean_mark() -> None:
+def test_a_clean_stop_is_announced_and_leaves_a_marker() -> None:
     world, _ = running()
     perform(world, Stop(at_ms=0, host="s1"))
     assert states(world, "s1") == ["started", "down stopped in order"]

@@ -249,7 +249,7 @@ def test_fuzzing_that_finds_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("option", "governs"), [("--govern", True), ("--no-govern", False), (None, None)])
-def test_who_governs_may_be_said(
+def test_an_option_chooses_the_kind_of_governance(
     option: str | None, governs: bool | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plans: list[Plan] = []
@@ -345,7 +345,7 @@ def test_twins_are_counted_queen_by_queen() -> None:
     assert all(row["violation"] is None for row in result["doubled"])
 
 
-def test_what_breaks_a_council_is_told_with_who_heard_whom() -> None:
+def test_a_twins_violation_is_shown_with_its_delivery_pattern() -> None:
     row = result_of("twins", "--grain", "view", "--canary", "quorum-less-one", code=1)["doubled"][0]
     assert row["violation"]["checker"] == "certified"
     assert len(row["path"]) == 1

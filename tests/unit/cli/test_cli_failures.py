@@ -202,13 +202,13 @@ def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], he
     assert (ran.returncode in (1, 2), ran.stderr) == (True, "")
 
 
-def test_who_has_no_home_directory_is_told_to_name_a_home() -> None:
+def test_a_user_who_has_no_home_directory_is_told_to_name_a_home() -> None:
     """This happens in a container whose user has no name, and with an unknown user name."""
     ran = command("status", "--home", "~no-such-user/node")
     assert (ran.code, "name another place with --home" in ran.err) == (2, True)
 
 
-def test_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_user_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Sudo sets HOME to root's directory, which has no zenmesh home."""
     own = machine(tmp_path, "alpha").home.path.rename(tmp_path / ".zenmesh")
     monkeypatch.setenv("HOME", str(tmp_path / "root"))

@@ -225,7 +225,7 @@ def test_what_cannot_be_is_refused_with_a_sentence(alpha: Machine, arguments: tu
     assert ran.err.count("\n") == 1
 
 
-def test_one_alone_is_refused_with_five_and_told_what_would_mend_it(tmp_path: Path) -> None:
+def test_one_alone_is_refused_with_five_and_told_what_would_fix_it(tmp_path: Path) -> None:
     sim = sim_of(3)
     sim.world.partition([sim["alpha"], sim["beta"]], [sim["gamma"]])
     sim.world.run(10_000_000)
@@ -279,7 +279,7 @@ class Asleep(Client):
     ],
     ids=["nobody closes it", "it fails", "the node goes"],
 )
-def test_who_waits_in_vain_is_told_where_to_look(
+def test_a_user_who_waits_in_vain_is_told_where_to_look(
     failure: Exception, raised: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deciding, "GRACE_S", 0.0)
@@ -320,7 +320,7 @@ def test_members_come_and_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("others_know", "then"), [(True, "can be stopped"), (False, "let it run until one")])
-def test_who_left_hears_whether_its_node_may_be_stopped(
+def test_a_user_who_left_hears_whether_its_node_may_be_stopped(
     others_know: bool, then: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     _show_leave({"swarm": "delta", "height": 7, "others_know": others_know})

@@ -165,7 +165,7 @@ def test_before_the_queens_govern_the_only_member_begins_its_term_alone_too(alph
     assert alpha.json("recover", "--new-term", "--alone")["term"] == 3
 
 
-def test_who_knows_another_member_begins_no_term_alone(alpha: Machine, tmp_path: Path) -> None:
+def test_a_node_that_knows_another_member_begins_no_term_alone(alpha: Machine, tmp_path: Path) -> None:
     member = load_membership(alpha.home, lambda: NOW_MS)
     assert isinstance(member, Member)
     beta = certify(machine(tmp_path, "beta").home, member.genesis.federation_id, NOW_MS)

@@ -192,7 +192,7 @@ def test_one_object_waits_for_an_address(tmp_path: Path, capsys: pytest.CaptureF
 
 
 @pytest.mark.parametrize("log_format", LogFormat)
-def test_who_asks_for_a_log_gets_only_that(tmp_path: Path, log_format: LogFormat) -> None:
+def test_a_user_who_asks_for_a_log_gets_only_that(tmp_path: Path, log_format: LogFormat) -> None:
     assert shown(tmp_path, log_format=log_format) == ""
 
 

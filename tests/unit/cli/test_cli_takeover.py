@@ -105,7 +105,7 @@ def test_sign_is_told_as_published(machines: list[Machine], roots: Mapping[str, 
     assert {name: told[name] for name in shared} == {name: beta[name] for name in shared}
 
 
-def test_who_is_out_of_reach_is_asked_first(sim: SimFederation, machines: list[Machine], tmp_path: Path) -> None:
+def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[Machine], tmp_path: Path) -> None:
     sim.world.stop(sim["delta"])
     asked = machines[0]("takeover", "request", "--output", str(tmp_path / "request"))
     assert "delta may hold a later block of alpha: start their nodes first, or ask.\n" in asked.out

@@ -91,7 +91,7 @@ TOLD = {
 
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize("wrong", [{"colour": 1}, {"reason": 7, "swarm": 7, "name": 7}], ids=["unknown", "misfit"])
-def test_who_gets_details_wrong_is_told_what_they_are(action: str, wrong: dict[str, object]) -> None:
+def test_a_user_who_gets_details_wrong_is_told_what_they_are(action: str, wrong: dict[str, object]) -> None:
     known = {name: value for name, value in wrong.items() if name in TOLD[action]} or {"colour": 1}
     with pytest.raises(UsageError, match=re.escape(f"they are {TOLD[action]}") + r"\Z"):
         check_details(ACTIONS[action].subject, action, known)
@@ -105,7 +105,7 @@ def test_who_gets_details_wrong_is_told_what_they_are(action: str, wrong: dict[s
         ("entries_per_owner", "many", "entries_per_owner = 'many' does not fit: Expected `int`, got `str`"),
     ],
 )
-def test_who_gets_a_parameter_wrong_is_told_what_it_takes(name: str, value: object, why: str) -> None:
+def test_a_user_who_gets_a_parameter_wrong_is_told_what_it_takes(name: str, value: object, why: str) -> None:
     with pytest.raises(UsageError, match=re.escape(why) + r"\Z"):
         check_details(ACTIONS["set_parameter"].subject, "set_parameter", {"name": name, "value": value})
 

@@ -94,7 +94,7 @@ def test_an_admission_makes_a_learner_whom_somebody_vouches_for(fed: Queens) -> 
     assert (eve.state, eve.inviter) == (MemberState.LEARNER, swarm("beta"))
 
 
-def test_who_is_expelled_belongs_no_more_and_neither_votes_nor_counts(fed: Queens) -> None:
+def test_a_member_that_is_expelled_belongs_no_more_and_neither_votes_nor_counts(fed: Queens) -> None:
     """The three remaining queens decide, and their weight is the total."""
     outcome = fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     assert (outcome.tally.approve, outcome.tally.total) == (3, 3)
@@ -102,7 +102,7 @@ def test_who_is_expelled_belongs_no_more_and_neither_votes_nor_counts(fed: Queen
     assert fed.harness.chain.state.membership.everyone[swarm("delta")].state is MemberState.EXPELLED
 
 
-def test_who_was_expelled_is_reinstated_as_a_learner(fed: Queens) -> None:
+def test_a_member_that_was_expelled_is_reinstated_as_a_learner(fed: Queens) -> None:
     fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     assert fed.decide("reinstate", ALL[:3], swarm=hexed("delta"), reason="it was mended").void == ""
     delta = fed.member("delta")
@@ -120,7 +120,7 @@ COMES = {
 
 
 @pytest.mark.parametrize("way", COMES)
-def test_who_was_expelled_comes_back_by_reinstatement_alone(fed: Queens, way: str) -> None:
+def test_a_member_that_was_expelled_comes_back_by_reinstatement_alone(fed: Queens, way: str) -> None:
     fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     with pytest.raises(Stale, match="was expelled: the members alone bring it back"):
         fed.harness.chain.check_transaction(COMES[way](fed), fed.harness.wall_ms)
@@ -138,7 +138,7 @@ def test_nor_by_a_vote_on_its_admission_and_with_a_later_term_once_it_is_back(fe
     assert (delta.state, delta.term) == (MemberState.LEARNER, 2)
 
 
-def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(fed: Queens) -> None:
+def test_a_member_that_is_in_quarantine_does_not_leave_to_come_back_without_it(fed: Queens) -> None:
     state = fed.harness.chain.state
     quarantined = state.membership.put(swarm("delta"), MemberState.QUARANTINED).weighed()
     fed.harness.chain.state = type(state)(quarantined, state.standing, state.epoch)
@@ -155,7 +155,7 @@ def test_who_is_in_quarantine_does_not_leave_to_come_back_without_it(fed: Queens
         for state in MemberState
     ],
 )
-def test_who_is_reinstated(fed: Queens, state: MemberState, may: bool) -> None:
+def test_which_members_can_be_reinstated(fed: Queens, state: MemberState, may: bool) -> None:
     harness = fed.harness
     scene = ActionContext(
         membership=harness.chain.state.membership.put(swarm("delta"), state),
@@ -283,7 +283,7 @@ def test_an_approved_action_that_cannot_be_done_leaves_everything_as_it_is(
         pytest.param({"peer": peer("delta")}, "its node speaks for another member", id="its node"),
     ],
 )
-def test_who_was_expelled_does_not_return_while_another_has_what_was_its(
+def test_an_expelled_member_cannot_return_while_its_name_or_node_is_taken(
     fed: Queens, changes: dict[str, Any], why: str
 ) -> None:
     fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")

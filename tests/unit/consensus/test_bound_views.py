@@ -62,7 +62,7 @@ def test_the_height_after_the_bound_one_is_free(harness: ReplicaHarness) -> None
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_who_calls_for_a_view_that_has_begun_is_shown_how(harness: ReplicaHarness) -> None:
+def test_a_replica_that_calls_for_a_view_that_has_begun_is_shown_how(harness: ReplicaHarness) -> None:
     body = cbor.encode_struct(harness.new_view(2))
     harness.hear(NEW_VIEW, body, harness.leader(2))
     harness.call(1, harness.others[0])

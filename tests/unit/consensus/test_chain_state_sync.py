@@ -22,7 +22,7 @@ from wire.errors import Equivocation, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest
 
 
-def test_a_newcomer_leaps_from_epoch_to_epoch_and_ends_where_all_are() -> None:
+def test_a_newcomer_syncs_epoch_by_epoch_and_reaches_the_common_state() -> None:
     story = told()
     course = story.course()
     assert len(course) < story.chain.height // 2, "most blocks are passed over"
@@ -52,7 +52,7 @@ def test_a_laggard_begins_at_its_own_last_block(from_end: int) -> None:
     )
 
 
-def test_who_leaped_shows_others_the_same_way() -> None:
+def test_a_synced_chain_serves_the_same_records_to_others() -> None:
     story = told()
     second = caught_up(story.fresh(), story)
     third = story.fresh()
@@ -73,7 +73,7 @@ def test_what_it_has_leads_from_the_genesis_again() -> None:
     assert newcomer.proof_of(newcomer.first) == newcomer.records()[: len(story.course())]
 
 
-def test_a_chain_of_a_creator_leaps_as_well() -> None:
+def test_a_chain_of_a_creator_supports_state_sync() -> None:
     builder = creators(40)
     newcomer = Chain.from_genesis(builder.chain.genesis.raw)
     for record in builder.chain.course(0, None, 1 << 30):
@@ -176,7 +176,7 @@ def light(story: Story, height: int) -> bytes:
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_a_hostile_leap_leaves_the_chain_as_it_was(name: str) -> None:
+def test_a_hostile_state_sync_leaves_the_chain_as_it_was(name: str) -> None:
     story = told()
     make, why = HOSTILE[name]
     chain = standing_at(story, 9)
@@ -194,7 +194,7 @@ def standing_at(story: Story, height: int, anchor: Anchor | None = None) -> Chai
     return chain
 
 
-def test_a_leap_into_a_block_that_may_not_be_lands_nowhere() -> None:
+def test_a_state_sync_to_an_invalid_block_is_refused() -> None:
     """A lying quorum can make a valid certificate, so the block's rules are still checked."""
     story = told()
     chain = standing_at(story, 9)
@@ -218,7 +218,7 @@ def signature(story: Story, core: Any, voter: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("at", [0, 12, 15, 16, 17, 25])
-def test_no_leap_passes_over_the_anchor(at: int) -> None:
+def test_no_state_sync_passes_over_the_anchor(at: int) -> None:
     story = told()
     anchor = Anchor(0, at, story_hash(story, at))
     chain = standing_at(story, 9, anchor)
@@ -231,7 +231,7 @@ def test_no_leap_passes_over_the_anchor(at: int) -> None:
 
 
 @pytest.mark.parametrize("at", [15, 16])
-def test_a_leap_to_another_anchor_is_refused(at: int) -> None:
+def test_a_state_sync_to_another_anchor_is_refused(at: int) -> None:
     story = told()
     chain = standing_at(story, 9, Anchor(0, at, bytes(32)))
     with pytest.raises(ProtocolViolation, match="is not the one that our ticket names"):
@@ -252,7 +252,7 @@ def test_a_course_does_not_pass_the_anchor() -> None:
     assert story.chain.course(story.chain.height, None, 1 << 30) == []
 
 
-def test_who_leaped_itself_shows_the_way_to_an_anchor_by_the_ends_of_epochs() -> None:
+def test_a_synced_chain_proves_an_anchor_by_the_ends_of_epochs() -> None:
     """The server lacks the earlier blocks. If the anchor ended an epoch, the last blocks of the epochs lead to it."""
     story = told()
     server = caught_up(story.fresh(), story)
@@ -295,7 +295,7 @@ def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name() -> None:
     assert chain.whole
 
 
-def test_without_its_outcomes_it_is_not_whole_until_another_leap_brings_them() -> None:
+def test_without_its_outcomes_it_is_not_whole_until_another_state_sync_brings_them() -> None:
     story = told()
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16, whole=False))
@@ -317,7 +317,7 @@ def test_a_block_that_it_passed_over_is_no_fork_and_no_news() -> None:
     assert not chain.append(*pair(story, 16))
 
 
-def test_a_fork_behind_the_leap_is_proven() -> None:
+def test_a_fork_after_the_state_sync_is_proven() -> None:
     story = told()
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
@@ -332,7 +332,7 @@ def test_a_fork_behind_the_leap_is_proven() -> None:
         chain.append(other, chain.validators().certify(core, signed))
 
 
-def test_a_promotion_by_a_block_before_the_leap_is_taken_from_a_quorum() -> None:
+def test_a_promotion_by_a_block_before_the_state_sync_is_taken_from_a_quorum() -> None:
     """Right after a state sync, the chain lacks the blocks that the promotion names. A voting chain has them."""
     story = Story(epochs=0, calm=2)
     gone, harness = story.harness.order[-1], story.harness
@@ -352,14 +352,14 @@ def test_a_promotion_by_a_block_before_the_leap_is_taken_from_a_quorum() -> None
             story.decide()
 
 
-def test_the_time_goes_on_behind_a_leap() -> None:
+def test_the_time_goes_on_after_a_state_sync() -> None:
     story = told()
     chain = standing_at(story, 9)
     assert chain.append(*story.sync_to(16))
     assert chain.time_ms == cbor.decode_as(pair(story, 16)[0], Block).time_ms
 
 
-def test_the_blocks_that_changed_who_belongs_are_found_wherever_it_leaped() -> None:
+def test_blocks_that_changed_the_membership_are_found_after_any_state_sync() -> None:
     story = told()
     chain = caught_up(story.fresh(), story)
     assert chain.changes(0) == story.chain.changes(0)

@@ -42,21 +42,21 @@ def became(membership: Membership, state: MemberState, *names: str) -> Membershi
 
 @pytest.mark.parametrize("members", [3, 4, 5])
 @pytest.mark.parametrize("state", SILENT)
-def test_who_is_not_active_neither_votes_nor_counts(members: int, state: MemberState) -> None:
+def test_a_member_that_is_not_active_neither_votes_nor_counts(members: int, state: MemberState) -> None:
     voters = became(federation(*[1] * members), state, "b").validators(7)
     assert (voters.epoch, len(voters), voters.total) == (7, members - 1, members - 1)
     assert voters.position(swarm("b")) is None
 
 
 @pytest.mark.parametrize(("members", "silent"), [(2, 1), (3, 1), (4, 1), (5, 0), (6, 0)])
-def test_who_is_suspended_counts_in_a_federation_of_up_to_four(members: int, silent: int) -> None:
+def test_a_member_that_is_suspended_counts_in_a_federation_of_up_to_four(members: int, silent: int) -> None:
     """In a small federation, an absent member must not lower the quorum, because each has a large share."""
     voters = became(federation(*[1] * members), SUSPENDED, "b").validators(1)
     assert (len(voters), voters.silent, voters.total) == (members - 1, silent, members - 1 + silent)
 
 
 @pytest.mark.parametrize(("members", "left"), [(2, 1), (3, 2), (4, 3)])
-def test_of_a_small_federation_as_many_decide_as_before_while_one_is_suspended(members: int, left: int) -> None:
+def test_a_suspension_does_not_lower_the_quorum_of_a_small_federation(members: int, left: int) -> None:
     before = federation(*[1] * members)
     after = became(before, SUSPENDED, NAMES[0]).validators(1)
     names = [swarm(name) for name in NAMES[1:members]]
@@ -109,7 +109,7 @@ def test_from_quarantine_nobody_returns_by_himself() -> None:
 
 
 @pytest.mark.parametrize("state", [SUSPENDED, MemberState.QUARANTINED])
-def test_who_still_belongs_keeps_its_name_and_node_and_may_be_readmitted(state: MemberState) -> None:
+def test_a_member_that_still_belongs_keeps_its_name_and_node_and_may_be_readmitted(state: MemberState) -> None:
     membership = became(federation(1, 1, 1, 1), state, "b")
     again = membership.readmit(swarm("b"))
     assert again.by_name("b") == again.member(swarm("b")) is not None

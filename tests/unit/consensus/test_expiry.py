@@ -51,7 +51,7 @@ class Queens:
         return encode_tx(RenewTx(self.harness.builder.certificate(name, **says)))
 
 
-def test_who_has_expired_has_no_vote_and_a_decision_takes_as_much_as_before() -> None:
+def test_a_member_that_has_expired_has_no_vote_and_a_decision_takes_as_much_as_before() -> None:
     fed = Queens(7)
     before = fed.chain.validators()
     fed.grow(fed.expire(fed.names[-1]))

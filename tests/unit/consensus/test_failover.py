@@ -172,7 +172,7 @@ def test_a_backup_is_one_for_as_long_as_its_certificate_says() -> None:
         fed.check(fed.failover(fed.accused()))
 
 
-def test_who_was_put_in_quarantine_is_not_replaced() -> None:
+def test_a_member_that_was_put_in_quarantine_is_not_replaced() -> None:
     fed = Queens()
     chain = fed.harness.chain
     chain.state = replace_membership(

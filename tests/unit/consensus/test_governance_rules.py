@@ -296,7 +296,7 @@ def builder() -> ChainBuilder:
     return builder
 
 
-def test_who_is_ready_governs_and_who_is_not_learns_again(builder: ChainBuilder) -> None:
+def test_ready_members_govern_and_the_others_become_learners(builder: ChainBuilder) -> None:
     epoch = builder.chain.epoch
     builder.order(govern("beta")(builder))
     assert builder.chain.governed

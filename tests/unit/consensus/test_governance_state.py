@@ -137,7 +137,7 @@ def test_the_open_proposals_of_one_swarm_are_counted() -> None:
         ),
     ],
 )
-def test_of_too_many_the_oldest_goes(
+def test_the_oldest_is_dropped_at_the_limit(
     bound: str,
     change: Callable[[int], Callable[[GovernanceState], GovernanceState]],
     kept: Callable[[GovernanceState], dict[object, object]],
@@ -153,7 +153,7 @@ def test_of_too_many_the_oldest_goes(
     assert len(kept(change(3)(standing))) == 3
 
 
-def test_of_too_many_priorities_the_one_whose_target_sorts_first_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_priority_whose_target_sorts_first_is_dropped_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "MAX_PRIORITIES", 2)
     standing = EMPTY
     for target, priority in (("t1", "low"), ("t2", "low"), ("t1", "high"), ("t3", "low")):

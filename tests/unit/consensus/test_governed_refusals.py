@@ -32,7 +32,7 @@ def test_voters_ask_and_vote(builder: ChainBuilder) -> None:
     assert dict(entry.ballots) == {swarm("gamma"): Choice.REJECT}
 
 
-def test_who_voted_in_another_epoch_is_late_and_commits_no_offence(builder: ChainBuilder) -> None:
+def test_a_member_that_voted_in_another_epoch_is_late_and_commits_no_offence(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
     with pytest.raises(Stale, match="a proposal of delta, which has no vote in this epoch"):
         builder.chain.next_step(builder.now_ms).transact(
@@ -44,7 +44,7 @@ def test_who_voted_in_another_epoch_is_late_and_commits_no_offence(builder: Chai
         step.transact(ballot_tx(builder.federation, "delta", 1, raw))
 
 
-def test_who_is_nobody_is_a_forger(builder: ChainBuilder) -> None:
+def test_an_unknown_signer_is_a_forger(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
     with pytest.raises(BadSignature, match="a proposal that no queen of its swarm signed"):
         builder.chain.next_step(builder.now_ms).transact(proposal_tx(builder.federation, "eve", 2, builder.now_ms)[0])

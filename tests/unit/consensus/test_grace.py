@@ -55,7 +55,7 @@ def test_no_certificate_ends_within_a_month_of_the_handover(ended_ms: int, ends_
     assert end_of(handed_over(beta=ended_ms), "beta") == ends_ms
 
 
-def test_who_was_past_its_end_keeps_its_vote_for_the_whole_month_and_no_longer() -> None:
+def test_a_member_that_was_past_its_end_keeps_its_vote_for_the_whole_month_and_no_longer() -> None:
     builder = handed_over()
     harness = ReplicaHarness(builder=builder)
     for name in ("alpha", *READY):
@@ -66,7 +66,7 @@ def test_who_was_past_its_end_keeps_its_vote_for_the_whole_month_and_no_longer()
         harness.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS)
 
 
-def test_who_was_not_ready_and_past_its_end_still_gets_its_vote() -> None:
+def test_a_member_that_was_not_ready_and_past_its_end_still_gets_its_vote() -> None:
     builder = handed_over()
     eve = builder.chain.state.membership.everyone[swarm("eve")]
     assert (eve.state, eve.not_after_ms) == (MemberState.LEARNER, GRACE_ENDS_MS)
@@ -85,7 +85,7 @@ def test_a_renewal_takes_the_place_of_the_grace() -> None:
         harness.chain.check_transaction(expire("beta", HANDOVER_MS + YEAR_MS), GRACE_ENDS_MS)
 
 
-def test_whoever_reads_a_later_state_instead_of_the_blocks_knows_the_same_ends() -> None:
+def test_a_member_that_reads_a_later_state_instead_of_the_blocks_knows_the_same_ends() -> None:
     chain = handed_over(beta=HANDOVER_MS + 1).chain
     state = chain.state
     told, _ = decode(encode(state, whole=True), chain.genesis, state.epoch)
@@ -93,7 +93,7 @@ def test_whoever_reads_a_later_state_instead_of_the_blocks_knows_the_same_ends()
     assert {m.not_after_ms for m in told.membership.members()} == {GRACE_ENDS_MS}
 
 
-def test_who_left_before_stays_as_it_was() -> None:
+def test_a_member_that_left_before_stays_as_it_was() -> None:
     builder = ChainBuilder()
     builder.order(builder.approve("beta"))
     builder.order(builder.leave("beta"))

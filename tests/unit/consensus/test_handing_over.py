@@ -143,7 +143,7 @@ def test_proposals_are_tallied_by_height_and_within_a_block_by_id(apart: bool, t
     assert harness.chain.standing.priorities == {("task", "t"): words[last]}
 
 
-def test_who_leaves_in_the_block_that_tallies_still_counts() -> None:
+def test_a_member_that_leaves_in_the_block_that_tallies_still_counts() -> None:
     """Voters and weights are those of the epoch that the block belongs to."""
     harness = ReplicaHarness()
     tx, raw = proposal_tx(

@@ -115,7 +115,7 @@ def test_a_validator_is_shown_its_votes_and_its_call_for_a_view_the_latest_first
     assert harness.replica.heard_of(swarm("nobody")) == []
 
 
-def test_of_many_votes_the_last_are_shown() -> None:
+def test_only_the_last_votes_are_shown() -> None:
     harness = ReplicaHarness(at=1)
     voter = harness.others[0]
     heights = range(harness.height, harness.height + 8)

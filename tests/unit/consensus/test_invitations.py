@@ -72,7 +72,7 @@ class Queens:
         return voters.weight(swarm(name) for name in names) / voters.total
 
 
-def test_whoever_joins_weighs_one_whatever_its_certificate_claims() -> None:
+def test_a_member_that_joins_weighs_one_whatever_its_certificate_claims() -> None:
     fed = Queens()
     guests = ["g1", "g2", "g3"]
     assert [fed.come(name, CREATOR, weight=1_000_000) for name in guests] == [True] * 3

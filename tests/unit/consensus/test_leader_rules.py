@@ -88,7 +88,7 @@ def test_what_needs_no_ballots_is_proposed_at_once(leader: ReplicaHarness) -> No
     assert txs(leader) == [(tx,)]
 
 
-def test_who_does_not_lead_keeps_what_waits(leader: ReplicaHarness) -> None:
+def test_a_replica_that_does_not_lead_keeps_what_waits(leader: ReplicaHarness) -> None:
     other = ReplicaHarness(at=1)
     other.submit(other.builder.leave("beta"))
     assert other.proposed() == []
@@ -166,7 +166,7 @@ def test_a_certificate_of_commits_decides() -> None:
     assert harness.of(Decided) == [Decided(block, certificate)]
 
 
-def test_who_hands_on_a_decision_has_its_block() -> None:
+def test_a_replica_that_hands_on_a_decision_has_its_block() -> None:
     harness = ReplicaHarness(at=1)
     certificate = harness.certificate(Phase.COMMIT, harness.core(harness.block()))
     harness.hear(CERTIFICATE, harness.news(Phase.COMMIT, certificate), harness.others[2])

@@ -47,7 +47,7 @@ def test_a_learner_weighs_nothing_but_is_counted() -> None:
     assert weights(membership.promote(swarm("d")))["d"] == 1
 
 
-def test_who_left_is_remembered_and_not_counted() -> None:
+def test_a_member_that_left_is_remembered_and_not_counted() -> None:
     membership = THREE.leave(swarm("b"))
     assert [m.name for m in membership.members()] == sorted("ac", key=swarm)
     assert membership.everyone[swarm("b")].state is MemberState.LEFT

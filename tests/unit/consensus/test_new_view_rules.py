@@ -52,7 +52,7 @@ def test_a_majority_of_seven_begins_no_view() -> None:
     assert "without a quorum" in other.blamed
 
 
-def test_who_leads_another_view_does_not_begin_it(harness: ReplicaHarness) -> None:
+def test_a_replica_that_leads_another_view_does_not_begin_it(harness: ReplicaHarness) -> None:
     for name in harness.others:
         harness.call(2, name)
         assert not harness.says(NEW_VIEW)

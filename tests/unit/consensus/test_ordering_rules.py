@@ -166,7 +166,7 @@ def test_what_waited_and_turns_out_wrong_is_dropped_and_nobody_is_blamed(harness
         pytest.param(lambda c: {"epoch": c.chain.epoch + 1}, lambda c, who: Fetch(who), id="a later epoch"),
     ],
 )
-def test_who_is_behind_gets_blocks_and_who_is_ahead_is_asked(
+def test_a_peer_behind_gets_blocks_and_a_peer_ahead_is_asked(
     harness: ReplicaHarness,
     kind: MessageType,
     where: Callable[[ReplicaHarness], dict[str, int]],
@@ -280,7 +280,7 @@ def test_commits_of_two_views_do_not_add_up(harness: ReplicaHarness) -> None:
     assert not harness.of(Decided)
 
 
-def test_who_hears_of_a_decision_without_its_block_fetches_it(harness: ReplicaHarness) -> None:
+def test_a_replica_that_hears_of_a_decision_without_its_block_fetches_it(harness: ReplicaHarness) -> None:
     block = harness.block()
     harness.votes(Phase.COMMIT, harness.core(block))
     [fetch] = harness.of(Fetch)

@@ -201,7 +201,7 @@ def happens(group: ReplicaGroup, rng: Rng) -> None:
             pass
 
 
-def test_who_abstains_signs_nothing_and_begins_once_it_may() -> None:
+def test_a_replica_that_abstains_signs_nothing_and_begins_once_it_may() -> None:
     group = ReplicaGroup(4)
     lead, height = leader_of(group), group.builder.chain.height
     replica = group.members[lead].replica
@@ -219,7 +219,7 @@ def test_who_abstains_signs_nothing_and_begins_once_it_may() -> None:
     assert agree(group)
 
 
-def test_who_is_alone_does_not_run_ahead_of_the_views_of_the_others() -> None:
+def test_a_replica_that_is_alone_does_not_run_ahead_of_the_views_of_the_others() -> None:
     """It asks for the next view only, until a quorum reaches that view. So it can vote as soon as it is
     reconnected.
     """

@@ -192,7 +192,7 @@ def test_a_majority_of_seven_agrees_on_nothing() -> None:
 
 
 @pytest.mark.parametrize("phase", Phase)
-def test_who_contradicts_himself_gives_the_evidence_and_his_first_vote_stays(phase: Phase) -> None:
+def test_a_conflicting_vote_gives_evidence_and_the_first_vote_stays(phase: Phase) -> None:
     votes = VoteBook(voters(4))
     assert book(votes, "beta", core(), phase) is None
     assert book(votes, "beta", core(), phase) is None

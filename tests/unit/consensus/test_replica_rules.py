@@ -79,7 +79,7 @@ def test_when_all_is_decided_nothing_is_due() -> None:
     assert harness.tick(3600) == []
 
 
-def test_who_joined_a_change_of_view_goes_on_though_it_has_nothing_to_decide() -> None:
+def test_a_replica_that_joined_a_change_of_view_goes_on_though_it_has_nothing_to_decide() -> None:
     harness = ReplicaHarness(at=1)
     for name in harness.others[:2]:
         harness.call(2, name)
@@ -115,7 +115,7 @@ def test_what_is_held_is_judged_anew_only_when_something_has_changed() -> None:
     assert harness.of(Fetch) == []
 
 
-def test_who_leads_by_rotation_says_again_how_another_began_the_view() -> None:
+def test_a_replica_that_leads_by_rotation_says_again_how_another_began_the_view() -> None:
     harness = ReplicaHarness(at=2, config=ReplicaConfig(repeat=seconds(0.1)))
     harness.begin(1)
     harness.grow_to(64)
@@ -163,7 +163,7 @@ def test_a_leader_that_was_killed_as_it_proposed_proposes_the_same_again() -> No
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_who_has_no_vote_is_silent_and_blames_nobody() -> None:
+def test_a_replica_that_has_no_vote_is_silent_and_blames_nobody() -> None:
     """A learner follows the chain, but neither reads nor sends consensus messages."""
     harness = ReplicaHarness(at=1)
     outsider = ReplicaHarness(at=1)
@@ -189,7 +189,7 @@ def test_another_epoch_begins_with_view_0_and_other_voters() -> None:
     assert [type(effect) for effect in late] == [Serve]
 
 
-def test_who_was_given_another_key_says_nothing_with_the_old_one() -> None:
+def test_a_replica_that_was_given_another_key_says_nothing_with_the_old_one() -> None:
     harness = ReplicaHarness(at=0)
     harness.submit(harness.proposal_tx(1))
     said = harness.grow(harness.block(1, harness.builder.bump(harness.me, 2)))
@@ -197,7 +197,7 @@ def test_who_was_given_another_key_says_nothing_with_the_old_one() -> None:
     assert [effect for effect in (*said, *harness.tick(60)) if isinstance(effect, Say)] == []
 
 
-def test_who_leaves_is_voting_no_more() -> None:
+def test_a_replica_that_leaves_is_voting_no_more() -> None:
     harness = ReplicaHarness(at=1)
     harness.grow(harness.block(1, harness.builder.leave(harness.me)))
     assert not harness.replica.voting
@@ -221,7 +221,7 @@ def test_calls_of_an_epoch_before_count_no_more() -> None:
 
 
 @pytest.mark.parametrize("at", [0, 1], ids=["who would lead", "another one"])
-def test_who_is_replaced_as_queen_has_no_voice_from_that_very_block_on(at: int) -> None:
+def test_a_replica_that_is_replaced_as_queen_has_no_voice_from_that_very_block_on(at: int) -> None:
     """Its swarm votes with another key now. The old queen's signatures would not count, and would be an offence."""
     harness = ReplicaHarness(at=at)
     harness.submit(harness.proposal_tx(2))

@@ -57,7 +57,7 @@ def test_the_root_key_restores_the_only_one_that_votes() -> None:
     assert builder.chain.standing.protocol_version == RESTORED_ALONE, "who does not know this rule is told so"
 
 
-def test_who_decides_alone() -> None:
+def test_which_member_may_decide_alone() -> None:
     assert governed_builder(["alpha"]).chain.decides_alone(swarm("alpha"))
     assert not governed_builder(["alpha", "beta"]).chain.decides_alone(swarm("alpha"))
     early = ChainBuilder()
@@ -74,7 +74,7 @@ def test_no_other_key_restores_the_only_one_that_votes(key: SigningKey) -> None:
         builder.chain.propose([restore(builder, "alpha")], builder.now_ms + 1000, key)
 
 
-def test_of_two_homes_with_one_root_key_a_chain_takes_one() -> None:
+def test_a_chain_accepts_one_of_two_homes_with_the_same_root_key() -> None:
     """Both begin the same term, each with a queen of its own."""
     builder = governed_builder(["alpha"])
     other = certificate(builder.federation, "alpha", 2, queen_key=queen("alpha", 9).public)
@@ -134,7 +134,7 @@ def test_queens_do_not_agree_on_it() -> None:
     assert not harness.voted(MessageType.PREPARE)
 
 
-def test_of_two_nobody_decides_anything_else_alone() -> None:
+def test_one_of_two_voters_decides_nothing_else_alone() -> None:
     builder = governed_builder(["alpha", "beta"])
     with pytest.raises(ProtocolViolation, match="needs consensus"):
         builder.chain.propose([builder.leave("beta")], builder.now_ms, queen("alpha"))

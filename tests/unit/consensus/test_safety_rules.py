@@ -129,7 +129,7 @@ def test_asked_again_it_says_the_same_with_nothing_to_record(ask: Ask) -> None:
     assert conscience.records() == [first.record]
 
 
-def test_who_asks_again_with_other_words_gets_the_first_ones() -> None:
+def test_a_repeated_request_with_other_contents_gets_the_first_statement() -> None:
     conscience = rules()
     first = begin(VIEW)(conscience)
     assert begin(VIEW, (b"other changes",))(conscience).body == first.body
@@ -232,7 +232,7 @@ def test_the_lock_of_a_later_view_replaces_it() -> None:
     assert locked_change(conscience, VIEW + 3) == (VIEW + 2, block_hash(OTHER), b"quorum in 4", OTHER)
 
 
-def test_who_asks_again_for_an_earlier_commit_does_not_loosen_the_lock() -> None:
+def test_repeating_an_earlier_commit_does_not_weaken_the_lock() -> None:
     conscience = rules()
     vote(Phase.COMMIT)(conscience)
     vote(Phase.COMMIT, view=VIEW + 1)(conscience)

@@ -51,7 +51,7 @@ def test_a_root_keys_support_is_of_one_block_and_for_this_alone(builder: ChainBu
     assert [is_signed(*one, keys.verify) for one in tried] == [True, False, False, False]
 
 
-def test_who_is_not_ready_learns_again_though_its_root_key_signed(builder: ChainBuilder) -> None:
+def test_a_member_that_is_not_ready_learns_again_though_its_root_key_signed(builder: ChainBuilder) -> None:
     block = supported(builder, "beta", "delta")
     builder.chain.append(block, certificate(builder, block, *OTHERS))
     learning = {name for name, state in states(builder.chain).items() if state is MemberState.LEARNER}
@@ -109,7 +109,7 @@ def test_a_weight_is_no_voice() -> None:
         builder.chain.append(block, unweighed(builder, block, signatures(builder, block, names[:6])))
 
 
-def test_whoever_drafts_it_and_whoever_signs_it_is_the_same_block(builder: ChainBuilder) -> None:
+def test_the_block_is_the_same_for_any_drafter_and_signers(builder: ChainBuilder) -> None:
     block = supported(builder, "beta", "gamma")
     assert draft_takeover(builder.chain.copy(), supports(builder, "gamma", "beta")) == block
     other = builder.chain.copy()
@@ -158,7 +158,7 @@ def test_a_creator_that_ordered_a_block_meanwhile_is_an_alarm_on_both_sides(buil
         assert chain.head_hash == before
 
 
-def test_a_laggard_leaps_over_it() -> None:
+def test_a_lagging_node_syncs_past_a_takeover() -> None:
     """The takeover ends its epoch, and is certified by that epoch's root keys, which the lagging node knows."""
     builder = ChainBuilder()
     builder.chain.checkpoints.spacing = SPACING

@@ -67,7 +67,7 @@ def test_no_swarm_signs_twice(builder: ChainBuilder) -> None:
         builder.chain.append(block, make_certificate(core(builder, block), [place], [mine] * 3, 4))
 
 
-def test_who_left_has_no_voice_and_is_not_counted(builder: ChainBuilder) -> None:
+def test_a_member_that_left_has_no_voice_and_is_not_counted(builder: ChainBuilder) -> None:
     builder.order(builder.leave("delta"))
     block = supported(builder, "beta", "gamma")
     assert roots(builder.chain).position(swarm("delta")) is None

@@ -84,7 +84,7 @@ def test_weights_are_counted_by_choice() -> None:
 
 
 @pytest.mark.parametrize("place", range(4))
-def test_who_is_to_be_expelled_neither_votes_nor_counts(place: int) -> None:
+def test_a_member_that_is_to_be_expelled_neither_votes_nor_counts(place: int) -> None:
     who = voters(4, 3, 2, 1)
     target = who.validators[place]
     tally = count(ballots(YES, YES, YES, YES), who, target.swarm)

@@ -71,13 +71,13 @@ def test_a_later_term_replaces_the_key_and_closes_the_log(builder: ChainBuilder,
     assert builder.chain.close_of(swarm("beta"), term) is None
 
 
-def test_who_left_is_no_member_but_its_keys_stay_known(builder: ChainBuilder) -> None:
+def test_a_member_that_left_is_no_member_but_its_keys_stay_known(builder: ChainBuilder) -> None:
     assert builder.chain.member(swarm("delta")) is None
     assert builder.chain.member_by_name("delta") is None
     assert builder.chain.queen_key(swarm("delta"), 1) == queen("delta").public
 
 
-def test_who_left_returns_in_a_later_term(builder: ChainBuilder) -> None:
+def test_a_member_that_left_returns_in_a_later_term(builder: ChainBuilder) -> None:
     builder.order(builder.join("delta", term=2))
     assert standing(builder, "delta") == (MemberState.LEARNER, 2, 0)
     assert builder.chain.queen_key(swarm("delta"), 1) == queen("delta").public

@@ -136,7 +136,7 @@ def test_how_many_of_equal_weight_it_takes(voters: ValidatorSet, quorum: int, we
         assert reached == [count >= least for count in range(len(voters) + 1)]
 
 
-def test_who_does_not_vote_weighs_nothing_and_nobody_counts_twice() -> None:
+def test_a_member_that_does_not_vote_weighs_nothing_and_nobody_counts_twice() -> None:
     voters = group((1, 2, 3, 1), silent=2)
     first, second = voters.validators[0].swarm, voters.validators[1].swarm
     assert voters.total == 9

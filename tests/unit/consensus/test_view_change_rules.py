@@ -42,7 +42,7 @@ def test_a_view_is_not_left_while_there_is_nothing_to_decide(harness: ReplicaHar
     assert harness.tick(3600) == []
 
 
-def test_who_leaves_a_view_says_what_it_is_locked_on(harness: ReplicaHarness) -> None:
+def test_a_replica_that_leaves_a_view_says_what_it_is_locked_on(harness: ReplicaHarness) -> None:
     block = harness.block()
     harness.hear(PRE_PREPARE, harness.pre_prepare(block))
     harness.votes(Phase.PREPARE, harness.core(block))
@@ -270,7 +270,7 @@ def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
         pytest.param(1, lambda c: Fetch(swarm("beta")), id="a later epoch"),
     ],
 )
-def test_who_calls_in_another_epoch_gets_blocks_or_is_asked_for_them(
+def test_a_replica_that_calls_in_another_epoch_gets_blocks_or_is_asked_for_them(
     signer: str, later: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
     """This replica need not know the voters and keys of that epoch."""

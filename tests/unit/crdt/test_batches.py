@@ -140,7 +140,7 @@ def test_a_header_is_refused(envelope: bytes, offence: Offence) -> None:
         pytest.param(HEADER, SigningKey(b"m" * 32), FEDERATION, KEY, Offence.SIGNATURE, id="by another key"),
     ],
 )
-def test_who_signed(
+def test_the_signer_of_a_batch_is_checked(
     header: Header, signer: SigningKey, federation: bytes, expected: SigningKey, offence: Offence | None
 ) -> None:
     signed = batches.parse(batches.build(header, OPS, signer)).signed

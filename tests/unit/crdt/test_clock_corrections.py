@@ -51,7 +51,7 @@ def test_a_stamp_is_the_first_of_its_moment(later_ms: int) -> None:
     assert made_at(stamp, corrections) >= moment > made_at(stamp - 1, corrections) or later_ms == 0
 
 
-def test_a_clock_that_goes_wrong_again_is_mended_again() -> None:
+def test_a_clock_that_goes_wrong_again_is_corrected_again() -> None:
     """The clock jumps a year ahead within the first hour's error. Each write keeps its real time and its order."""
     moments: list[int] = []
     corrections: ClockCorrections = ()
@@ -67,7 +67,7 @@ def test_a_clock_that_goes_wrong_again_is_mended_again() -> None:
     assert [made_at(stamp, corrections) for stamp in stamps] == moments
 
 
-def test_a_log_remembers_some_mends() -> None:
+def test_a_log_keeps_a_limited_number_of_corrections() -> None:
     corrections: ClockCorrections = ()
     for number in range(MOST + 2):
         corrections = read_corrections(
@@ -87,7 +87,7 @@ def test_a_log_remembers_some_mends() -> None:
     ],
     ids=["another key", "a set", "removed", "junk", "too short"],
 )
-def test_what_makes_no_sense_mends_nothing(said: Op) -> None:
+def test_an_invalid_correction_changes_nothing(said: Op) -> None:
     assert read_corrections(said) == ()
 
 

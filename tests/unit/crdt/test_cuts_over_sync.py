@@ -55,7 +55,7 @@ def test_what_is_left_of_a_stranded_log_is_not_given_to_others() -> None:
     assert (pair.right.rows()[0].seq, pair.right.rows()[0].flag) == (0, Flag.FORKED)
 
 
-def test_a_stranded_log_is_mended_by_who_has_the_state_before_the_fork() -> None:
+def test_a_stranded_log_is_repaired_from_a_peer_with_the_state_before_the_fork() -> None:
     pair, one = stranded_pair(common=3)
     deliver(pair.right, one.batches[:3])
     pair.sync()

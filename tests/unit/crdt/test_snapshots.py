@@ -88,7 +88,7 @@ def test_a_forked_log_survives_with_its_proof() -> None:
     assert (fresh.logs[writer.author].flag, fresh.logs[writer.author].cut) == (Flag.FORKED, 2)
 
 
-def test_of_a_log_forked_at_its_first_batch_the_proof_survives() -> None:
+def test_the_proof_of_a_fork_at_the_first_batch_survives() -> None:
     writer, proof = forked(0, 1)
     replica, fresh = receiver(writer, 1), receiver(writer)
     replica.receive_fork(proof)
@@ -97,7 +97,7 @@ def test_of_a_log_forked_at_its_first_batch_the_proof_survives() -> None:
     assert fresh.proofs == {writer.author: proof}
 
 
-def test_of_a_stranded_log_the_proof_survives_and_the_rest_is_fetched_again() -> None:
+def test_a_stranded_log_keeps_its_proof_and_the_rest_is_fetched_again() -> None:
     writer, proof = forked(2, 2)
     replica, fresh = receiver(writer, 4), receiver(writer)
     replica.logs[writer.author].forget(0)

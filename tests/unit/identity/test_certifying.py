@@ -62,7 +62,7 @@ def test_a_swarm_with_another_queen_begins_the_term_after_hers(home: Home, term:
     assert made(home, shown(home, term)).raw == certificate.raw, "asked again before it was ordered"
 
 
-def test_who_was_admitted_keeps_the_certificate_with_which_it_asked(home: Home) -> None:
+def test_a_member_that_was_admitted_keeps_the_certificate_with_which_it_asked(home: Home) -> None:
     asked = made(home, None)
     key, peer = read_key(home.keys, queen(1)).public, peer_id_of(read_key(home.keys, NODE).public)
     assert made(home, shown(home, 1, key, peer)).raw == asked.raw

@@ -153,7 +153,7 @@ OF_A_LIAR: dict[str, Callable[[Evidence], object]] = {
 
 
 @pytest.mark.parametrize("name", OF_A_LIAR)
-def test_of_a_liar_nothing_is_expected(name: str) -> None:
+def test_nothing_is_expected_of_a_liar(name: str) -> None:
     evidence = with_liar()
     OF_A_LIAR[name](evidence)
     assert judge(evidence) == []

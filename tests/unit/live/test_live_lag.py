@@ -36,5 +36,5 @@ def test_others_than_those_asked_for_do_not_count() -> None:
     assert lags(traced, "ab") == {"a": Lag(median=1, longest=1)}
 
 
-def test_who_is_alone_has_no_lag() -> None:
+def test_a_node_that_is_alone_has_no_lag() -> None:
     assert lags({"a": [written(10, 1)]}, "a") == {}

@@ -110,7 +110,7 @@ def test_a_new_connection_waits_for_the_cut_to_heal() -> None:
 
 
 @pytest.mark.parametrize("groups", [([0, 1],), ([0],), ([], [0, 1])], ids=["one side", "in no group", "empty side"])
-def test_who_is_on_one_side_or_none_still_meets(groups: tuple[list[int], ...]) -> None:
+def test_nodes_on_the_same_side_or_on_none_still_meet(groups: tuple[list[int], ...]) -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.partition(*groups)
         near.sendall(b"x")

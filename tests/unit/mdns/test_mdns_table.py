@@ -45,7 +45,7 @@ def test_a_peer_that_goes_on_answering_is_told_again_later() -> None:
 
 
 @pytest.mark.parametrize("leave", ["goodbye", "expiry"])
-def test_who_comes_back_is_news(leave: str) -> None:
+def test_a_returning_peer_is_reported_again(leave: str) -> None:
     known = PeerTable()
     known.heard(says(FIRST), ETH4, 0.0)
     if leave == "goodbye":
@@ -115,7 +115,7 @@ def test_a_hostile_life_is_cut() -> None:
     assert len(known) == 0
 
 
-def test_who_answered_is_no_stranger() -> None:
+def test_a_peer_that_answered_is_no_stranger() -> None:
     known = PeerTable()
     assert not known.speaks(ETH4.address)
     known.heard(says(FIRST), ETH4, 0.0)

@@ -45,7 +45,7 @@ def test_the_table(surroundings: LifecycleInputs, expected: Lifecycle) -> None:
         pytest.param(seen(1, 0, False, False, True), "catching up", id="alone, own log not confirmed"),
     ],
 )
-def test_who_recovers_says_what_it_waits_for(surroundings: LifecycleInputs, says: str) -> None:
+def test_a_node_that_recovers_says_what_it_waits_for(surroundings: LifecycleInputs, says: str) -> None:
     assert lifecycle_of(surroundings) is Lifecycle.RECOVERING
     assert re.match(says, lifecycle_reason(Lifecycle.RECOVERING, surroundings))
 
@@ -57,7 +57,7 @@ def test_more_than_half_of_the_members_is_enough(members: int) -> None:
         assert (here.missing == 0) == (2 * (linked + 1) > members)
 
 
-def test_who_is_gone_is_nothing_else_and_says_why() -> None:
+def test_a_departed_node_has_no_other_state_and_says_why() -> None:
     for surroundings in (seen(3, 0, True, False, False), seen(1, 0, False, True, True)):
         here = surroundings._replace(gone="it left", fenced=True)
         assert lifecycle_of(here) is Lifecycle.INIT

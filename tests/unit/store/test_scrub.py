@@ -71,7 +71,7 @@ def test_writes_during_a_pass_are_no_damage(store: Store) -> None:
     assert set(passes) == {None}
 
 
-def test_compacting_mends_what_was_found(store: Store, tmp_path: Path) -> None:
+def test_compacting_fixes_what_was_found(store: Store, tmp_path: Path) -> None:
     flip_file(tmp_path / "big.snap", PIECE, 1)
     flip_file(tmp_path / "journal-00000002.log", 70, 1)
     assert len(findings(store)) == 2

@@ -54,7 +54,7 @@ def test_so_many_batches_are_expected_as_are_missing() -> None:
     assert shares.progress(pair.right) == (0, 4)
 
 
-def test_who_asks_for_what_follows_the_last_batch_is_told_that_this_is_all() -> None:
+def test_a_peer_that_asks_for_what_follows_the_last_batch_is_told_that_this_is_all() -> None:
     """It may have got that batch from others since it reported its heads."""
     pair = Pair()
     held_by(pair, 2, 2)
@@ -71,7 +71,7 @@ def test_who_asks_for_what_follows_the_last_batch_is_told_that_this_is_all() -> 
 
 
 @pytest.mark.parametrize("forgotten", [0, 1, 2])
-def test_who_holds_nothing_gets_everything_however_little_was_forgotten(forgotten: int) -> None:
+def test_a_peer_that_holds_nothing_gets_everything_however_little_was_forgotten(forgotten: int) -> None:
     pair = Pair()
     held_by(pair, 3, 0)
     pair.left.logs[pair.ring.author("alpha")].forget(1 << 20, acked=forgotten)

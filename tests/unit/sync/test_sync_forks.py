@@ -89,7 +89,7 @@ def who_asks(pair: Pair) -> list[int]:
     return asking
 
 
-def test_of_a_forked_log_nothing_is_asked_of_one_who_holds_less() -> None:
+def test_a_peer_that_holds_less_of_a_forked_log_is_asked_nothing() -> None:
     one, other = parted(4, 1, 1)
     pair = Pair()
     pair.left, pair.right = receiver(one, 2), receiver(one, 3)

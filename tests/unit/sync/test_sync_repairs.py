@@ -53,7 +53,7 @@ def test_what_was_fetched_before_the_log_moved_on_is_not_fetched_again() -> None
     assert len(fetched) == len(set(fetched)) == MAX_PATHS + 100 + 1
 
 
-def test_who_missed_the_same_values_again_and_again_gets_the_last_ones() -> None:
+def test_a_peer_that_missed_the_same_values_again_and_again_gets_the_last_ones() -> None:
     pair = Pair()
     for value in (b"a", b"b", b"c", b"d"):
         pair.write(pair.left, "alpha", {f"k{number}": value * SIZE for number in range(9)})

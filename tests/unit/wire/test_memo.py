@@ -52,7 +52,7 @@ def test_what_cannot_be_read_is_refused_every_time() -> None:
     assert reader.reads == 2
 
 
-def test_who_sends_much_displaces_and_does_not_fill() -> None:
+def test_many_inputs_evict_old_entries_and_do_not_grow_the_cache() -> None:
     reader = _Reader()
     read = read_once(reader)
     for number in range(KEPT + 1):

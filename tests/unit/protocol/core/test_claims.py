@@ -80,7 +80,7 @@ def test_a_word_that_cannot_be_checked_holds_it_back(lie: Lie) -> None:
 
 
 @either
-def test_who_leaves_takes_its_word_along(lie: Lie) -> None:
+def test_the_claim_of_a_peer_ends_when_it_leaves(lie: Lie) -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
@@ -95,7 +95,7 @@ def test_who_leaves_takes_its_word_along(lie: Lie) -> None:
 
 
 @either
-def test_who_may_sign_hears_no_empty_word(lie: Lie) -> None:
+def test_a_node_that_may_sign_ignores_claims_without_proof(lie: Lie) -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)

@@ -75,7 +75,7 @@ def test_it_is_decided_once_a_quorum_is_updated_and_who_is_not_stops(sim: SimFed
     assert sim.equal()
 
 
-def test_who_was_away_stops_at_the_block_that_changed_the_rules(sim: SimFederation) -> None:
+def test_a_node_that_was_away_stops_at_the_block_that_changed_the_rules(sim: SimFederation) -> None:
     sim.world.stop(sim["delta"])
     ask(sim)
     for name in NAMES[:3]:

@@ -72,7 +72,7 @@ def test_a_question_about_nobody_known_has_no_answer(sim: SimFederation) -> None
     assert answers(sim, stranger) == []
 
 
-def test_who_asks_too_often_is_not_answered(sim: SimFederation) -> None:
+def test_a_node_that_asks_too_often_is_not_answered(sim: SimFederation) -> None:
     now, pause = sim.world.now, sim.node("alpha").context.config.seek_pause // 2
     assert len(answers(sim, about(sim, "gamma"), now)) == 1
     assert answers(sim, about(sim, "gamma"), now + pause - 1) == []
@@ -87,7 +87,7 @@ def test_with_everybody_linked_nobody_is_asked(sim: SimFederation) -> None:
     assert out.effects == []
 
 
-def test_who_lost_a_member_asks_the_others_and_says_what_it_holds(sim: SimFederation) -> None:
+def test_a_node_that_lost_a_member_asks_the_others_and_says_what_it_holds(sim: SimFederation) -> None:
     node, gamma = sim.node("alpha"), swarm(sim, "gamma")
     node.handle(PeerDown(peer=sim["gamma"].peer, reason="gone"), sim.world.now)
     out, now = Outbox(), sim.world.now + SECOND
@@ -141,7 +141,7 @@ def test_a_newcomer_learns_of_all_from_its_first_link() -> None:
     assert len(node.context.links.members()) == 3
 
 
-def test_who_has_no_link_calls_on_whomever_its_book_names(sim: SimFederation) -> None:
+def test_a_node_without_links_dials_the_peers_in_its_address_book(sim: SimFederation) -> None:
     """After the loss of its disk, its chain may be too short to name them."""
     node, now, stranger = sim.node("alpha"), sim.world.now + 10 * SECOND, PeerId("stranger")
     node.context.dialer.learn(stranger, ["/ip4/10.9.9.9/tcp/1"], "bootstrap", now)

@@ -75,7 +75,7 @@ def test_swarms_that_began_together_do_not_speak_together() -> None:
     assert all(0.9 * profile.heartbeat <= period <= 1.1 * profile.heartbeat for period in periods)
 
 
-def test_who_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
+def test_a_node_that_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
     sim = SimFederation("alpha")
     sim.form()
     node = sim.node("alpha")
@@ -85,7 +85,7 @@ def test_who_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
     assert said(timers_of(node.context), MessageType.HEARTBEAT, end) == []
 
 
-def test_who_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
+def test_a_node_that_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     """Its disk was damaged, and some members that could confirm its log are absent."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()

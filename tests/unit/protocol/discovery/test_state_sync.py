@@ -68,7 +68,7 @@ def same(sim: SimFederation, name: str) -> None:
 ALL = ("alpha", "beta", "gamma", "delta")
 
 
-def test_one_that_was_away_for_long_leaps_and_votes_again() -> None:
+def test_a_long_absent_node_uses_state_sync_and_votes_again() -> None:
     sim = sim_of(*ALL)
     away(sim, "delta")
     same(sim, "delta")
@@ -88,7 +88,7 @@ def test_one_that_was_away_for_a_moment_gets_the_blocks() -> None:
     assert (sim.node("delta").context.counters["leaps"], sim.node("delta").context.chain.first) == (0, 1)
 
 
-def test_who_joins_late_leaps_and_its_anchor_holds() -> None:
+def test_a_late_joiner_uses_state_sync_and_its_anchor_holds() -> None:
     sim = sim_of("alpha", "beta", "gamma")
     decide(sim, MANY)
     sim.swarms["delta"].intent = JoinIntent(ticket=parse_ticket(sim.ticket("beta")))
@@ -218,7 +218,7 @@ def test_a_copy_that_its_chain_has_overtaken_is_given_up() -> None:
 # decisions from before a state sync
 
 
-def test_what_was_decided_before_the_leap_is_listed_and_proven_elsewhere() -> None:
+def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere() -> None:
     sim = sim_of(*ALL)
     away(sim, "delta")
     same(sim, "delta")
@@ -242,7 +242,7 @@ def test_what_was_decided_before_the_leap_is_listed_and_proven_elsewhere() -> No
     assert proofs.outcome_facts(chain, chain.standing.outcomes[first])["certificate"] is None
 
 
-def test_who_was_suspended_before_the_leap_is_so_since_then() -> None:
+def test_a_suspension_from_before_a_state_sync_keeps_its_time() -> None:
     sim = sim_of(*ALL, "epsilon", config=replace(CONFIG, suspend_after=5 * SECOND))
     sim.world.stop(sim["gamma"])
     swarm = swarm_id_of(sim.swarms["gamma"].root.public)

@@ -136,7 +136,7 @@ def test_what_is_said_before_the_block_of_its_epoch_is_here_counts_in_it(judge: 
         pytest.param(("gamma", "delta"), 0, id="nobody answers: it is alpha that is alone, or late"),
     ],
 )
-def test_who_hears_from_too_few_to_confirm_it_accuses_nobody(
+def test_a_node_that_hears_from_too_few_to_confirm_it_accuses_nobody(
     judge: Judge, also: tuple[str, ...], accused: int
 ) -> None:
     judge.silent_too(*also)
@@ -144,7 +144,7 @@ def test_who_hears_from_too_few_to_confirm_it_accuses_nobody(
     assert judge.health is Health.SUSPECTED
 
 
-def test_who_is_suspected_is_accused_once_and_again_each_minute(judge: Judge) -> None:
+def test_a_node_that_is_suspected_is_accused_once_and_again_each_minute(judge: Judge) -> None:
     assert judge.pass_to(SUSPECTED - 1) == []
     assert judge.health is Health.SUSPECTED, "it is, and nobody has said so yet"
     said = judge.pass_to(SUSPECTED + 2 * AGAIN)
@@ -153,7 +153,7 @@ def test_who_is_suspected_is_accused_once_and_again_each_minute(judge: Judge) ->
     assert [body.made_ms for _, body in said] == [judge.context.wall_ms(judge.began + at) for at, _ in said]
 
 
-def test_who_answered_meanwhile_is_accused_anew_when_it_is_suspected_again(judge: Judge) -> None:
+def test_a_node_that_answered_meanwhile_is_accused_anew_when_it_is_suspected_again(judge: Judge) -> None:
     assert len(judge.pass_to(SUSPECTED)) == 1
     judge.answers()
     assert judge.pass_to(SUSPECTED + PERIOD) == []
@@ -164,7 +164,7 @@ def test_who_answered_meanwhile_is_accused_anew_when_it_is_suspected_again(judge
     assert [at for at, _ in said] == [silent_from + SUSPECTED], "though a minute has not passed"
 
 
-def test_who_may_not_vote_accuses_nobody(judge: Judge) -> None:
+def test_a_node_that_may_not_vote_accuses_nobody(judge: Judge) -> None:
     judge.sim.node("alpha").services.find(ReplicaDriver).allow(False, judge.now, Outbox())
     assert judge.pass_to(SUSPECTED + PERIOD) == []
     judge.sim.node("alpha").services.find(ReplicaDriver).allow(True, judge.now, Outbox())
@@ -220,7 +220,7 @@ def test_a_heartbeat_refutes_by_its_incarnation(judge: Judge, term: int, incarna
     assert judge.health is health, "until somebody accuses it of the new one"
 
 
-def test_who_refuted_and_keeps_silent_is_accused_of_its_new_incarnation_at_once(judge: Judge) -> None:
+def test_a_node_that_refuted_and_keeps_silent_is_accused_of_its_new_incarnation_at_once(judge: Judge) -> None:
     judge.pass_to(SUSPECTED)
     judge.tells(1)
     ((_, body),) = judge.pass_to(SUSPECTED + LOOK)
@@ -240,7 +240,9 @@ def test_an_accusation_of_an_incarnation_that_is_over_counts_nothing(
 
 
 @pytest.mark.parametrize(("told", "shown"), [(1, []), (2, [b"beat 2"])])
-def test_who_accuses_of_what_is_refuted_is_shown_the_refutation(judge: Judge, told: int, shown: list[bytes]) -> None:
+def test_a_node_that_accuses_of_what_is_refuted_is_shown_the_refutation(
+    judge: Judge, told: int, shown: list[bytes]
+) -> None:
     judge.tells(told)
     judge.tells(told)
     out = judge.hear("gamma", incarnation=1)
@@ -263,7 +265,7 @@ def test_what_is_said_is_said_to_who_comes_later_too_but_for_the_accused(
 
 
 @pytest.mark.parametrize(("own", "of", "then"), [(0, 0, 1), (0, 3, 4), (2, 2, 3), (2, 1, 2)])
-def test_who_is_accused_of_its_present_incarnation_or_a_later_one_goes_beyond(
+def test_a_node_that_is_accused_of_its_present_incarnation_or_a_later_one_goes_beyond(
     judge: Judge, own: int, of: int, then: int
 ) -> None:
     judge.context.incarnation = own
@@ -273,7 +275,7 @@ def test_who_is_accused_of_its_present_incarnation_or_a_later_one_goes_beyond(
     assert kept == ([cbor.encode([1, then])] if then != own else [])
 
 
-def test_of_one_accuser_the_later_word_counts(judge: Judge) -> None:
+def test_the_later_accusation_of_one_accuser_counts(judge: Judge) -> None:
     judge.pass_to(SUSPECTED - LOOK)
     judge.hear("gamma", incarnation=1)
     judge.hear("gamma", incarnation=0, made_after_ms=1)

@@ -121,7 +121,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     assert isinstance(put(sim, gone, "again"), Success), "and takes over in its turn"
 
 
-def test_who_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_votes() -> None:
+def test_a_queen_that_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_votes() -> None:
     """Only what she signed in the current term counts, however long her log of an earlier term is."""
     sim, gone, (spare,) = sim_with_backups(4)
     for key in ("a", "b", "c"):
@@ -161,7 +161,7 @@ def test_a_backup_that_fetches_its_queens_log_has_no_votes_that_could_be_missing
     assert not sim.node(spare).services.find(OwnLogCheck).forgetful
 
 
-def test_who_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> None:
+def test_a_queen_that_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     swarm, proof = member_of(sim, gone).swarm, contradiction(sim, gone)
     sim.world.crash(sim[gone])
@@ -189,7 +189,7 @@ def test_a_queen_who_contradicted_herself_is_no_witness_for_her_backup() -> None
     assert not are_many(context, [swarm])
 
 
-def test_of_two_backups_the_first_takes_over_and_if_it_is_gone_the_second() -> None:
+def test_the_first_backup_takes_over_and_the_second_if_the_first_is_gone() -> None:
     sim, gone, (first, second) = sim_with_backups(3, 0, 1)
     sim.world.crash(sim[gone])
     sim.world.run_until(lambda: taken_over(sim, gone, ["alpha", "beta", first, second]), limit=ACTIVE_WITHIN)
@@ -338,7 +338,7 @@ def test_the_guard_is_longer_than_the_fence_and_nothing_is_signed_before() -> No
     assert sim.world.now - began > fence
 
 
-def test_who_asked_in_vain_asks_no_more_once_the_queen_answers() -> None:
+def test_a_queen_that_asked_in_vain_asks_no_more_once_the_queen_answers() -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim["alpha"])
     sim.world.partition([sim[gone]], [sim[name] for name in ("alpha", "beta", "gamma", spare)])

@@ -51,7 +51,7 @@ def traced(sim: SimFederation, kind: TraceKind) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("size", [3, 4, 5])
-def test_who_is_killed_is_confirmed_failed_everywhere_and_later_suspended(size: int) -> None:
+def test_a_member_that_is_killed_is_confirmed_failed_everywhere_and_later_suspended(size: int) -> None:
     sim = settled(size)
     gone, others = swarm(sim, NAMES[size - 1]), NAMES[: size - 1]
     sim.world.crash(sim[NAMES[size - 1]])
@@ -66,7 +66,7 @@ def test_who_is_killed_is_confirmed_failed_everywhere_and_later_suspended(size: 
     assert {about for _, about in traced(sim, TraceKind.FAILED)} == {NAMES[size - 1]}
 
 
-def test_who_was_suspended_comes_back_by_proving_that_it_is_alive() -> None:
+def test_a_member_that_was_suspended_comes_back_by_proving_that_it_is_alive() -> None:
     sim = settled(3)
     gone = swarm(sim, "gamma")
     sim.world.crash(sim["gamma"])
@@ -114,7 +114,7 @@ def test_a_few_who_are_cut_off_suspect_the_others_and_confirm_nothing() -> None:
     assert all(health(sim, name, swarm(sim, other)) is Health.ACTIVE for name in NAMES for other in NAMES)
 
 
-def test_who_was_cut_off_does_not_count_that_time_as_silence_of_others() -> None:
+def test_a_member_that_was_cut_off_does_not_count_that_time_as_silence_of_others() -> None:
     sim = settled(4)
     sim.world.partition([sim["delta"]], [sim[name] for name in NAMES[:3]])
     sim.world.run(40 * SECOND)
@@ -126,7 +126,7 @@ def test_who_was_cut_off_does_not_count_that_time_as_silence_of_others() -> None
     assert [about for name, about in traced(sim, TraceKind.SUSPECTED) if name == "delta"] == []
 
 
-def test_who_answers_again_is_not_taken_for_failed_by_what_was_said_before() -> None:
+def test_a_member_that_answers_again_is_not_taken_for_failed_by_what_was_said_before() -> None:
     sim = settled(4)
     sim.world.partition([sim["alpha"]], [sim[name] for name in NAMES[1:4]])
     sim.world.run(20 * SECOND)
@@ -164,7 +164,7 @@ def slander(
             sim.world.hear(sim[name], sim[liar], Channel.PRIORITY, message)
 
 
-def test_whoever_is_slandered_refutes_it_and_is_believed() -> None:
+def test_a_member_that_is_slandered_refutes_it_and_is_believed() -> None:
     sim = settled(4)
     victim = swarm(sim, "beta")
     slander(sim, "alpha", "beta")
@@ -178,7 +178,7 @@ def test_whoever_is_slandered_refutes_it_and_is_believed() -> None:
     assert traced(sim, TraceKind.FAILED) == []
 
 
-def test_who_has_not_heard_of_a_refutation_is_told_when_it_counts() -> None:
+def test_a_member_that_has_not_heard_of_a_refutation_is_told_when_it_counts() -> None:
     """beta refuted and died while gamma was down. The accusations of alpha and gamma must still add up."""
     sim = settled(3)
     victim = swarm(sim, "beta")

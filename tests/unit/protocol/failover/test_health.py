@@ -85,7 +85,7 @@ def test_from_active_to_suspended_and_back() -> None:
     assert health(sim, "alpha", "delta") == ACTIVE
 
 
-def test_who_is_cut_off_shows_whom_it_suspects_and_accuses_nobody() -> None:
+def test_a_member_that_is_cut_off_shows_whom_it_suspects_and_accuses_nobody() -> None:
     sim = settled(3)
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
     cut_ms = wall_ms(sim)
@@ -95,7 +95,7 @@ def test_who_is_cut_off_shows_whom_it_suspects_and_accuses_nobody() -> None:
     assert abs(seen["since_ms"] - cut_ms) <= 1_000, "since it is silent, not since it is suspected"
 
 
-def test_who_contradicted_itself_is_shown_in_quarantine_since_the_block_that_says_so() -> None:
+def test_a_member_that_contradicted_itself_is_shown_in_quarantine_since_the_block_that_says_so() -> None:
     sim = settled(4)
     context = sim.node("alpha").context
     cores = [Core(context.federation, 3, 0, 99, sha256(block)) for block in (b"one", b"other")]
@@ -123,7 +123,7 @@ def test_nobody_is_shown_as_watched_while_the_creator_governs() -> None:
     assert [health(sim, "alpha", name) for name in ("alpha", "beta")] == [None, None]
 
 
-def test_who_has_no_vote_is_not_watched() -> None:
+def test_a_member_that_has_no_vote_is_not_watched() -> None:
     sim = settled(4)
     result(propose(sim, "alpha", "expel", swarm=swarm_of(sim, "delta").hex(), reason="it lies"))
     (row,) = [row for row in result(sim.world.ask(sim["alpha"], GetMembers()))["members"] if row["swarm"] == "delta"]
@@ -177,7 +177,7 @@ def _order(sim: SimFederation) -> list[str]:
     return [member.name for member in sim.node("alpha").context.chain.members()]
 
 
-def test_who_reaches_all_cannot_decide_when_they_do_not_reach_each_other() -> None:
+def test_a_member_that_reaches_all_cannot_decide_when_they_do_not_reach_each_other() -> None:
     sim = settled(4)
     sim.world.partition([sim["beta"]], [sim["gamma"]], [sim["delta"]])
     sim.world.run(10 * SECOND)

@@ -170,7 +170,7 @@ def test_since_when_silence_counts(post: Post, what: Callable[[Post], None], sin
     assert post.silence("gamma") == 0
 
 
-def test_who_is_not_looked_at_any_more_is_forgotten(post: Post) -> None:
+def test_a_node_that_is_not_looked_at_any_more_is_forgotten(post: Post) -> None:
     post.keeps_silent("beta")
     post.look(PERIOD)
     post.look(PERIOD + LOOK, "gamma")
@@ -248,7 +248,7 @@ def test_from_one_period_on_some_others_are_asked_once_a_period(post: Post, afte
     assert len(set(asked)) == len(asked) if rounds == 1 else True
 
 
-def test_who_is_silent_too_or_has_no_link_is_not_asked(post: Post) -> None:
+def test_a_node_that_is_silent_too_or_has_no_link_is_not_asked(post: Post) -> None:
     for name in ("beta", "gamma"):
         post.keeps_silent(name)
     post.cut("delta")
@@ -256,7 +256,7 @@ def test_who_is_silent_too_or_has_no_link_is_not_asked(post: Post) -> None:
     assert sorted(asked) == sorted((able, f) for f in ("beta", "gamma", "delta") for able in ("epsilon", "zeta"))
 
 
-def test_who_answered_meanwhile_is_asked_after_anew(post: Post) -> None:
+def test_a_node_that_answered_meanwhile_is_asked_after_anew(post: Post) -> None:
     post.keeps_silent("beta")
     assert post.look(PERIOD)
     post.answers("beta")
@@ -265,7 +265,7 @@ def test_who_answered_meanwhile_is_asked_after_anew(post: Post) -> None:
     assert post.look(PERIOD + 2 * LOOK), "within a period of the last question"
 
 
-def test_who_is_asked_pings_at_once_and_reports_the_answer_once(post: Post) -> None:
+def test_a_node_that_is_asked_pings_at_once_and_reports_the_answer_once(post: Post) -> None:
     assert post.request(post.link("gamma"), "beta")
     assert post.request(post.link("delta"), "beta")
     assert post.request(post.link("delta"), "beta")
@@ -347,7 +347,7 @@ def test_a_second_report_on_one_question_takes_nothing_back(post: Post) -> None:
 # an accusation is heard
 
 
-def test_who_is_accused_is_pinged_at_once(post: Post) -> None:
+def test_a_node_that_is_accused_is_pinged_at_once(post: Post) -> None:
     post.probes.heed(post.swarm("beta"), post.now)
     assert post.link("beta").next_ping == post.now + 1, "the next moment: those of this one may be sent already"
     assert post.silence("beta") == 0

@@ -134,7 +134,7 @@ def only_a_learner(host: Host, peer: PeerId, send: Send) -> bytes | None:
     return None if lost else send.message
 
 
-def test_who_proposes_is_answered_once_the_chain_has_it() -> None:
+def test_a_node_that_proposes_is_answered_once_the_chain_has_it() -> None:
     sim = sim_of(3, default=None)
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT)
     asked = result(sim.world.ask(sim["beta"], command))
@@ -153,7 +153,7 @@ def test_a_proposal_that_nobody_hears_is_a_failure() -> None:
     assert "is not on the chain yet: too few members could be reached in time" in failure.message
 
 
-def test_who_has_no_vote_is_told_so() -> None:
+def test_a_node_that_has_no_vote_is_told_so() -> None:
     sim, proposal = undecided()
     sim.world.tamper = only_a_learner
     zeta = Swarm("zeta", b"zeta", intent=JoinIntent(ticket=parse_ticket(sim.ticket("alpha"))))

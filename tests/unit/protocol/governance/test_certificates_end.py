@@ -38,7 +38,7 @@ def state(sim: SimFederation, at: str, of: str) -> MemberState:
     return member.state
 
 
-def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_mends_it() -> None:
+def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_fixes_it() -> None:
     sim = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
     command = "`zenmesh renew` with the root key"
     assert warnings(sim, "beta") == [f"the certificate of this swarm ends in 29 day(s): {command}"]
@@ -97,7 +97,7 @@ def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
     assert "has ended" in warnings(sim, "beta")[0]
 
 
-def test_who_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
+def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
     """Expiry was not enforced under the creator. No member may lose its vote before its operator can act."""
     sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
     sim.form()

@@ -113,7 +113,7 @@ def test_a_proposal_that_nobody_votes_on_expires() -> None:
     assert result(propose(sim, "alpha"))["status"] == "EXPIRED"
 
 
-def test_of_three_two_decide_and_the_one_alone_refuses_and_catches_up() -> None:
+def test_two_of_three_decide_and_the_third_refuses_and_catches_up() -> None:
     sim = sim_of(3)
     sim.world.partition([sim["alpha"], sim["gamma"]], [sim["beta"]])
     sim.world.run_until(lambda: refused_alone(sim))
@@ -130,7 +130,7 @@ def refused_alone(sim: SimFederation) -> bool:
     return isinstance(outcome, Failure) and outcome.kind is FailureKind.NO_QUORUM and "MINORITY" in outcome.message
 
 
-def test_of_five_cut_in_two_and_three_nobody_decides() -> None:
+def test_five_queens_split_into_two_and_three_decide_nothing() -> None:
     sim = sim_of(5)
     height = sim.node("alpha").context.chain.height
     few, many = [sim["alpha"], sim["beta"]], [sim["gamma"], sim["delta"], sim["epsilon"]]
@@ -172,7 +172,7 @@ def test_a_member_is_expelled_and_reinstated() -> None:
     assert chain.validators().rule.members == 4
 
 
-def test_who_is_to_be_expelled_neither_votes_on_that_nor_counts() -> None:
+def test_a_node_that_is_to_be_expelled_neither_votes_on_that_nor_counts() -> None:
     sim = sim_of(4, default=None)
     details = {"swarm": swarm_hex(sim, "delta"), "reason": "it lies"}
     command = Propose(subject="FEDERATION_POLICY", action="expel", details=details)
@@ -208,7 +208,7 @@ def test_a_member_leaves_and_the_rule_stays() -> None:
     assert (len(chain.members()), chain.validators().rule.members) == (3, 4)
 
 
-def test_who_is_told_of_a_later_block_asks_for_those_before_it() -> None:
+def test_a_node_that_is_told_of_a_later_block_asks_for_those_before_it() -> None:
     sim = sim_of(3)
     context, greeting = sim.node("beta").context, sim.node("beta").services.find(Handshake)
     link = next(iter(context.links.members()))

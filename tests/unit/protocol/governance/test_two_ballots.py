@@ -60,7 +60,7 @@ def quarantined(sim: SimFederation) -> bool:
     return all((member := chain.member(liar)) and member.state is MemberState.QUARANTINED for chain in chains)
 
 
-def test_who_hears_both_on_their_way_has_the_voter_convicted() -> None:
+def test_a_node_that_hears_both_on_their_way_has_the_voter_convicted() -> None:
     sim, proposal = undecided()
     for choice in (Choice.APPROVE, Choice.REJECT, Choice.APPROVE):
         say(sim, "beta", ballot(sim, proposal, choice))
@@ -117,7 +117,7 @@ def two_with_one_id(sim: SimFederation) -> tuple[bytes, bytes]:
     return encode_tx(ProposalTx(seal_proposal(one, key))), encode_tx(ProposalTx(seal_proposal(two, key)))
 
 
-def test_who_answers_two_proposals_with_one_id_is_honest_and_their_proposer_gains_nothing() -> None:
+def test_a_node_that_answers_two_proposals_with_one_id_is_honest_and_their_proposer_gains_nothing() -> None:
     sim = sim_of(4)
     leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     victim = next(n for n in ("alpha", "beta", "gamma") if sim.node(n).context.me.swarm != leader)
@@ -154,7 +154,7 @@ def test_what_is_remembered_is_bounded() -> None:
     assert witness.heard(ballot(sim, proposal, Choice.APPROVE)) is not None
 
 
-def test_who_hears_of_another_proposal_under_one_id_takes_no_ballot_for_an_offence() -> None:
+def test_a_node_that_hears_of_another_proposal_under_one_id_takes_no_ballot_for_an_offence() -> None:
     """The proposer made two proposals, and is to blame. Each voter answers the one that it got."""
     sim, proposal = undecided()
     context = sim.node("alpha").context

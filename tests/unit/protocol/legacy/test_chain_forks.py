@@ -68,7 +68,7 @@ _STAMPS = iter(range(1 << 60, (1 << 60) + 100))
         pytest.param(b"own", 0, False, id="ours"),
     ],
 )
-def test_who_names_another_block_is_asked_for_it(
+def test_a_peer_that_names_another_block_is_asked_for_it(
     sim: SimFederation, chain_head: bytes | None, below: int, asked: bool
 ) -> None:
     chain = sim.node("alpha").context.chain

@@ -82,7 +82,7 @@ def test_without_the_creator_all_wait_for_it(sim: SimFederation) -> None:
         }
 
 
-def test_who_holds_it_back_is_not_waited_for_if_a_quorum_is_ready(sim: SimFederation) -> None:
+def test_a_member_that_holds_it_back_is_not_waited_for_if_a_quorum_is_ready(sim: SimFederation) -> None:
     start(sim, CREATORS_RULE, "gamma")
     start(sim, READY, "alpha", "beta")
     assert waits_for(sim, "gamma") == HELD_BACK

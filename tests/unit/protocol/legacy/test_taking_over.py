@@ -100,7 +100,7 @@ def test_it_is_there_after_every_node_was_killed(sim: SimFederation) -> None:
     assert result(propose(sim, "gamma"))["status"] == "APPROVED"
 
 
-def test_who_was_away_follows_and_gets_its_vote(sim: SimFederation) -> None:
+def test_a_node_that_was_away_follows_and_gets_its_vote(sim: SimFederation) -> None:
     sim.world.stop(sim["delta"])
     sim.world.run(SECOND)
     drafted = draft(sim, "beta")
@@ -184,7 +184,7 @@ def said(outcome: Outcome) -> str:
     return failure.message
 
 
-def test_status_says_what_would_mend_it(sim: SimFederation) -> None:
+def test_status_says_what_would_fix_it(sim: SimFederation) -> None:
     status: Any = result(sim.world.ask(sim["beta"], GetStatus()))
     remedy = "start its node; where it is lost for good, 3 of 4 root keys take over: `zenmesh takeover request`"
     assert status["consensus"]["handover"]["remedy"] == remedy
@@ -213,7 +213,7 @@ def test_nobody_takes_over_for_nobody() -> None:
     assert "no queen is ready to govern" in said(sim.world.ask(sim["beta"], DraftTakeover()))
 
 
-def test_who_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
+def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
     """Its own queen would not be among those who govern."""
     for name in OTHERS[1:]:
         sim.world.stop(sim[name])
@@ -223,7 +223,7 @@ def test_who_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
     assert "no request was made: read-only: asking the other members" in told
 
 
-def test_who_is_behind_drafts_nothing(sim: SimFederation) -> None:
+def test_a_node_that_is_behind_drafts_nothing(sim: SimFederation) -> None:
     """The creator's later blocks, which another member holds, must come first."""
     context = sim.node("beta").context
     context.links.members()[0].shows(context.chain.height + 1, context.chain.height)

@@ -89,7 +89,7 @@ def test_by_the_first_rules_nobody_is_handed_in_who_claims_more_weight_and_queen
     assert result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"] == []
 
 
-def test_whoever_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() -> None:
+def test_a_node_that_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() -> None:
     sim = SimFederation("alpha", "beta")
     sim.form(["alpha"])
     ticket = sim.ticket("alpha")

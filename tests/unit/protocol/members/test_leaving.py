@@ -38,7 +38,7 @@ def gone(why: str) -> tuple[str, str, str]:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4])
-def test_who_leaves_is_told_when_the_chain_says_so(size: int) -> None:
+def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
     sim = sim_of(size)
     last = ("alpha", "beta", "gamma", "delta")[size - 1]
     left = result(sim.world.ask(sim[last], Leave()))
@@ -53,7 +53,7 @@ def test_who_leaves_is_told_when_the_chain_says_so(size: int) -> None:
     sim.world.run_until(lambda: not sim.world.links.of(sim[last]), 30 * SECOND)
 
 
-def test_who_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
+def test_a_member_that_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
     """The leaving node has both COMMITs. The other has only its own until it gets the block."""
     sim = sim_of(2)
     for delay in range(40):  # vary the messages that are in flight when the node answers and stops
@@ -65,7 +65,7 @@ def test_who_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> N
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"
 
 
-def test_who_left_and_reaches_nobody_is_told_in_the_end_what_is_left_to_do() -> None:
+def test_a_member_that_left_and_reaches_nobody_is_told_in_the_end_what_is_left_to_do() -> None:
     sim = sim_of(2)
     beta, links = sim.node("beta"), sim.node("beta").context.links
     sim.world.run_until(lambda: links.others(beta.context.me.swarm) == 1)
@@ -119,7 +119,7 @@ def test_whom_the_queens_expel_while_it_is_away_learns_of_it_when_it_is_back() -
 
 
 @pytest.mark.parametrize("size", [2, 3])
-def test_who_left_says_so_after_a_restart_too_and_looks_for_nobody(size: int) -> None:
+def test_a_member_that_left_says_so_after_a_restart_too_and_looks_for_nobody(size: int) -> None:
     sim = sim_of(size)
     last = ("alpha", "beta", "gamma")[size - 1]
     result(sim.world.ask(sim[last], Leave()))
@@ -163,7 +163,7 @@ def test_one_alone_does_not_leave() -> None:
     assert failure.message.startswith("beta did not leave: 1 of 3 weight is in reach")
 
 
-def test_who_cannot_be_heard_is_told_that_it_is_still_a_member() -> None:
+def test_a_member_that_cannot_be_heard_is_told_that_it_is_still_a_member() -> None:
     sim = sim_of(3)
     sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message
     failure = refused(sim.world.ask(sim["beta"], Leave(), limit=90 * SECOND))

@@ -41,7 +41,7 @@ def test_a_member_that_brings_nothing_keeps_nothing_from_the_others() -> None:
         assert arrival.took < arrival.sim.config.sync_deadline
 
 
-def test_who_brings_far_less_than_the_best_is_too_slow() -> None:
+def test_a_peer_that_brings_far_less_than_the_best_is_too_slow() -> None:
     paces, fast, slow, new = SlowPeers(), PeerId("fast"), PeerId("slow"), PeerId("new")
     paces.brought(fast, 2 * LEAST)
     paces.brought(slow, LEAST // 8)

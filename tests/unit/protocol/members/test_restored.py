@@ -66,7 +66,7 @@ def test_a_home_made_anew_from_the_root_key_is_its_swarm_again(size: int) -> Non
 
 
 @pytest.mark.parametrize("lost", ["alpha", "beta"])
-def test_who_lost_every_file_joins_again_and_takes_the_term_after_the_last(lost: str) -> None:
+def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_last(lost: str) -> None:
     """The home is new and has only the root key. It knows neither the federation nor its last term."""
     sim = sim_of(3)
     begin_anew(sim, lost, "gamma", keep_disk=True)
@@ -124,7 +124,7 @@ def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
     assert sim.node("beta").context.chain.height == height + 1
 
 
-def test_who_does_not_vote_is_not_counted_on() -> None:
+def test_a_member_that_does_not_vote_is_not_counted_on() -> None:
     """A queen whose disk may have lost votes abstains. The other of two queens cannot decide without her."""
     sim = sim_of(2)
     sim.node("beta").services.find(OwnLogCheck).forgot()

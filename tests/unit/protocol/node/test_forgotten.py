@@ -67,7 +67,9 @@ def test_a_word_and_a_kill_cost_a_queen_no_vote(sim: SimFederation, term: int, s
     result(propose(sim, QUEEN))
 
 
-def test_who_was_killed_once_she_had_fetched_her_own_log_may_have_forgotten_votes(sim: SimFederation) -> None:
+def test_a_queen_that_was_killed_once_she_had_fetched_her_own_log_may_have_forgotten_votes(
+    sim: SimFederation,
+) -> None:
     before, had = deepcopy(sim[QUEEN].disk), held(sim)
     write(sim, "second")
     sim.world.crash(sim[QUEEN])

@@ -200,7 +200,7 @@ def test_a_ticket_admits_one_swarm_only() -> None:
     assert status(sim, "gamma")["pending_join"]["state"] == "rejected"  # type: ignore[index]
 
 
-def test_who_asks_which_federation_it_is_has_no_answer_to_its_join_yet() -> None:
+def test_a_node_that_asks_which_federation_it_is_has_no_answer_to_its_join_yet() -> None:
     sim = SimFederation("alpha", "beta")
     sim.form(["alpha"])
     sim.swarms["beta"].intent = JoinIntent(peer=f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}")
@@ -370,7 +370,7 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_who_is_operational_is_named_by_the_chain_it_holds(seed: int) -> None:
+def test_a_node_that_is_operational_is_named_by_the_chain_it_holds(seed: int) -> None:
     """Otherwise it would refuse the command of an operator who waited for it. A one-member chain has no peer to wait
     for.
     """

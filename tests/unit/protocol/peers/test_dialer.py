@@ -59,7 +59,7 @@ def test_backoff_grows_to_the_cap_and_goes_on_for_ever() -> None:
     assert min(pauses[5:]) >= CONFIG.profile.redial_cap * 0.75
 
 
-def test_who_is_due_soon_is_dialled_with_who_is_due() -> None:
+def test_peers_that_are_due_soon_are_dialled_with_those_due_now() -> None:
     machine = dialer()
     machine.want([A, B], 0)
     for peer in (A, B):
@@ -169,7 +169,7 @@ def test_a_connection_that_came_to_nothing_counts_as_a_failure() -> None:
     assert deadline - now <= CONFIG.dial_base * 1.25
 
 
-def test_who_refuses_us_is_left_alone_for_longer_until_it_does_not() -> None:
+def test_a_peer_that_refuses_us_is_left_alone_for_longer_until_it_does_not() -> None:
     machine = dialer()
     machine.learn(A, ["x"], "mdns", 0)
     machine.want([A], 0)

@@ -11,7 +11,7 @@ def lies(count: int, start: int = 0) -> list[str]:
     return [f"/ip4/10.9.0.{number}/tcp/1" for number in range(start, start + count)]
 
 
-def test_who_vouches_for_an_address_decides_its_place() -> None:
+def test_the_source_of_an_address_decides_its_rank() -> None:
     places = KnownAddresses(most=4)
     places.learn([SIGNED], Trust.NAMED)
     places.prove(PROVEN)

@@ -35,7 +35,7 @@ def test_they_are_about_as_many_as_the_configuration_says() -> None:
     assert max(counts) < CONFIG.neighbours * 2
 
 
-def test_who_joins_moves_few_links() -> None:
+def test_a_member_that_joins_moves_few_links() -> None:
     before, after = of(MANY[0], MANY[:-1]), of(MANY[0], MANY)
     assert len(set(before) ^ set(after)) <= 3
 

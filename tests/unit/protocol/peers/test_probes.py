@@ -46,7 +46,7 @@ def test_hello_is_the_first_turn_and_who_dialled_asks_next(inbound: bool, first:
     assert links.due_pings(first) == ([link], [])
 
 
-def test_who_was_answered_leaves_the_next_turn_to_the_other() -> None:
+def test_a_node_that_was_answered_leaves_the_next_turn_to_the_other() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
@@ -54,7 +54,7 @@ def test_who_was_answered_leaves_the_next_turn_to_the_other() -> None:
     assert links.next_deadline() == PERIOD + PERIOD // 4
 
 
-def test_who_was_asked_asks_back_a_period_later() -> None:
+def test_a_node_that_was_asked_asks_back_a_period_later() -> None:
     links = Links(CONFIG)
     link = greeted(links, inbound=True)
     links.pinged(link, PERIOD // 2)
@@ -84,7 +84,7 @@ def test_an_unanswered_ping_is_asked_again_however_often_the_other_asks() -> Non
     assert link.missed == 1
 
 
-def test_who_only_asks_is_asked_after_three_periods() -> None:
+def test_a_node_that_only_asks_is_asked_after_three_periods() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
@@ -102,7 +102,7 @@ def test_a_ping_without_an_answer_is_repeated_ever_more_rarely_until_the_link_is
     assert outcomes == [asks, asks, waits, asks, waits, waits, gives_up]
 
 
-def test_who_was_away_is_asked_again_once_it_is_heard_of() -> None:
+def test_a_node_that_was_away_is_asked_again_once_it_is_heard_of() -> None:
     """Its answer to the last ping was lost. Without another ping, the link would be closed."""
     links = Links(CONFIG)
     link = established(links)
@@ -131,7 +131,7 @@ def test_a_carried_link_is_given_up_sooner_when_its_carrier_is_silent_too(carrie
     assert link.missed == misses * CONFIG.profile.missed_probes
 
 
-def test_who_takes_more_than_a_period_to_answer_is_heard() -> None:
+def test_a_node_that_takes_more_than_a_period_to_answer_is_heard() -> None:
     links = Links(CONFIG)
     link = established(links)
     for number in range(3):
@@ -140,7 +140,7 @@ def test_who_takes_more_than_a_period_to_answer_is_heard() -> None:
     assert (link.missed, link.rtt) == (0, PERIOD + PERIOD // 2)
 
 
-def test_who_comes_late_to_its_pings_counts_no_miss() -> None:
+def test_a_node_that_comes_late_to_its_pings_counts_no_miss() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)

@@ -199,7 +199,7 @@ def test_what_cannot_be_is_refused_at_once(operation: Operation, why: str) -> No
     assert refused(sim.world.ask(sim["alpha"], operation, limit=0)).message.startswith(why)
 
 
-def test_who_leaves_takes_nothing_with_it() -> None:
+def test_a_member_that_leaves_takes_nothing_with_it() -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     tell(sim, "gamma", SharedIncrement(key="done", by=5))

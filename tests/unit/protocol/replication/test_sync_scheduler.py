@@ -140,7 +140,7 @@ def test_what_is_certain_waits_for_nobody() -> None:
     assert doubts.opens(A) == PERIOD  # the certain session did not use a slot
 
 
-def test_who_was_dialled_leaves_the_beginning_to_the_other_end() -> None:
+def test_a_node_that_was_dialled_leaves_the_beginning_to_the_other_end() -> None:
     doubts = SyncScheduler(CONFIG)
     doubts.differs(A, X, 0, patient=True)
     doubts.settled(OWN, PERIOD // 2 - 1)
@@ -151,7 +151,7 @@ def test_who_was_dialled_leaves_the_beginning_to_the_other_end() -> None:
     assert doubts.old(A, PERIOD // 2), "so it is asked first"
 
 
-def test_who_waits_for_the_other_end_takes_its_turn_too() -> None:
+def test_a_node_that_waits_for_the_other_end_takes_its_turn_too() -> None:
     doubts = SyncScheduler(CONFIG)
     doubts.differs(A, X, 0, patient=True)
     doubts.differs(PEERS["b"], Y, 0)
@@ -162,7 +162,7 @@ def test_who_waits_for_the_other_end_takes_its_turn_too() -> None:
 @pytest.mark.parametrize(
     ("shown", "wanted"), [pytest.param(X, [A], id="another root"), pytest.param(OWN, [], id="the same")]
 )
-def test_who_is_asked_decides_by_the_next_root(shown: bytes, wanted: list[PeerId]) -> None:
+def test_a_node_that_is_asked_decides_by_the_next_root(shown: bytes, wanted: list[PeerId]) -> None:
     doubts = SyncScheduler(CONFIG)
     doubts.ask(A, 0)
     assert not doubts, "nothing to do until the answer comes"
@@ -205,7 +205,7 @@ def test_a_session_that_nobody_needed_keeps_its_place_longer() -> None:
     assert doubts.opens(PEERS["f"]) == CONFIG.sync_sessions * PERIOD + 10
 
 
-def test_of_many_roots_only_the_last_are_remembered() -> None:
+def test_only_the_last_roots_are_remembered() -> None:
     doubts = SyncScheduler(CONFIG)
     for number in range(MAX_ROOTS + 1):
         doubts.probe(PEERS["b"], b"%d" % number, OWN, number)
