@@ -137,7 +137,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def _in_virtual_time(test: Any, clock: trio.abc.Clock | None = None, **options: Any) -> None:
-    """As `trio.run`; pytest-trio hands over a clock named in the signature, but none that came by `usefixtures`."""
+    """Like `trio.run`. pytest-trio passes a clock from the test's signature, but not one from `usefixtures`."""
     trio.run(test, clock=clock or trio.testing.MockClock(autojump_threshold=0), **options)
 
 

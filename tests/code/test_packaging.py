@@ -47,7 +47,7 @@ def entries(lock: str) -> Iterator[str]:
 
 
 def pins(lock: str) -> dict[str, str]:
-    """Versions by name; a name may stand twice under different markers."""
+    """Versions by name. A name may occur twice with different markers."""
     matches = [match for line in entries(lock) if (match := _PIN.match(line))]
     return {normal(match["name"]): match["version"] for match in matches}
 
@@ -81,7 +81,7 @@ def test_every_declared_range_has_both_ends() -> None:
 
 @functools.cache
 def packages_distributions() -> Mapping[str, list[str]]:
-    """Which distributions hold a top-level name."""
+    """Map each top-level name to its distributions."""
     return metadata.packages_distributions()
 
 

@@ -83,7 +83,7 @@ def received(status: Status, *kinds: str) -> int:
 
 
 def watch(homes: Homes, periods: int) -> tuple[dict[str, int], list[dict[str, Status]]]:
-    """Return the PINGs and PONGs that each node got in so many periods, and the statuses of all meanwhile."""
+    """Return the PINGs and PONGs that each node got in these periods, and all statuses meanwhile."""
     samples: list[dict[str, Status]] = []
     while not samples or samples[-1]["old-1"]["uptime_s"] < samples[0]["old-1"]["uptime_s"] + periods:
         time.sleep(1)

@@ -23,7 +23,7 @@ def test_sessions_settle_forks_and_closes(forked: ForkedLog, forgetful: bool, da
         for place in data.draw(st.lists(st.sampled_from(range(len(written))), max_size=12)):
             replica.receive(written[place])
         learn(replica, main, forked.close)
-    deliver(pair.left, main.batches)  # somebody has the log that the chain closes
+    deliver(pair.left, main.batches)  # one replica has the log that the chain closes
     if forgetful:
         for log in pair.left.logs.values():
             log.forget(0)

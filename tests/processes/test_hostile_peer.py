@@ -28,7 +28,9 @@ MANY_GUESTS = ("--action", "set_parameter", "--details", '{"name": "max_unvouche
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """What the victim must count. A `member` attacks with a member's keys, and its score must show it."""
+    """The offences that the victim must count. A `member` attacks with a member's keys, and its score must
+    show it.
+    """
 
     counts: tuple[str, ...]
     member: bool = False

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 @dataclass(slots=True)
 class Node:
-    """A running service, what it says, and what it found."""
+    """A running service, with its announcements and the peers that it found."""
 
     service: Mdns
     peer: PeerId

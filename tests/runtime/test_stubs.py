@@ -52,7 +52,7 @@ trio.run(main)
 
 
 def run(script: str, **environment: str) -> object:
-    """Run a script in a fresh interpreter; what it prints, as JSON."""
+    """Run a script in a new interpreter, and parse its output as JSON."""
     done = subprocess.run(
         [sys.executable, "-c", f"import json, sys\nfrom mesh.runtime.stubs import import_libp2p_lean\n{script}"],
         cwd=ROOT,

@@ -26,8 +26,6 @@ from tests.support.write_ahead import ROWS
 
 
 class Moment(StrEnum):
-    """Where the process ends."""
-
     WRITTEN = "written, and not synced"
     DURABLE = "durable, and nothing has left"
 

@@ -46,7 +46,7 @@ PAYLOADS[ORMap] = _below_a_key(_FLAT | _below_a_key(_FLAT).map(lambda nested: (O
 
 
 def store_of(type_: type[Causal[Any]], placed: dict[ActorDot, Any]) -> DotStore:
-    """The store of a `type_` in which these payloads stand at these dots."""
+    """Build the store of a `type_` with these payloads at these dots."""
     if type_ is ORSet:
         groups: dict[bytes, list[ActorDot]] = {}
         for dot, element in placed.items():

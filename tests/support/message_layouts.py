@@ -16,7 +16,7 @@ from wire.types import REGISTRY
 
 
 def layouts() -> dict[str, object]:
-    """By code: the limit in bytes, and the body. Only a body that is a struct is described."""
+    """The size limit and the body's layout for each message code. Only struct bodies are described."""
     bodies = {kind: row.body for kind, row in sim_of(1).node("alpha").services.messages.items()}
     return {
         f"{kind.value} {kind.name}": [spec.limit, _layout(inspect.type_info(bodies.get(kind, bytes)))]

@@ -95,7 +95,7 @@ def wait_carried(home: Home, other: Home, relay: RelayProcess | None, timeout_s:
 
 
 def relays_of(count: int) -> Callable[[dict[str, Any]], bool]:
-    """A condition for `wait_until`: so many relays are connected."""
+    """A condition for `wait_until`: this many relays are connected."""
     return lambda status: sum(relay["connected"] for relay in status["relays"]) == count
 
 

@@ -94,7 +94,7 @@ class Request:
 
     @property
     def results(self) -> list[str]:
-        """What the tool calls so far have returned, oldest first."""
+        """The results of the tool calls so far, oldest first."""
         found = []
         for part in _objects(self.body):
             if part.get("type") == "tool_result" or part.get("role") == "tool":

@@ -1,4 +1,4 @@
-"""How much memory objects hold, with everything that they refer to."""
+"""Measures the memory of objects, including all that they refer to."""
 
 from __future__ import annotations
 

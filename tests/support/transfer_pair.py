@@ -69,7 +69,7 @@ class Machine:
         self.do(self.transfers.begin)
 
     def hold(self, chunks: int) -> bytes:
-        """Put a directory of so many small chunks, each standing for a large one, into the store."""
+        """Store a directory of small chunks, each of which represents a large one."""
         names = [self.store.put(self._nodes.rng.bytes(8)) for _ in range(chunks)]
         entries = [Entry(b"%04d" % at, Kind.FILE, CHUNK, 0, name) for at, name in enumerate(names)]
         pages = [self.store.put(cbor.encode_struct(Page(tuple(entries[at : at + 9])))) for at in range(0, chunks, 9)]

@@ -124,7 +124,7 @@ def test_a_home_is_saved_from_a_disk_that_can_only_be_read(
 
 
 def test_an_archive_writes_nothing_through_a_link(home: Home, tmp_path: Path) -> None:
-    """Somebody else's archive may name a link first, and a file behind it next."""
+    """An untrusted archive may name a link first, and then a file behind it."""
     outside = tmp_path / "outside"
     outside.mkdir()
     with tarfile.open(tmp_path / "bad.tar", "w") as archive:

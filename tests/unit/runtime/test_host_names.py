@@ -16,7 +16,7 @@ NAME, FOUND = "node.example.org", "192.0.2.1"
 
 
 class SlowServer:
-    """Answers when told to."""
+    """A name server that answers when the test allows it."""
 
     def __init__(self) -> None:
         self.asked = 0

@@ -57,7 +57,7 @@ class Patient:
 
 @asynccontextmanager
 async def looping(machine: Any, directory: Path) -> AsyncIterator[trio.MemorySendChannel[NetworkEvent]]:
-    """A running loop; what is sent comes from the network."""
+    """Run a loop. Sent events reach it as network input."""
     send, receive = trio.open_memory_channel[NetworkEvent](1)
     network: Any = SimpleNamespace(receive=receive.receive)
     reporter: Any = SimpleNamespace()

@@ -46,7 +46,7 @@ HEAD = 5  # bytes in the header of a CBOR item of up to 4 GiB
 
 
 def largest(kind: inspect.Type) -> int:
-    """How many bytes of CBOR a value of this type takes at most."""
+    """The maximum size of a value of this type, in bytes of CBOR."""
     match kind:
         case inspect.StructType():
             return HEAD + sum(largest(field.type) for field in kind.fields)

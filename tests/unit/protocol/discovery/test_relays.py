@@ -56,7 +56,6 @@ class Team(SimFederation):
         return RelayState(relay, not error, error)
 
     def tell(self, relays: list[RelayAddress]) -> None:
-        """Gamma tells beta."""
         self.world.hear(self["beta"], self["gamma"], Channel.MESH, pack(MessageType.RELAYS, relay_list(relays)))
         self.world.run(2 * SECOND)
 

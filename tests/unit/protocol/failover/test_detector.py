@@ -208,7 +208,7 @@ def accusers(sim: SimFederation, name: str, of: SwarmId) -> tuple[SwarmId, ...]:
 
 
 def test_a_refutation_that_a_crash_held_back_is_told_after_the_restart(monkeypatch) -> None:
-    """What a node publishes right after its start is lost: GossipSub does not know its peers' topics yet."""
+    """Gossip right after a start is lost, because GossipSub does not know its peers' topics yet."""
     sim = settled(4)
     monkeypatch.setattr(sim.world.gossip, "publish", lambda host, topic, message: None)
     victim = swarm(sim, "beta")

@@ -25,7 +25,7 @@ from wire.types import Channel, ContentType, MessageType
 
 @pytest.fixture
 def sim() -> tuple[SimFederation, str, str]:
-    """Three queens without policy, a proposal that is open, and one who does not lead."""
+    """Three queens without a policy, and an open proposal. One queen that does not lead is under test."""
     sim = sim_of(3, default=None)
     proposal = put_to_vote(sim, "beta")
     sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
@@ -73,7 +73,6 @@ def ballot(sim: SimFederation, host: str, proposal: str, choice: Choice, **chang
 
 
 def kept(effects: list[Effect]) -> int:
-    """How many ballots were made durable."""
     return sum(isinstance(effect, Persist) and effect.kind is RecordKind.BALLOT for effect in effects)
 
 

@@ -103,7 +103,7 @@ def test_a_member_that_has_the_address_of_another_lets_newcomers_in() -> None:
 
 
 def shown(sim: SimFederation, name: str) -> dict[str, object]:
-    """The join as `status` shows it, with what went wrong with whom."""
+    """The join as `status` shows it, with each peer's error."""
     status, peers = sim.world.ask(sim[name], GetStatus()), sim.world.ask(sim[name], GetPeers())
     assert isinstance(status, Success)
     assert isinstance(peers, Success)

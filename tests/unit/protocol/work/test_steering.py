@@ -405,9 +405,6 @@ def test_a_run_moves_only_where_its_model_is_offered() -> None:
     assert "has no model 'large', but small" in str(outcome)
 
 
-# who may steer
-
-
 def test_only_the_borrower_steers_and_answers_also_after_a_move() -> None:
     sim, agents, _ = working()
     run = agents.runs[0].order.run.partition("@")[0]
