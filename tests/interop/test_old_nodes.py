@@ -113,7 +113,7 @@ def wait_noticed(homes: Homes, lost: list[str]) -> None:
 
 
 def verdicts(observer: str, lost: str) -> set[str | None]:
-    """Nobody accuses a guest."""
+    """The health states that `observer` may show for a lost member. No node accuses a guest."""
     if lost in GUESTS:
         return {None} if is_old(observer) else {"suspected"}
     return {None} if observer == "old-guest" else {"failed", "suspended"}

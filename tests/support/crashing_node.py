@@ -1,8 +1,8 @@
 """A node that kills itself at a crash point: the first record that matches a row of the write-ahead table.
 
-    doom = Doom(directory / "doom")
-    Federation(directory, doom.launch)      # its nodes are doomed
-    doom.strike("PREPARE", Moment.WRITTEN)  # whichever of them is the first to write one dies there, and no other
+    point = CrashPoint(directory / "point")
+    Federation(directory, point.launch)      # its nodes can crash there
+    point.strike("PREPARE", Moment.WRITTEN)  # only the first node that writes one dies
 
 It is the daemon of `zenmesh run`, except that it may die in the append of records or in its fsync. Nothing that
 depends on the records is sent by then. The first node to match removes the file, so only one dies.
@@ -69,7 +69,7 @@ def _die(*arguments: object) -> None:
 
 
 def doomed(crash_point: CrashPoint) -> None:
-    """Make this process die at the crash point of `doom`."""
+    """Make this process die at the crash point."""
     append = Store.append
 
     def appending(store: Store, records: Sequence[Record]) -> None:

@@ -1,11 +1,11 @@
 """Hand-written traces for checkers: the hosts' state, records, messages and replies, without a run.
 
-    stage = Stage(Agreement)
-    stage.play(
+    harness = CheckerHarness(Agreement)
+    harness.play(
         Holds("s1", row("s2", 4, "one batch")),
         Holds("s3", row("s2", 4, "another")),
     )
-    assert stage.said == ["s2 wrote two batches with number 4"]
+    assert harness.said == ["s2 wrote two batches with number 4"]
 
 Hosts, keys and batches come from a world that is never started. Each process is an `Actor`, which has only the parts
 that checkers read. Each event of a trace sets some of them and calls the checker.

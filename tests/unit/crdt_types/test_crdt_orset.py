@@ -1,4 +1,4 @@
-"""The observed-remove set: each named semantics in one line."""
+"""The observed-remove set, with one line for each case of its semantics."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ SIZE = 14_000  # bytes of a large value
 
 
 def behind(changes: int, size: int) -> Pair:
-    """The right holds all of a large log of the left, but not the last `changes` values."""
+    """The right replica holds the left one's large log, except for the last `changes` values."""
     pair = Pair(left=Limits(retained_bytes=0))
     for number in range(6):
         pair.write(pair.left, "alpha", {f"k{number}-{column}": b"x" for column in range(120)})
