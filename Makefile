@@ -7,7 +7,7 @@ INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
 JOBS ?= 2
 # Without the unit tests that start processes or simulate whole federations.
-FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli protocol)
+FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol)
 # To trace branches doubles the time of a test: only laws that take some of their own are here.
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
@@ -22,7 +22,7 @@ MINUTES ?= 45
 # Modules are compiled when they are first used, and each node would do that again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-real-time test-rest test-core test-pure test-root interop check lint bench bench-long soak mutants clean
+.PHONY: help run test test-fast test-real-time test-rest test-core test-pure test-root interop check lint bench bench-long soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -55,7 +55,10 @@ lint: $(READY)
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-check: lint
+check: $(READY)
+	@$(MAKE) --no-print-directory --jobs=2 lint test-fast
+
+test-fast: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "not history" $(FAST)
 
 # Tests in real time mostly wait, so all that only computes runs beside them, at a lower priority.
@@ -69,7 +72,7 @@ test-real-time: $(READY)
 
 # Its output comes in one piece, at its end.
 test-rest: $(READY)
-	@said=$$(nice $(MAKE) --no-print-directory --jobs=1 lint test-core test-pure 2>&1); code=$$?; \
+	@said=$$(nice $(MAKE) --no-print-directory lint test-core test-pure 2>&1); code=$$?; \
 		printf '\n%s\n' "$$said"; exit $$code
 
 test-core: $(READY)
