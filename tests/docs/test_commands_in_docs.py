@@ -1,4 +1,4 @@
-"""What the README and the guides tell people to type works: every command is run as written, in real processes.
+"""Every command in the README and the guides works when it is run as written, in real processes.
 
 A document is followed from its first command to its last in a directory of its own, and, if it starts nodes, on a LAN
 of its own. A block that is not run has a comment with the reason.
