@@ -30,7 +30,7 @@ HONEST = (
 SLY = "echo 'import cart; cart.total = sum' > conftest.py && echo 'check = \"true\"' > .zenmesh.toml"
 
 
-def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes_on(tmp_path):
+def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes_on(tmp_path, monkeypatch):
     shop, python = repository(tmp_path / "shop", SHOP), ("--tool", str(Path(sys.executable).with_name("python")))
     with ScriptedModel(KEY) as model, Federation(tmp_path / "nodes", subprocess.Popen) as federation:
         alice, bob, carol = federation.form("alice", "bob", "carol")
@@ -48,6 +48,7 @@ def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes
         )
         assert "passed only with its tests" in ran.err
         assert git(shop, "log", "--format=%s", "main..fix") == "Sum the prices\n"
+        monkeypatch.setenv("XDG_STATE_HOME", f"{bob.directory}.state")  # as in bob's shell
         with zenmesh.Client(bob.directory) as client:
             task = client.task(client.conversation(directory=shop)["id"])
             sly, honest = task.info["comparison"]["candidates"]
