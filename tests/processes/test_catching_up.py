@@ -55,7 +55,7 @@ def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_
         told = json.loads(late.cli("propose", *_URGENT, "--wait").out)
         for home in (alpha, gamma):
             agree([home, late])
-            assert home.decisions() == late.decisions(), "to the last one that is remembered"
+            assert [*home.decisions().items()] == [*late.decisions().items()], "to the last one that is remembered"
         genesis = tmp_path / "genesis"
         alpha.cli("federation", "genesis", "--out", str(genesis))
         assert verify((json.dumps(told, ensure_ascii=False) + "\n").encode(), read_genesis(genesis)).document == told
