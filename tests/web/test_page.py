@@ -304,7 +304,7 @@ def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp
             page.locator(".list a").filter(has_text=re.compile("double quotes|long functions")).last.click()
             expect(page.get_by_role("log")).to_contain_text("read __init__.py")
             page.get_by_role("link", name="Plans").click()
-            page.get_by_role("link", name="currency").click()
+            page.get_by_role("link", name="currency", exact=True).click()
             owner = browser.new_page(reduced_motion="reduce")
             owner.goto(said["review_link"])
             for verb, changed in (("Send back", "orders.py"), ("Accept", "README.md")):

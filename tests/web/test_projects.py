@@ -107,7 +107,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     steps = {"api": {"type": "api", "text": request}, "client": {"needs": ["api"]}}
     plan = scene.run_plan("field", steps)
     bob.open("plans")
-    bob.page.get_by_role("link", name="field").click()
+    bob.page.get_by_role("link", name="field", exact=True).click()
     expect(bob.step("api").locator(".badge")).to_have_text("in review")
     expect(bob.step("client")).to_contain_text("waits for alice")
 
