@@ -15,7 +15,7 @@ from zenmesh._session import Session
 from zenmesh._submission import TaskOptions, option_fields, several, type_fields
 
 if TYPE_CHECKING:
-    from zenmesh.results import Agents
+    from zenmesh.results import Agents, PlanStepInfo
 
 RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge broke. Keep every task's work."
 _AS_THEY_ARE = (
@@ -86,12 +86,18 @@ def _merge_fields(like: Step, merged: Sequence[Mapping[str, Any]]) -> dict[str, 
     return fields | {"text": RESOLVE, "type": several(like.fields.get("type"))[:1]}
 
 
-def with_types(file: PlanFile, agents: Agents) -> list[Step]:
-    """Give a step that names only a swarm the one type that this swarm offers. Raises UsageError."""
+def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
+    """Give a step that names only a swarm the one type that this swarm offers. Raises UsageError.
+
+    If it offers none or several now, the step keeps the type of the last run: it may be done already.
+    """
+    before = {row["name"]: row for row in last_run}
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
     for step in file.steps:
         swarms = step.fields.get("swarm", ())
         types = sorted({type_ for swarm, type_ in offered if swarm in swarms and type_ != CHECKER})
+        if len(types) != 1 and (row := before.get(step.name)) and row["swarm"] in (None, *swarms):
+            types = [row["type"]]
         if "type" not in step.fields and len(types) != 1:
             offers = f"offers several types: name one of {', '.join(types)}" if types else "offers no agents now"
             others = "" if types else suggestion(swarms[0], sorted(dict(offered)))

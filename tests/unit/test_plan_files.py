@@ -108,3 +108,11 @@ def test_a_draft_knows_what_each_offer_is_about_and_sends_no_files_to_a_lenders_
     assert json.loads(_offers(agents)) == offer
     with pytest.raises(UsageError, match="p:4: step a: its agent works on its lender's project: remove repo"):
         _check(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"\nrepo = "."', agents)
+
+
+def test_a_step_keeps_its_type_while_its_swarm_is_off(tmp_path):
+    file, nothing = PlanFile(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"'), {"agents": [], "offers": []}
+    (step,) = with_types(file, nothing, [{"name": "a", "type": "api-dev", "swarm": "alice"}])
+    assert step.fields["type"] == "api-dev"
+    with pytest.raises(UsageError, match="alice offers no agents now"):
+        with_types(file, nothing, [{"name": "a", "type": "coder", "swarm": "carol"}])
