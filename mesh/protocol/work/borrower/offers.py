@@ -162,6 +162,8 @@ class ReceivedOffers:
             others = self.matching(want._replace(works_on=True, choices=None, needs=(), budget_milli=None))
             if others and not self._away_with(want):
                 return f"the {want.type} agent of {self._names(peer for peer, _ in others)} {ONLY_WORDS}"
+        if want.works_on and self.matching(want._replace(works_on=False)):
+            return f"the {want.type} agent of this conversation no longer works on its lender's project"
         if want.choices is None or self.matching(want._replace(budget_milli=None)) or self._away_with(want):
             return ""
         lacks = []

@@ -36,6 +36,7 @@ MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds so much
 MAX_SUBTASKS = 1000  # below one task, at all levels
+BY_OWNER = "review-"  # begins the id of a remark with which an owner has sent a change back
 MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
 _FAULTS = 20  # faults of a plan that are reported
 _FAILED_TURNS = 100  # in a row that are searched for a good one
@@ -84,9 +85,7 @@ class Submission(Service):
         rows = [self._answers.row(task, now, results=False, warning=warning) for task, warning in accepted]
         self._answers.reply(request_id, {"tasks": rows}, now, out)
 
-    def next_turn(
-        self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox, by_owner: bool = False
-    ) -> Task:
+    def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue a turn whose prompt is the first remark, with the files and limits of `last`. Raises Refused.
 
         No client merges the borrower's edits here. So the turn gets the same files, and the changes of `last`.
@@ -105,7 +104,7 @@ class Submission(Service):
         if last.in_plan and last.remark(remarks[0].id):  # the step goes on, with the rest of its money
             left = last.micro_usd_left
             draft.in_plan, draft.name, draft.max_micro_usd = last.in_plan, last.name, 1 if left == 0 else left
-        if by_owner:
+        if remarks[0].id.startswith(BY_OWNER):
             _limit_sent_back(draft, last)
         if last.deadline_ms is not None:
             draft.deadline_ms = draft.submitted_ms + last.deadline_ms - last.submitted_ms

@@ -33,7 +33,7 @@ from mesh.protocol.work.borrower.notices import Attached, RunMoved
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.submission import Submission
+from mesh.protocol.work.borrower.submission import BY_OWNER, Submission
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskAnswer, TaskSay, TaskState
@@ -104,8 +104,8 @@ class Steering(Service):
     def send_back(self, task: Task, comment: str, now: Instant, out: Outbox) -> Task:
         """Bring the owner's comment on a task's change to the agent, once. Return its turn. Raises Refused."""
         turns = self._turns(task.id)
-        remark = Remark(self._id(task, f"review of {task.id}"), comment)
-        return self._known(turns, remark.id) or self._take(turns[0], remark, False, now, out, by_owner=True)
+        remark = Remark(BY_OWNER + self._id(task, task.id), comment)
+        return self._known(turns, remark.id) or self._take(turns[0], remark, turns[0].plan, now, out)
 
     # commands of the user
 
@@ -165,16 +165,14 @@ class Steering(Service):
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} is one of a batch, and has no conversation")
         return self._store.search(Search(conversation=task.conversation or task.id), RECENT_TURNS) or [task]
 
-    def _take(
-        self, turn: Task, remark: Remark, plan: bool, now: Instant, out: Outbox, by_owner: bool = False
-    ) -> Task:
+    def _take(self, turn: Task, remark: Remark, plan: bool, now: Instant, out: Outbox) -> Task:
         """Add a remark to the last turn, or make it the next one. Raises Refused."""
         if turn.ended:
-            turn = self._submission.next_turn(turn, [remark], plan, now, out, by_owner)
+            turn = self._submission.next_turn(turn, [remark], plan, now, out)
             self._tasks.may_begin(now, out)
             return turn
         self._check(turn, remark)
-        turn.remarks, turn.plan = (*turn.remarks, remark), turn.plan if by_owner else plan
+        turn.remarks, turn.plan = (*turn.remarks, remark), plan
         for root in remark.attachments if turn.state is TaskState.RUNNING else ():
             self._files.offer(root, PeerId(turn.lender))
         self._store.save(turn, now)

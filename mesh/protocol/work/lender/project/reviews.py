@@ -27,6 +27,7 @@ from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.task_events import escaped
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.project.drafts import Draft, Drafts
 from mesh.protocol.work.lender.project.review import REVIEWS, Review, answer_of, digest_of
@@ -42,7 +43,8 @@ from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
 
 MAX_WAITING = 20  # of one borrower; his further tasks wait
-MAX_DECIDED = 200  # of one borrower that are kept
+MAX_DECIDED = 100  # of one borrower that are kept
+MAX_KEPT = 64 * 1024  # bytes of an answer that a review can repeat whole
 TELL_AGAIN = seconds(2)  # and twice as long each time
 LOOK_AT_CLOCK = seconds(600)
 
@@ -144,17 +146,20 @@ class Reviews(Service):
         diff = clipped(change.diff, MAX_DIFF)
         change = replace(change, diff=diff, cut=change.cut or diff != change.diff)
         tests = tuple(clipped(path, 512) for path in change.tests[:MAX_TESTS])
+        answer = answer_of(result.value)
+        if len(result.value or b"") + len(result.output or b"") > MAX_KEPT or result.output_files:
+            result = replace(result, value=msgspec.json.encode(answer), output=None, output_files=None)
         return Review(
             id=self._context.rng.bytes(16),
             swarm=self._context.name_of_peer(draft.borrower),
             draft=draft,
             change=replace(change, tests=tests),
             digest=digest_of(change, files),
-            answer=answer_of(result.value),
+            answer=answer,
             check=result.check,
             since_ms=wall_ms,
             expires_ms=wall_ms + (REVIEW_DAYS if pool is None else pool.review_days) * DAY_MS,
-            result=replace(result, usage=NO_USAGE, log="", output_files=None, others_wait=False),
+            result=replace(result, usage=NO_USAGE, log="", others_wait=False),
         )
 
     # what the owner says
@@ -187,7 +192,7 @@ class Reviews(Service):
             return
         outcome: Outcome
         if made.error:
-            self._step(review, ReviewState.WAITING, now, out, branch="", comment="", note=made.error)
+            self._step(review, ReviewState.WAITING, now, out, branch="", comment="", note=clipped(made.error, 512))
             outcome = Failure(kind=FailureKind.FAILED, message=f"the change still waits: {made.error}")
         else:
             done = self._step(review, ReviewState.ACCEPTED, now, out, branch=made.branch, commit=made.commit, note="")
@@ -234,7 +239,8 @@ class Reviews(Service):
 
     def _on_ack(self, peer: PeerId, ack: ReviewAck, now: Instant, out: Outbox) -> None:
         if (review := self._reviews[ack.review]).is_owed:
-            self._save(replace(review, result=None, change=replace(review.change, diff=""), note=ack.note), out)
+            change = replace(review.change, diff="")
+            self._save(replace(review, result=None, change=change, note=escaped(ack.note)), out)
 
     # records
 
@@ -246,7 +252,8 @@ class Reviews(Service):
             return review
         review = replace(review, decided_ms=self._context.wall_ms(now))
         comment = review.comment if state is ReviewState.SENT_BACK else ""
-        self._drafts.reviewed(review.draft.key, False, comment, now, out)
+        others = (one for one in self._reviews.values() if one.draft.key == review.draft.key and one.id != review.id)
+        self._drafts.reviewed(review.draft.key, any(one.is_open for one in others), comment, now, out)
         self._save(review, out)
         self._tell(review.draft.borrower, TELL_AGAIN, now, out)
         return review
