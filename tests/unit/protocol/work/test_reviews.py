@@ -281,14 +281,14 @@ def test_send_backs_stay_within_the_borrowers_limits(world):
 
 
 def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_rights(world):
-    town, agents = world
-    task = request(town, memory_prefix="notes/")
+    sim, agents = world
+    task = request(sim, memory_prefix="notes/")
     agents.takes = SECOND // 2  # it listens only at its start
-    ask(town, "alpha", TaskSay(task=task["id"], text="one more thing"))
-    town.world.run(SECOND // 4)
-    send_back(town)
+    ask(sim, "alpha", TaskSay(task=task["id"], text="one more thing"))
+    sim.world.run(SECOND // 4)
+    send_back(sim)
     assert [run.order.calls for run in agents.runs] == [True, True, False]
-    assert ask(town, "alpha", TaskReview(task=task["id"]))["task"]["id"] == agents.runs[2].order.task
+    assert ask(sim, "alpha", TaskReview(task=task["id"]))["task"]["id"] == agents.runs[2].order.task
 
 
 def test_an_owner_starts_only_so_many_turns(world):
