@@ -23,7 +23,6 @@ COMMANDS = {  # the description, and the hint for the argument
 
 
 def listed() -> schema.AvailableCommandsUpdate:
-    """Return the commands for the editor's menu."""
     commands = [
         schema.AvailableCommand.model_validate(
             {"name": name, "description": text, "input": {"hint": hint} if hint else None}

@@ -22,12 +22,14 @@ Status = Literal["pending", "in_progress", "completed", "failed"]
 
 
 def text_content(text: str) -> schema.ContentToolCallContent:
-    """Return harmless Markdown as a part of a tool call."""
+    """Wrap Markdown that is already escaped as the content of a tool call."""
     return schema.ContentToolCallContent(content=schema.TextContentBlock(text=text))
 
 
 class Editor:
-    """Updates wait in a list until `flush`. The editor may have forms, and show the labels of buttons."""
+    """Queues updates until `flush`. `has_forms` and `has_labels` say whether the editor shows forms and button
+    labels.
+    """
 
     def __init__(self, connection: acp.Client, session: str, *, has_forms: bool, has_labels: bool = True) -> None:
         self.has_forms, self.has_labels = has_forms, has_labels
@@ -57,7 +59,7 @@ class Editor:
         self.update(schema.UserMessageChunk(content=schema.TextContentBlock(text=markdown.document(text))))
 
     def end_message(self) -> None:
-        """End the message. An editor reads the next one anew, and may show it right below."""
+        """End the message. An editor parses the next one separately, and may show it right below."""
         if self._voice is not None:
             self._chunk(self._message.end() + "\n")
         self._voice = None
@@ -71,11 +73,9 @@ class Editor:
         return call
 
     def change_call(self, call: str, status: Status | None, content: Sequence[Content] = ()) -> None:
-        """Change the status of a tool call, or replace its content."""
         self.update(schema.ToolCallProgress(tool_call_id=call, status=status, content=[*content] or None))
 
     def update(self, update: Any) -> None:
-        """Add any update."""
         self._waiting.append(update)
 
     async def flush(self) -> None:
@@ -96,8 +96,8 @@ class Editor:
     ) -> tuple[str, int | None]:
         """Show a tool call, and ask. Return its id, and which of `allow` was chosen. None: the call has failed."""
         paths = [one.path for one in content if isinstance(one, schema.FileEditToolCallContent)]
-        places = [schema.ToolCallLocation(path=path) for path in paths]
-        fields: dict[str, Any] = {"content": [*content] or None, "locations": places or None}
+        locations = [schema.ToolCallLocation(path=path) for path in paths]
+        fields: dict[str, Any] = {"content": [*content] or None, "locations": locations or None}
         call = self.start_call(title, kind, "pending", **fields)
         fields |= {"title": markdown.label(title), "kind": kind}
         options = [

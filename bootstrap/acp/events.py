@@ -53,7 +53,7 @@ class TurnView:
         self._editor, self._directory = editor, directory
         self._calls: dict[str, _Call] = {}
         self._waits: dict[str, _Wait] = {}
-        self._checks: list[str] = []  # their calls; the end of a wait does not say how it went
+        self._checks: list[str] = []  # their call ids; the end of a wait does not say if the check passed
         self._has_answer = False
         self._reason = ""
 
@@ -75,7 +75,7 @@ class TurnView:
             case "tool":
                 editor.start_call(text, "other", "completed")
             case "tool_start" | "tool_output" | "diff" | "tool_end":
-                self._of_call(event)
+                self._call_event(event)
             case "todos":
                 entries = [
                     schema.PlanEntry(content=markdown.label(one["text"]), priority="medium", status=one["status"])
@@ -90,7 +90,7 @@ class TurnView:
             case "said" | "question" | "plan" | "answered":
                 self._talk(event, replay)
 
-    def stands(self, info: TaskInfo) -> None:
+    def show_reason(self, info: TaskInfo) -> None:
         """Show why the task waits at this node."""
         reason = info["reason"] or "" if info["state"] == "QUEUED" else ""
         if reason != self._reason:
@@ -117,7 +117,7 @@ class TurnView:
         editor, kind, text = self._editor, event["kind"], event["text"]
         if kind in ("question", "plan"):
             self.question = event
-            self._has_answer |= kind == "plan"  # one that is not approved is also the result
+            self._has_answer |= kind == "plan"  # a plan that is not approved is also the turn's result
             editor.note(text if kind == "plan" else _question_text(event))
         elif kind == "answered":
             if self.question is not None and self.question["id"] == event["id"]:
@@ -147,7 +147,7 @@ class TurnView:
             self._editor.change_call(wait.id, "completed")
             self._checks += [wait.id] * (what == "check")
 
-    def _of_call(self, event: TaskEvent) -> None:
+    def _call_event(self, event: TaskEvent) -> None:
         name, kind = event["call"], event["kind"]
         if name not in self._calls:  # its start may not have been kept
             self._calls[name] = self._start(event)

@@ -26,7 +26,7 @@ class Message:
 
     def __init__(self) -> None:
         self._fence, self._indent = "", 0
-        self._begun = ""  # what the editor has of the next line
+        self._begun = ""  # the part of the next line that the editor already has
 
     def begin(self, text: str) -> str:
         """Take the beginning of the next line. Return the new words that the editor can have already."""
@@ -38,7 +38,7 @@ class Message:
         return new
 
     def line(self, text: str) -> str:
-        """Return the next lines as the editor gets them, each with its end."""
+        """Return the rewritten lines, each with its newline."""
         lines = "".join(f"{self._line(line)}\n" for line in escaped(text).split("\n"))
         begun, self._begun = self._begun, ""
         return lines[len(begun) :] if lines.startswith(begun) else f"\n{lines}"
@@ -65,7 +65,6 @@ class Message:
 
 
 def document(text: str) -> str:
-    """Return a whole message."""
     message = Message()
     return message.line(text) + message.end()
 
@@ -77,14 +76,12 @@ def label(text: str) -> str:
 
 
 def code(text: str) -> str:
-    """Return `text` as a code span."""
     line = escaped(text).replace("\n", "\\n")
     marks, space = _marks(line, 1), " " * ("`" in line)
     return f"{marks}{space}{line}{space}{marks}" if line else ""
 
 
 def block(text: str, language: str = "") -> str:
-    """Return `text` as a block of code."""
     fence = _marks(text, 3)
     return f"{fence}{language}\n{escaped(text)}\n{fence}\n"
 

@@ -31,23 +31,23 @@ def recall(session: str) -> Note:
     if not re.fullmatch(r"[0-9a-f]{32}", session):
         raise UsageError("zenmesh has no session with this id")
     with suppress(OSError, msgspec.MsgspecError):
-        return msgspec.json.decode(_place(session).read_bytes(), type=Note)
+        return msgspec.json.decode(_path(session).read_bytes(), type=Note)
     return Note(session)
 
 
 def remember(session: str, note: Note) -> None:
     """Write the note. If that fails, the session is found under the id of its conversation."""
-    origins.write_note(_place(session), msgspec.json.encode(note))
+    origins.write_note(_path(session), msgspec.json.encode(note))
     if note.conversation not in (None, session):
-        origins.write_note(_place(f"{note.conversation}.session"), session.encode())
+        origins.write_note(_path(f"{note.conversation}.session"), session.encode())
 
 
 def session_of(conversation: str) -> str:
     """Return the id under which an editor knows a conversation."""
     with suppress(OSError, ValueError):
-        return _place(f"{conversation}.session").read_text()
+        return _path(f"{conversation}.session").read_text()
     return conversation
 
 
-def _place(name: str) -> Path:
+def _path(name: str) -> Path:
     return origins.state_directory() / "editor-sessions" / name

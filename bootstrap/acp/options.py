@@ -20,12 +20,12 @@ MODES = {
 
 
 class Options:
-    """`chosen` has the values. That of `lender` is a type of agent, with `@SWARM` unless any swarm will do."""
+    """`chosen` has the values. The value of `lender` is a type of agent, with `@SWARM` unless any swarm will do."""
 
     def __init__(self, chosen: dict[str, str]) -> None:
         self.chosen = chosen
         self.offers: Sequence[Offer] = ()
-        self.fixed_type: str | None = None  # that of a conversation
+        self.fixed_type: str | None = None  # the type of the conversation, once it has begun
 
     @property
     def mode(self) -> str:
@@ -43,7 +43,7 @@ class Options:
         return self.chosen.get("lender", "").partition("@")[2]
 
     def look(self, client: Client) -> None:
-        """Ask the node for its coding agents. An older lender does not tell those, so a named type counts too."""
+        """Ask the node for its coding agents. An older lender does not mark them, so a named type counts too."""
         offers: list[Offer] = []
         with suppress(Rejected):
             offers += coding_offers(client)

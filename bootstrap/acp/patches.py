@@ -121,7 +121,8 @@ async def _tell_outcome(editor: Editor, call: str, applying: Awaitable[list[Chan
         raise
     editor.change_call(call, "completed")
     marked = [one for one in done if one.status == "conflict"]
-    editor.note(f"Applied to {_files(done)}. `/undo` takes it back.{_resolve(marked)}")
+    resolve = f" Resolve these:\n\n{listed(marked)}" if marked else ""
+    editor.note(f"Applied to {_files(done)}. `/undo` takes it back.{resolve}")
 
 
 def listed(changes: Sequence[Change]) -> str:
@@ -131,10 +132,6 @@ def listed(changes: Sequence[Change]) -> str:
         for one in changes[:MAX_FILES]
     ]
     return "\n".join(lines + [f"- and {len(changes) - MAX_FILES:,} more"] * (len(changes) > MAX_FILES))
-
-
-def _resolve(marked: Sequence[Change]) -> str:
-    return f" Resolve these:\n\n{listed(marked)}" if marked else ""
 
 
 def _files(changes: Sequence[Change]) -> str:

@@ -10,7 +10,7 @@ from zenmesh.files.paths import in_git
 
 
 def local_path(directory: Path, named: str) -> str | None:
-    """Return the absolute path for one that a lender named. None: it is no place for a file in `directory`."""
+    """Return the absolute path for one that a lender named. None: it is no valid path of a file in `directory`."""
     if not named or escaped(named) != named or "\n" in named or os.path.isabs(named) or ".." in named.split("/"):
         return None
     path = directory / named

@@ -56,7 +56,7 @@ class Prompt:
 async def read(editor: Editor, blocks: Sequence[object], directory: Path, sent: str | None) -> Prompt:
     """Return the prompt. `sent` is the root of the files of the last turn. Raises ZenmeshError."""
     prompt, files = Prompt(), {path for block in blocks if (path := _file_of(_uri_of(block))) and _sends(block, path)}
-    private = await in_thread(lambda: _kept_at_home(files, directory, sent)) if files else set()
+    private = await in_thread(lambda: _private_files(files, directory, sent)) if files else set()
     refused = {path for path in sorted(private) if not await _may_send(editor, path)}
     for block in blocks:
         path = _file_of(uri := _uri_of(block))
@@ -102,7 +102,7 @@ async def _may_send(editor: Editor, path: Path) -> bool:
     return chosen is not None
 
 
-def _kept_at_home(files: set[Path], directory: Path, sent: str | None) -> set[Path]:
+def _private_files(files: set[Path], directory: Path, sent: str | None) -> set[Path]:
     """Return the files that the rules of the repository and of the conversation do not send."""
     with explained(directory):
         survey = Survey(Path(os.path.realpath(directory)), repo=True)
@@ -140,7 +140,7 @@ def _file_of(uri: str) -> Path | None:
 
 
 def _name(uri: str, path: Path | None, directory: Path) -> str:
-    """The lender does not learn the user's paths."""
+    """Return a name that does not reveal the user's paths to the lender."""
     if path is None:
         return uri if uri.startswith(("http://", "https://")) else "context"
     lines = uri.partition("#")[2] if not uri.startswith("/") else ""

@@ -65,12 +65,12 @@ class Agent:
 
     async def new_session(self, cwd: str, **_: object) -> schema.NewSessionResponse:
         id_ = os.urandom(16).hex()
-        with _told():
+        with _as_request_error():
             state = await self._open(id_, cwd, notes.Note(chosen=dict(self._chosen)))
         return schema.NewSessionResponse(session_id=id_, **state)
 
     async def load_session(self, cwd: str, session_id: str, **_: object) -> schema.LoadSessionResponse:
-        with _told():
+        with _as_request_error():
             return schema.LoadSessionResponse(**await self._open(session_id, cwd, notes.recall(session_id)))
 
     async def list_sessions(
@@ -81,7 +81,7 @@ class Agent:
                 rows = (row for row in client.conversations(directory=cwd) if row.get("directory"))
                 return list(islice(rows, start, start + PAGE + 1))
 
-        with _told():
+        with _as_request_error():
             if cursor and not (cursor.isdecimal() and len(cursor) < 10):
                 raise UsageError("this cursor is not from zenmesh")
             rows = await in_thread(lambda: page(int(cursor or 0)))
@@ -100,12 +100,12 @@ class Agent:
     async def set_config_option(
         self, config_id: str, session_id: str, value: object, **_: object
     ) -> schema.SetSessionConfigOptionResponse:
-        with _told():
+        with _as_request_error():
             options = self._session(session_id).choose(config_id, value)
         return schema.SetSessionConfigOptionResponse(config_options=options)
 
     async def set_session_mode(self, session_id: str, mode_id: str, **_: object) -> schema.SetSessionModeResponse:
-        with _told():
+        with _as_request_error():
             session = self._session(session_id)
             session.options.choose("mode", mode_id)
         session.tell_options()
@@ -113,7 +113,7 @@ class Agent:
         return schema.SetSessionModeResponse()
 
     async def prompt(self, session_id: str, prompt: list[object], **_: object) -> schema.PromptResponse:
-        with _told():
+        with _as_request_error():
             ended = await self._session(session_id).prompt(prompt)
         return schema.PromptResponse(stop_reason="end_turn" if ended else "cancelled")
 
@@ -126,7 +126,7 @@ class Agent:
         if method != "session/steering":
             raise acp.RequestError.method_not_found(f"_{method}")
         request = schema.PromptRequest.model_validate(params)
-        with _told():
+        with _as_request_error():
             taken = await self._session(request.session_id).steer([*request.prompt])
         return {"outcome": "injected" if taken else "promptRequired"}
 
@@ -155,7 +155,7 @@ async def _send_menu(editor: Editor) -> None:
 
 
 @contextmanager
-def _told() -> Iterator[None]:
+def _as_request_error() -> Iterator[None]:
     """Turn an error into the answer, which the editor shows. It may quote a lender."""
     try:
         yield

@@ -32,7 +32,7 @@ class Session:
         self.id, self.editor, self.options = id, editor, Options(note.chosen)
         self._directory, self._note = directory, note
         self._client = connect(on_warning=partial(editor.from_thread, self._warn))
-        self._warned: set[str] = set()  # since the last prompt; each reader of a task tells its warnings
+        self._warned: set[str] = set()  # since the last prompt; each reader of a task repeats its warnings
         self._conversation = Conversation(self._client, repo=directory)
         self._turns = Turns(editor, directory, self._follow_mode)
         self._prompts: set[asyncio.Task[None]] = set()
@@ -141,7 +141,7 @@ class Session:
             turn = await (self._send(blocks) if command is None else self._run(*command))
         if turn is not None:
             async with self._showing:
-                if turn.id not in self._turns.shown:  # by the prompt that this one has steered
+                if turn.id not in self._turns.shown:  # the prompt that this one steered may have shown it
                     await self._follow(turn)
 
     async def _run(self, command: str, argument: str) -> Task | None:

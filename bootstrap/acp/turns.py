@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """`shown` has the ids of the turns that the editor is done with. `on_mode` hears if a plan waits for approval."""
+    """`shown` has the ids of the turns that are fully shown. `on_mode` is told whether a plan waits for approval."""
 
     def __init__(self, editor: Editor, directory: Path, on_mode: Callable[[bool], None]) -> None:
         self.shown: set[str] = set()
         self._editor, self._directory, self._on_mode = editor, directory, on_mode
-        self._views: dict[str, TurnView] = {}  # of the turns that it has in part
+        self._views: dict[str, TurnView] = {}  # of the turns that are partly shown
         self._spent_usd = 0.0
 
     async def replay(self, turn: Task) -> None:
@@ -45,7 +45,7 @@ class Turns:
     async def follow(self, turn: Task) -> None:
         """Show the rest of a turn, and put its questions to the user."""
         view = self._view(turn)
-        on_change = partial(self._editor.from_thread, view.stands)
+        on_change = partial(self._editor.from_thread, view.show_reason)
         events = turn.typed_events(after=view.after, on_change=on_change, attached=True)
         asking: dict[str, asyncio.Task[None]] = {}
         try:
@@ -74,7 +74,7 @@ class Turns:
     async def _ask(self, turn: Task, question: TaskEvent) -> None:
         try:
             waiting = (await in_thread(turn.refresh)).get("question")
-            if waiting and waiting["id"] == question["id"]:  # a late reader also gets those that are closed
+            if waiting and waiting["id"] == question["id"]:  # a late reader also gets closed questions
                 answer = await questions.ask(self._editor, question)
                 await in_thread(lambda: turn.answer(question["id"], **answer))
         except (ZenmeshError, ConnectionError) as error:

@@ -39,7 +39,6 @@ class Choice:
         self._marked: set[int] = set()
 
     def move(self, step: int) -> None:
-        """Select the next or the previous option."""
         self._at = (self._at + step) % max(1, len(self.options))
 
     def toggle(self) -> None:
@@ -64,7 +63,6 @@ class Choice:
         return self.answer.done()
 
     def hint(self) -> str:
-        """Name the keys."""
         keys = ["↑↓ select", "space marks" * self.multiple, "enter confirms"] if self.options else []
         return " · ".join(filter(None, [*keys, self.other and f"{'or ' * bool(keys)}type {self.other}"]))
 

@@ -133,7 +133,7 @@ async def _attach(talk: Talk, name: str) -> None:
 
 
 def _file(name: str) -> Path:
-    """A terminal quotes the name of a file that is dropped on it."""
+    """Find the file. A terminal quotes the name of a file that is dropped on it."""
     for spelling in (name, name.strip("'\""), name.replace("\\ ", " ")):
         if (path := Path(spelling).expanduser()).is_file():
             return path
@@ -194,7 +194,6 @@ def command_of(line: str) -> tuple[Command, str] | None:
 
 
 def files_text(count: int) -> str:
-    """Return a number of files in words."""
     return f"{count:,} file{'s' * (count != 1)}"
 
 

@@ -38,7 +38,7 @@ class Follower:
 
     def __init__(self, view: View, client: Client, conversation: Conversation) -> None:
         self._view, self._client, self._conversation = view, client, conversation
-        self.turn: TaskInfo | None = None  # the one that is shown, or was last
+        self.turn: TaskInfo | None = None  # the current or the last turn
         self.transcript: Transcript | None = None  # while that turn is read
         self.sent: list[tuple[str, str]] = []  # id and prompt of turns that were sent, and are not shown yet
         self.changes: list[Change] = []  # that are not applied
@@ -80,7 +80,7 @@ class Follower:
                 except (NotRunning, Busy):
                     self.offline = True
                     self._view.screen.refresh()
-                except Exception as error:  # it would come again, so only the user's next words begin another try
+                except Exception as error:  # it would recur, so wait for the user's next message
                     self._view.fail(error)
                     self.transcript, self.turn, self.sent, self._resumes, pause = None, None, [], True, None
                 with suppress(TimeoutError):
@@ -178,7 +178,7 @@ class Follower:
         if not is_done and (lost := transcript.unread(task.info)):
             self._view.give_back("\n".join(lost))
             self._view.tell("The agent may not have read your last words. Enter sends them again")
-        if is_done and task.info.get("plan"):  # the judgement is then the next turn
+        if is_done and task.info.get("plan"):  # approving or rejecting the plan then begins the next turn
             self._put(task, transcript.open_plan)
         await self.look_at_changes()
         if self.changes != self._named and not (self.sent or self._view.activity):  # else the user has gone on

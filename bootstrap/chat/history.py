@@ -1,4 +1,4 @@
-"""The prompts that the user has typed in one directory, as lines of JSON among her notes."""
+"""The prompts that the user has typed in one directory, as lines of JSON in the state directory."""
 
 from __future__ import annotations
 

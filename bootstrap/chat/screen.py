@@ -1,6 +1,7 @@
 """The terminal: normal scrollback, and below it the parts that change, the input and a footer.
 
-Nothing above the cursor fills the width while the chat is idle, so a terminal that rewraps its lines leaves no rests.
+No line above the cursor fills the width while the chat is idle, so a terminal that rewraps its lines leaves no
+debris.
 """
 
 from __future__ import annotations
@@ -102,7 +103,6 @@ class Screen:
 
     @property
     def height(self) -> int:
-        """The lines of the terminal."""
         return self._output.get_size().rows
 
     def print(self, parts: Iterable[RenderableType]) -> None:
@@ -111,7 +111,6 @@ class Screen:
         self.refresh()
 
     def refresh(self) -> None:
-        """Have a frame drawn soon."""
         self.application.invalidate()
 
     def finish(self) -> None:

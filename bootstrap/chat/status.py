@@ -14,7 +14,7 @@ from bootstrap.cli.work.usage import usd_text
 
 FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
 FRAME_S = 0.1
-_OPTIONS = 12  # of a choice that are in sight
+_OPTIONS = 12  # visible options of a choice
 
 
 def above(talk: Talk, unsent: list[str]) -> Iterator[RenderableType]:
@@ -62,7 +62,7 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
 
 
 def moves(talk: Talk) -> bool:
-    """Return True while the screen has a clock."""
+    """Return True while the screen shows a spinner and a timer."""
     return not talk.view.choices and _doing(talk) is not None
 
 

@@ -28,11 +28,11 @@ class Transcript:
         self._view = EventView(styled=True, live=True)
         self._blocks = Blocks()
         self._partial = self._thought = ""
-        self._speaks = False  # the last part that stays was the agent's words
+        self._speaks = False  # the last part of the scrollback was the agent's text
         self.has_words = False
-        self.open_plan: TaskEvent | None = None  # that nobody has judged
+        self.open_plan: TaskEvent | None = None  # neither approved nor rejected yet
         self._unread: dict[str, str] = {}  # words by id: the agent has them, but a running call holds up its model
-        self._call_ended = False  # since they came. Before that, a call may be one that the model chose earlier
+        self._call_ended = False  # since those words came; until then, the model may have chosen a call without them
         self._interrupt_view()
 
     def take(self, event: TaskEvent) -> list[RenderableType]:
@@ -46,7 +46,7 @@ class Transcript:
         return [*(self.take_as_read() if went_on else ()), *self._take(event)]
 
     def unread(self, turn: TaskInfo) -> list[str]:
-        """Return the user's words of which the model has shown no sign yet."""
+        """Return the user's words that the model has not reacted to yet."""
         return [one["text"] for one in turn.get("words", ()) if not one["said"] or one["id"] in self._unread]
 
     def take_as_read(self) -> list[RenderableType]:
@@ -105,7 +105,7 @@ class Transcript:
         return parts
 
     def _interrupt_view(self) -> None:
-        """The view then begins its next rows with an empty one and a title."""
+        """Make the view begin its next rows with a blank row and a title."""
         self._view.take({"seq": 0, "kind": "text", "text": "…"})
 
 

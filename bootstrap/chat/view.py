@@ -42,7 +42,6 @@ class View:
             choice.close()
 
     def print(self, *parts: RenderableType) -> None:
-        """Add to the scrollback."""
         self.screen.print(parts)
 
     def tell(self, text: str, style: str = "dim") -> None:

@@ -58,7 +58,6 @@ def node_of(
 
 
 def warn(text: str) -> None:
-    """Write one line to standard error."""
     print(f"zenmesh: {clean(text)}", file=sys.stderr)
 
 
@@ -110,8 +109,9 @@ def write_new(path: Path, text: str) -> None:
 
 
 def typed_text(text: str) -> str:
-    """Return a text argument; `-` reads standard input. Raises UsageError if that is no text, or is empty, as after a
-    failure of the program before the pipe.
+    """Return a text argument; `-` reads standard input.
+
+    Raises UsageError if that is not text, or is empty, as after a failure of the program before the pipe.
     """
     if text != "-":
         return text
@@ -126,7 +126,7 @@ def typed_text(text: str) -> str:
 
 
 def print_json(value: object) -> None:
-    """Print one line of JSON. It escapes control characters, and all that the terminal's encoding lacks."""
+    """Print one line of JSON. Control characters, and those that the terminal's encoding lacks, are escaped."""
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
     print(dump_json(value, ascii_only=codecs.lookup(encoding).name != "utf-8"))
 
@@ -143,5 +143,5 @@ def typed_ticket(text: str) -> str:
     while len(pasted) <= MAX_PASTED and (line := sys.stdin.buffer.readline(MAX_PASTED + 1)):
         pasted += line.decode(errors="replace")
         with suppress(UsageError):
-            return parse_ticket(pasted).text  # the last line of it, however many there are
+            return parse_ticket(pasted).text  # a ticket may span several lines; it parses once it is complete
     return pasted

@@ -21,12 +21,11 @@ __all__ = ["clean", "facts", "harmless", "on_terminal", "rich_console", "say", "
 
 _GAP = "  "
 _WORD = 12  # a column as narrow as this is not folded
-# these change the direction of the text that follows
-_TURNS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})
+# The bidirectional classes that change the direction of the following text.
+_BIDI_CONTROLS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})
 
 
 def on_terminal() -> bool:
-    """Whether standard output is a terminal."""
     return sys.stdout.isatty()
 
 
@@ -38,25 +37,26 @@ def rich_console() -> Console:
 
 
 def say(text: object) -> None:
-    """Print one line."""
     _line(clean(text))
 
 
 def show_text(text: str) -> None:
-    """Print an agent's text unchanged, except for control characters. Unlike `clean`, this keeps tabs for tables, and
-    the special spaces and joiners that French, Persian and emoji need.
+    """Print an agent's text unchanged, except for control characters.
+
+    Unlike `clean`, this keeps tabs for tables, and the special spaces and joiners that French, Persian and emoji
+    need.
     """
     for line in text.splitlines():
         _line(harmless(line))
 
 
 def harmless(line: str) -> str:
-    """One line of `show_text`."""
-    return line if line.isprintable() else "".join("?" if _steers(one) else one for one in line)
+    """Replace the control characters of one line by question marks."""
+    return line if line.isprintable() else "".join("?" if _is_control(one) else one for one in line)
 
 
 def facts(pairs: Mapping[str, object]) -> None:
-    """Names and values; a list has one line for each of its values, None is left out."""
+    """Print names and values. A list gets one line for each item, and None is left out."""
     shown = {name: value for name, value in pairs.items() if value is not None}
     width = max(map(len, shown), default=0)
     console = rich_console() if on_terminal() else None
@@ -99,9 +99,9 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     console.print(drawn)
 
 
-def _steers(character: str) -> bool:
+def _is_control(character: str) -> bool:
     control = unicodedata.category(character) in ("Cc", "Cs") and character != "\t"
-    return control or unicodedata.bidirectional(character) in _TURNS
+    return control or unicodedata.bidirectional(character) in _BIDI_CONTROLS
 
 
 def _line(text: str) -> None:

@@ -9,7 +9,7 @@
 | 5 | no_quorum | too few members are reachable |
 | 6 | rejected | the federation said no |
 | 7 | storage | the disk did not keep its promise |
-| 8 | busy | what stands in the way passes: another process, or a network that is not up yet |
+| 8 | busy | a temporary obstacle: another process, or a network that is not up yet |
 
 A person reads the sentence on standard error. With `--json` it is one object on standard output instead, so that a
 program that asked for JSON finds exactly one object there, whatever happens:
@@ -73,7 +73,7 @@ def complaint_of(error: Exception) -> Complaint:
         case ZenmeshError():
             kind = next(kind for known, kind in KINDS if isinstance(error, known))
             return Complaint(kind=kind, message=str(error), retry_after_s=error.retry_after_s)
-        case FileNotFoundError(filename=None) if _lost():
+        case FileNotFoundError(filename=None) if _cwd_is_removed():
             return Complaint(kind=FailureKind.FAILED, message="this directory was removed: change into another one")
         case OSError(strerror=str(reason)):
             where = "" if error.filename is None else f"{error.filename}: "
@@ -85,8 +85,7 @@ def complaint_of(error: Exception) -> Complaint:
     )
 
 
-def _lost() -> bool:
-    """Whether the current directory was removed: a relative path leads nowhere then."""
+def _cwd_is_removed() -> bool:
     try:
         os.getcwd()
     except FileNotFoundError:

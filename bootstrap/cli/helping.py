@@ -25,7 +25,6 @@ class Group(TyperGroup):
     """Commands below one word."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        """All parameters."""
         return validated_late(super().get_params(ctx))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
@@ -47,7 +46,6 @@ class Command(TyperCommand):
     """A command whose arguments are shown by their names alone."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        """All parameters."""
         return validated_late(super().get_params(ctx))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -58,12 +56,12 @@ class Command(TyperCommand):
         return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        """The rest of the line that begins with `Usage:`."""
+        """Return the rest of the line that begins with `Usage:`."""
         arguments = [_spelled(one) for one in self.get_params(ctx) if one.param_type_name == "argument"]
         return [self.options_metavar or "", *arguments]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """The arguments, then the options, a sentence each."""
+        """List the arguments, then the options. The common options come last."""
         params = self.get_params(ctx)
         arguments = [(_spelled(one), _sentence(one)) for one in params if one.param_type_name == "argument"]
         params = sorted(params, key=lambda one: not _COMMON.isdisjoint(one.opts))

@@ -181,7 +181,7 @@ _TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
 
 
 def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
-    """The command line, with the commands of `paths` alone."""
+    """Build the command line, with only the commands of `paths`."""
     root = _typer(_HELP, add_completion=paths is COMMANDS)
     root.callback()(_no_command)  # keeps the command's name even if it is the only one
     groups: dict[str, typer.Typer] = {}
@@ -237,7 +237,7 @@ def _run(given: list[str]) -> int:
         code = _parser(_asked(given))(given or ["--help"], prog_name=NAME, standalone_mode=False)
     except (KeyboardInterrupt, typer.Abort):
         return INTERRUPTED
-    except SystemExit as ended:  # completion has answered, or nobody reads what is printed
+    except SystemExit as ended:  # shell completion has answered, or the output pipe is closed
         return ended.code if isinstance(ended.code, int) else 1
     except TyperException as error:
         return failures.tell(misuse_of(error), as_json="--json" in given)

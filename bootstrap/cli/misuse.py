@@ -12,7 +12,6 @@ _VALIDATOR = "Value error, "  # the validator's prefix for the messages of our o
 
 
 def misuse_of(error: TyperException) -> Complaint:
-    """Return the report for `error`."""
     context = getattr(error, "ctx", None)
     path = "zenmesh" if context is None else context.command_path
     command = path.removeprefix("zenmesh").strip() or "zenmesh"

@@ -42,7 +42,7 @@ def become_node(order: Order) -> NoReturn:
     """Replace this process by the node."""
     started_from_here = sys.path[0] in ("", os.getcwd())  # python -m: modules may lie in the working directory
     flags = [] if started_from_here else ["-P"]
-    order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))  # a path need not be UTF-8, and msgspec's is
+    order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))  # msgspec's JSON refuses non-UTF-8 paths
     sys.stdout.flush()
     os.execv(sys.executable, [sys.executable, *flags, "-m", "bootstrap.cli.start", "node_process", order_text])
 

@@ -1,4 +1,4 @@
-"""Options that many commands share, and the words that they take: where the home is, JSON, durations."""
+"""The options that many commands share, and the parsing of durations."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from wire.errors import UsageError
 
 
 def _note_unused_url(context: typer.Context, home: str | None) -> str | None:
-    """Other commands follow $ZENMESH_URL, so one that cannot says so."""
+    """Warn that this command ignores $ZENMESH_URL, which other commands follow."""
     if not home and os.environ.get("ZENMESH_URL") and not context.resilient_parsing:
         print("zenmesh: this command acts on the home on this host, not on $ZENMESH_URL", file=sys.stderr)
     return home

@@ -1,9 +1,8 @@
-"""The entry point of every `zenmesh` process. It loads zenmesh's own packages, and keeps Ctrl-C from showing a
-traceback.
+"""The entry point of every `zenmesh` process: it loads zenmesh's own packages, without a traceback on Ctrl-C.
 
-While modules load, which is most of the time that a command takes, Ctrl-C ends the process like any other program.
-Afterwards it is what the command makes of it. Programmers often have their project in $PYTHONPATH, and a package in
-it may be called `mesh` or `wire`, too.
+While modules load, which is most of a command's time, Ctrl-C ends the process like any other program. Afterwards the
+command handles it. Programmers often have their project in $PYTHONPATH, and a package in it may be called `mesh` or
+`wire`, too.
 """
 
 from __future__ import annotations
@@ -36,7 +35,6 @@ def _find_own_packages() -> None:
 
 
 def main() -> int:
-    """The console script."""
     return start("main")
 
 

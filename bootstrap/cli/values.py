@@ -19,7 +19,6 @@ class _Value:
         return self
 
     def coerce(self, value: Any, param: Any, ctx: Any) -> Any:
-        """The value as the command gets it."""
         several = param.multiple or param.nargs == -1
         if value is None:
             return () if several else None
@@ -29,7 +28,7 @@ class _Value:
 
 
 def validated_late(parameters: list[Any]) -> list[Any]:
-    """The same parameters; Pydantic validates only what is more than a text."""
+    """Change the parameters so that Pydantic validates only values other than plain text."""
     for parameter in parameters:
         if not isinstance(parameter.get_runtime_param, _Value):
             parameter.get_runtime_param = _Value(parameter.get_runtime_param)

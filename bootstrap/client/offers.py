@@ -23,11 +23,11 @@ class Offer:
     abilities: tuple[str, ...]
     models: tuple[str, ...]
     efforts: tuple[str, ...]
-    works_on: bool = False  # its lender's project, and takes no files
+    works_on: bool = False  # True: it works on its lender's project, and takes no files
 
 
 def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = ()) -> list[Offer]:
-    """List the coding agents, or all agents of `type_`, at the swarms `to` or at any. Raises Rejected if none is."""
+    """List the coding agents, or all agents of `type_`, at the swarms `to` or at any. Raises Rejected for none."""
     while True:
         found = client.agents()
         rows: list[Any] = [*found["agents"], *found["offers"]]

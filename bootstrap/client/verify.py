@@ -109,7 +109,7 @@ def _bytes(text: object, what: str) -> bytes:
 
 
 def _signers(chain: Chain, voters: ValidatorSet) -> tuple[str, ...]:
-    """Who certified the last block."""
+    """Return the names of the swarms that certified the last block."""
     _, raw = chain.all_blocks()[-1]
     bitmap = cbor.decode_as(raw, Certificate).signers
     positions = [at for at in range(len(bitmap) * 8) if bitmap[at // 8] >> at % 8 & 1]

@@ -85,7 +85,7 @@ if TYPE_CHECKING:
     from bootstrap.daemon.port_mapping.mapper import PortMapper
     from mesh.runtime.network import Libp2pNetwork
 
-SCRUB_REST_S = 0.0125  # between two pieces, so at most 5 MiB a second, which costs little
+SCRUB_REST_S = 0.0125  # between two pieces; this limits the scrub to 5 MiB a second
 SCRUB_PAUSE_S = 3600.0
 SPARE_DISK = 256 * MIB  # free space that transfers must leave for the node itself
 STOP_S = 5.0  # for the final effects and the clean mark
@@ -170,7 +170,6 @@ class Daemon:
     # running
 
     async def main(self) -> None:
-        """Open everything, run, close everything."""
         birth = self._birth()
         async with AsyncExitStack() as stack:
             stack.callback(self._archive.close)

@@ -12,7 +12,6 @@ FREE_MEMORY = "MemAvailable:"
 
 
 def gauges_of(node: Node) -> dict[str, int | float]:
-    """Return the gauges of a member's node."""
     context = node.context
     now = clock.now()
     seen = common_reach(context, now)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def hook_of(home: Home, config: Config, execute: Execute) -> Hook | None:
-    """The hook that config.toml names, None where it names none. Raises ConfigError."""
+    """Return the hook that config.toml names, if any. Raises ConfigError."""
     if not config.hook.program:
         return None
     from mesh.runtime.hook import Hook, HookConfig

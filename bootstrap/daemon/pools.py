@@ -133,7 +133,7 @@ def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
 
 
 def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:
-    """A version manager removes old versions."""
+    """Warn of tools that no longer exist. A version manager removes old versions."""
     for pool in pools:
         if pool.engine is Engine.LOCAL and (lost := [tool for tool in pool.tools if not os.path.exists(tool)]):
             options = (word for tool in pool.tools for word in ("--tool", os.path.basename(tool)))
@@ -186,10 +186,10 @@ def trial(
 
 
 def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
-    """The pools of config.toml with the places of their programs.
+    """Return the pools of config.toml, with the paths of their programs resolved.
 
-    A word of a command that names something in `agents/` of the home is that file; `~/` is the user's home. What the
-    command runs is looked for nowhere else: a script that is missing there could come from a borrower. Without a
+    A word of a command that names something in `agents/` of the home is that file; `~/` is the user's home. The
+    command's script is looked for nowhere else: a script that is missing there could come from a borrower. Without a
     sandbox, agents that execute what others send are lent to nobody. Raises ConfigError.
     """
     pools = []

@@ -44,13 +44,11 @@ class ReviewWorker:
         return {MakeBranch: self._accept.send_nowait, NotifyReview: self._notify.send_nowait}
 
     def warnings(self) -> list[str]:
-        """Return the lines for `status`."""
         return [
             f"agents of type {type_}: their notify command failed: {why}" for type_, why in self._failures.items()
         ]
 
     async def run(self) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_notifications)
             async for order in self._accepted:

@@ -48,7 +48,6 @@ class TaskWorker:
         return dict.fromkeys((WriteArchive, ExecuteCall, CombineResults, MeasureResult), self._enter.send_nowait)
 
     async def run(self) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             async for order in self._orders:
                 if isinstance(order, WriteArchive):

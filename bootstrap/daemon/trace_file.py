@@ -15,7 +15,7 @@ _LOGGER = logging.getLogger("zenmesh")
 
 
 def open_trace(path: Path) -> io.TextIOWrapper:
-    """A text file that appends to `path`. Raises OSError when that is no place for a file."""
+    """Open a text file that appends to `path`. Raises OSError."""
     return io.TextIOWrapper(_Appended(path), encoding="utf-8", write_through=True)
 
 

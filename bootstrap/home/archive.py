@@ -41,7 +41,7 @@ _LEFT_OUT = re.compile(
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )
 _PART = r"(?!\.\.?(?:/|$))[^/\x00-\x1f\ud800-\udfff]+"
-_SAFE = re.compile(rf"(?!.*: ){_PART}(/{_PART})*")  # relative, no way up, one line of the manifest
+_SAFE = re.compile(rf"(?!.*: ){_PART}(/{_PART})*")  # relative, without `..`, and fits one line of the manifest
 _AGENTS = "agents/"
 _REMEDY = "use another archive"
 
@@ -114,7 +114,7 @@ def _is_kept_link(path: Path, name: str) -> bool:
 
 
 def _archive(home: Path, manifest: dict[str, str], *, with_root_key: bool) -> Iterator[bytes]:
-    """The bytes of the archive, file by file; `manifest` gets what is in it."""
+    """Yield the bytes of the archive, file by file, and record each file in `manifest`."""
     for name in _files_of(home):
         path = home / name
         info = tarfile.TarInfo(name)

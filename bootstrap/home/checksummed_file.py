@@ -27,7 +27,6 @@ _SEPARATOR = ": "
 
 
 def render(kind: str, fields: Mapping[str, str]) -> bytes:
-    """The bytes of a file of `kind` with `fields`, in their order."""
     lines = [_TITLE + kind, *(name + _SEPARATOR + value for name, value in fields.items())]
     assert all("\n" not in line for line in lines), "one line each"
     assert not any(_SEPARATOR in name for name in fields), "a name ends at the first separator"
@@ -36,11 +35,7 @@ def render(kind: str, fields: Mapping[str, str]) -> bytes:
 
 
 def parse(kind: str, raw: bytes) -> dict[str, str]:
-    """The fields of a file of `kind`.
-
-    Raises:
-        ValueError: says what is wrong, without any value of the file.
-    """
+    """Return the fields of a file of `kind`. Raises ValueError, whose message quotes no value of the file."""
     try:
         title, *lines = raw.decode().split("\n")
     except UnicodeDecodeError:
@@ -55,21 +50,13 @@ def parse(kind: str, raw: bytes) -> dict[str, str]:
 
 
 def write(path: Path, kind: str, fields: Mapping[str, str]) -> None:
-    """Replace `path` atomically and durably, readable by its owner only.
-
-    Raises:
-        StoreError: the disk refused.
-    """
+    """Replace `path` atomically and durably, readable by its owner only. Raises StoreError."""
     with disk_errors(path):
         replace_file(path, [render(kind, fields)])
 
 
 def read(path: Path, kind: str, remedy: str) -> dict[str, str]:
-    """Return the fields of the file `path`. `remedy` is the advice in an error message.
-
-    Raises:
-        ConfigError: the file is missing, unreadable or damaged.
-    """
+    """Return the fields of the file `path`. Raises ConfigError, with `remedy` as its advice."""
     try:
         raw = path.read_bytes()
         try:
@@ -93,16 +80,11 @@ def _as_written(raw: bytes) -> bytes:
 
 
 def to_text(data: bytes) -> str:
-    """Bytes as one field."""
     return base64.b64encode(data).decode()
 
 
 def to_bytes(text: str) -> bytes:
-    """The inverse of `to_text`, for fields of a file whose checksum was right.
-
-    Raises:
-        ValueError: another program wrote it.
-    """
+    """The inverse of `to_text`. Raises ValueError if another program wrote the field."""
     try:
         return base64.b64decode(text, validate=True)
     except binascii.Error:

@@ -98,7 +98,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hook:
-    """The program, with its arguments, that is asked how to vote where the rules say so; none when empty."""
+    """The voting hook: a program, with its arguments, that decides where the rules say `ask`. Empty means none."""
 
     program: tuple[str, ...] = ()
     timeout_s: int = 30
@@ -647,11 +647,7 @@ FIELDS: dict[str, _Field] = {
 
 
 def load_config(path: Path) -> Config:
-    """Read and check the file `path`.
-
-    Raises:
-        ConfigError: names the file and line, or the field, its value and the rule.
-    """
+    """Read and check the file `path`. A ConfigError names the file and line, or the field, its value and the rule."""
     remedy = "fix it, or restore a backup"
     text = ""
     try:
@@ -689,11 +685,7 @@ def _where(error: str, text: str) -> str:
 
 
 def check_config(values: Mapping[str, object]) -> Config:
-    """Check `values`, as parsed from TOML, and return a `Config`.
-
-    Raises:
-        ConfigError: an unknown field, a missing one, or a value that breaks its rule.
-    """
+    """Check `values`, as parsed from TOML. Raises ConfigError for an unknown, missing or invalid field."""
     given = _flatten(values)
     for name in given:
         if name not in FIELDS:
@@ -731,11 +723,7 @@ def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -
 
 
 def check_field(name: str, value: object) -> Any:
-    """Check and convert `value`.
-
-    Raises:
-        ConfigError: the value breaks the rule of the field `name`.
-    """
+    """Check and convert the value of the field `name`. Raises ConfigError."""
     try:
         return FIELDS[name].check(value)
     except ValueError as error:
@@ -744,11 +732,7 @@ def check_field(name: str, value: object) -> Any:
 
 
 def override(config: Config, **values: object) -> Config:
-    """`config` with top-level fields replaced from the command line; None leaves one alone.
-
-    Raises:
-        ConfigError: a value breaks its rule.
-    """
+    """Replace top-level fields by values of the command line. None keeps a field. Raises ConfigError."""
     return replace(config, **{name: check_field(name, value) for name, value in values.items() if value is not None})
 
 

@@ -5,8 +5,8 @@
     keys/           root.key, node.key, queen-<term>.key, backup.key   (bootstrap.home.keyfiles)
     genesis         of the federation; may be handed out
     member.cert     the root-signed certificate of this swarm
-    backup.request  this home is a backup's, of that queen       (bootstrap.identity.backups)
-    join.ticket     a join that was asked for and is not through yet
+    backup.request  this home is a backup of that queen          (bootstrap.identity.backups)
+    join.ticket     a pending join
     anchor          the block of the federation's chain that the ticket named
     state/          journal and snapshots                        (mesh.storage.store)
     tasks.db        ended tasks and their results                (mesh.storage.task_archive)
@@ -58,7 +58,7 @@ Migration = Callable[[Path], None]
 # same files. An older version would drop them, and could vote twice.
 MIGRATIONS: dict[int, Migration] = {1: lambda path: None}
 
-_BEGUN = re.compile(rf"\.{FILE}\..*\.tmp")  # the very first file
+_BEGUN = re.compile(rf"\.{FILE}\..*\.tmp")  # the temporary file of the first write into a home
 
 _COPIED = """{path} is of this version's format now. As it was it is in {copy}, with its node and queen keys,
 without the root key: delete that copy once this version has run well for a while.
@@ -169,11 +169,7 @@ class Home:
         return home
 
     def is_free(self) -> bool:
-        """Return True if the path is free. Removes the remains of an interrupted `create`.
-
-        Raises:
-            HomeInUse: a home is being made here.
-        """
+        """Return True if the path is free. Removes the remains of an interrupted `create`. Raises HomeInUse."""
         if not self.path.is_dir():
             return not self.path.exists()
         with disk_errors(self.path):
@@ -195,7 +191,7 @@ class Home:
         except ConfigError:  # none is here, or another program's file
             return False
 
-    # what is in them
+    # the files
 
     @property
     def format(self) -> int:
@@ -207,7 +203,6 @@ class Home:
         return check_format(self.path)
 
     def mark_format(self, version: int) -> None:
-        """Record that the layout is of `version`."""
         checksummed_file.write(self.format_file, "home format", {"version": str(version)})
 
     def config(self) -> Config:
@@ -268,16 +263,16 @@ class Home:
 
     @property
     def restored(self) -> bool:
-        """This home came out of an archive, and has not begun a new term since."""
+        """True if this home was restored from an archive, and has not begun a new term since."""
         return self.restored_file.exists()
 
     def mark_restored(self) -> None:
-        """Ask for a new term. Raises StoreError."""
+        """Mark the home as restored, so that it must begin a new term. Raises StoreError."""
         note = "this home came out of an archive, and must start in a new term: zenmesh recover --new-term"
         checksummed_file.write(self.restored_file, "restored home", {"note": note})
 
     def clear_restored(self) -> None:
-        """A new term has begun. Raises StoreError."""
+        """Remove the mark once a new term has begun. Raises StoreError."""
         self._remove(self.restored_file)
 
     @contextlib.contextmanager

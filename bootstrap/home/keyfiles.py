@@ -29,7 +29,7 @@ _QUEEN_FILE = re.compile(r"queen-([1-9][0-9]{0,8}|0)\.key")
 
 
 class Role(StrEnum):
-    """What a key is for."""
+    """The purpose of a key."""
 
     ROOT = "root"
     NODE = "node"
@@ -44,7 +44,7 @@ _NOTES = {
     Role.BACKUP: "secret; whoever holds this file speaks for the swarm once the federation made it queen",
 }
 
-MAX_KEY_FILE = 1 << 16  # bytes; it has some hundred
+MAX_KEY_FILE = 1 << 16  # bytes; a real one has a few hundred
 _ROOT_KEY = re.compile(rb"zenmesh root key\r?\nnote: secret")
 
 _REMEDIES = {
@@ -67,7 +67,6 @@ class KeyName:
 
     @property
     def file(self) -> str:
-        """The name of its file."""
         return f"{self.role}.key" if self.term is None else f"{self.role}-{self.term}.key"
 
 
@@ -77,12 +76,10 @@ BACKUP = KeyName(Role.BACKUP)
 
 
 def queen(term: int) -> KeyName:
-    """The queen key of `term`."""
     return KeyName(Role.QUEEN, term)
 
 
 def new_key() -> SigningKey:
-    """Return a random key."""
     return SigningKey(os.urandom(32))
 
 

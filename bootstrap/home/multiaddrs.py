@@ -37,11 +37,7 @@ class TypedAddress:
 
 
 def parse_typed(text: str) -> TypedAddress:
-    """Take a multiaddr apart.
-
-    Raises:
-        ValueError: says what is wrong, as the end of a sentence.
-    """
+    """Parse a multiaddr. Raises ValueError, whose message is the end of a sentence."""
     if not text.startswith("/") or "%" in text:
         raise ValueError("not a multiaddr such as /ip4/192.0.2.1/tcp/4150")
     parts = text[1:].split("/")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-_PLAINLY = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+_OPEN_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 _MAX_DEPTH = 100  # the walks recurse, and a task can leave directories of any depth
 
 
@@ -28,7 +28,7 @@ def hand_to_owner(home: Path) -> None:
             directories.clear()
         for name in (*directories, *files):
             with suppress(OSError):  # a link, or gone meanwhile
-                handle = os.open(name, _PLAINLY, dir_fd=within)
+                handle = os.open(name, _OPEN_FLAGS, dir_fd=within)
                 try:
                     found = os.fstat(handle)
                     # A file with several hard links may be a system file.

@@ -29,14 +29,12 @@ class RelayDirectory:
         return self.path / "address"
 
     def seed(self) -> bytes:
-        """The relay's key."""
         self._make()
         if not has_key(self.path, NODE):
             write_key(self.path, NODE, new_key())
         return read_key(self.path, NODE).seed
 
     def token(self) -> str:
-        """The relay's token."""
         self._make()
         file = self.path / "token"
         with disk_errors(file):

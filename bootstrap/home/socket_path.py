@@ -26,7 +26,7 @@ _KIND = "control socket"
 
 def socket_directory(home: Path) -> Path:
     """The directory where the socket of `home` (absolute) lies while its daemon runs."""
-    return home if _fits(home / SOCKET) else _short_place(home)
+    return home if _fits(home / SOCKET) else _short_directory(home)
 
 
 def prepare_socket(home: Path, place: Path | None = None) -> Path:
@@ -34,9 +34,9 @@ def prepare_socket(home: Path, place: Path | None = None) -> Path:
     daemon's start, because that directory is hidden from its agents. Only its user can enter it.
 
     Raises:
-        ConfigError: the short place is somebody else's.
+        ConfigError: the short directory is somebody else's.
         StoreError: its record cannot be written.
-        OSError: the short place cannot be made.
+        OSError: the short directory cannot be made.
     """
     place = place or socket_directory(home)
     if place == home:
@@ -82,7 +82,7 @@ def _fits(path: Path) -> bool:
     return len(os.fsencode(path)) <= MAX_PATH
 
 
-def _short_place(home: Path) -> Path:
+def _short_directory(home: Path) -> Path:
     name = f"zenmesh-{os.geteuid()}-{hashlib.sha256(os.fsencode(home)).hexdigest()[:16]}"
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
     place = Path(runtime) / name

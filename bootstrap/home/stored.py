@@ -11,7 +11,6 @@ from mesh.storage.store import Store
 
 
 def limits_of(genesis: Genesis) -> Limits:
-    """How much a swarm may share in this federation."""
     return Limits(entries_per_owner=genesis.params.entries_per_owner, bytes_per_owner=genesis.params.bytes_per_owner)
 
 

@@ -14,7 +14,7 @@ KIND = "backup request"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What a backup asks for."""
+    """A backup's request to be named in its swarm's certificate."""
 
     federation: bytes
     swarm: SwarmId
@@ -36,7 +36,6 @@ def write_request(path: Path, request: Request) -> None:
 
 
 def read_request(path: Path) -> Request:
-    """The request in a file. Raises ConfigError."""
     remedy = "take the file `backup.request` of the backup's home as `zenmesh init --backup-of` made it"
     fields = checksummed_file.read(path, KIND, remedy)
     try:

@@ -3,7 +3,7 @@
 | step | where | makes | is done once |
 |---|---|---|---|
 | `found_backup` | the backup | node key, backup key, `backup.request` | `format` is there |
-| `named`, `without`, `certified` | at the root key | a certificate that names it, or no more | it is ordered |
+| `named`, `without`, `certified` | at the root key | a certificate with or without it | it is ordered |
 
 `backup.request` marks a home as a backup until it gets a certificate of its own (`zenmesh recover --new-term`).
 """
@@ -122,7 +122,6 @@ def root_key(home: Home, file: Path | None) -> SigningKey:
 
 
 def backups_of(row: Row) -> list[Backup]:
-    """The backups that a member has."""
     return [
         Backup(bytes.fromhex(one["key"]), one["peer_id"], one["rank"], one["expires_ms"]) for one in row["backups"]
     ]

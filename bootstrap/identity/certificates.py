@@ -1,8 +1,8 @@
 """The certificates that the root key of a home signs for its own queen.
 
     certify(home, federation, now)                    to join, in the home's first term
-    certify(home, federation, now, member=member)     to come back, in the term after the one that `member` shows
-    certify_term(home, federation, root, term, …)     a term that is known
+    certify(home, federation, now, member=member)     to rejoin, in the term after that of `member`
+    certify_term(home, federation, root, term, …)     for a given term
 
 A new home with an old root key has none of its swarm's history. So the term comes from the chain.
 """
@@ -37,7 +37,7 @@ JOINING = "joining needs the root key, once, to sign this swarm's certificate: p
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claims:
-    """What a certificate says of a swarm besides its keys; a new term keeps it."""
+    """The claims of a certificate other than its keys. A new term keeps them."""
 
     name: str
     project: str
@@ -94,7 +94,7 @@ def certify_term(
 def certificate_of(
     home: Home, federation: FederationId | None, root: SigningKey, term: int, claims: Claims, ends_ms: int
 ) -> bytes:
-    """A certificate of this home's node; `federation` None for one that goes into a genesis."""
+    """Sign a certificate for this home's node. `federation` is None for one that goes into a genesis."""
     peer = peer_id_of(read_key(home.keys, NODE).public)
     return make_member_cert(
         federation=federation,

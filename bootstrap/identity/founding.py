@@ -78,7 +78,7 @@ def found_federation(
 
     Raises:
         Rejected: it belongs to a federation already.
-        ConfigError: the name is none, or a key is missing.
+        ConfigError: the name is invalid, or a key is missing.
         HomeInUse: its node runs.
     """
     check_name("federation", name)
@@ -120,7 +120,7 @@ def keep_join(home: Home, operation: Join, wall_ms: int) -> None:
     Raises:
         Rejected: this home belongs to a federation already, or the ticket has expired.
         UsageError: the join cannot be read, or the node runs (HomeInUse).
-        ConfigError: the root key, which signs this swarm's certificate, is away.
+        ConfigError: the root key, which signs this swarm's certificate, is not in the home.
     """
     intent = check_join(home, operation, wall_ms)
     with home.lock():
@@ -142,8 +142,8 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
     Raises:
         NotMember: this home belongs to no federation, so that no term is over.
-        Rejected: it is to be ordered alone, and this home knows others that vote.
-        ConfigError: the root key is away or another swarm's.
+        Rejected: `alone` is given, but this home knows other voters.
+        ConfigError: the root key is missing or another swarm's.
         HomeInUse: its node runs.
     """
     with home.lock():
@@ -226,6 +226,6 @@ def _refuse_member(home: Home) -> None:
 
 
 def check_name(field: str, name: str) -> None:
-    """Raises ConfigError unless `name` is one for a swarm or a federation."""
+    """Raise ConfigError unless `name` is a valid name of a swarm or a federation."""
     if not is_name(name):
         raise ConfigError(field, name, f"a name has {NAME_RULE}")

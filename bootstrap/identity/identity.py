@@ -44,11 +44,7 @@ class Outsider:
 
 
 def load_membership(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider:
-    """Who this home is.
-
-    Raises:
-        ConfigError: a file is missing, damaged, or does not belong to the others.
-    """
+    """Load the home's identity. Raises ConfigError if a file is missing, damaged, or does not fit the others."""
     if home.restored:
         raise ConfigError(
             str(home.path),
@@ -63,7 +59,7 @@ def load_membership(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider
 
 
 def load_member(home: Home, raw: bytes) -> Member:
-    """The member that a home with this genesis is. Raises ConfigError."""
+    """Load the identity of a home that has this genesis. Raises ConfigError."""
     try:
         genesis = parse_genesis(raw)
     except RemoteError as error:

@@ -28,7 +28,7 @@ from wire.keys import SigningKey
 
 
 def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey, wall_ms: int) -> None:
-    """Begin the term of `cert`, the certificate of this home. Its swarm decides alone, by the chain on this disk."""
+    """Begin the term of this home's certificate `cert`. By the stored chain, its swarm must be the only voter."""
     store, found = Store.open(home.state, expected=True)
     mark = found.clean_body if found.clean else None
     try:

@@ -3,7 +3,7 @@
 | file | made by | holds |
 |---|---|---|
 | takeover request | any member's node | the block, and the names of the members as that node knows them |
-| signed takeover | a root key, offline | the same, whose signature, and the signature |
+| signed takeover | a root key, offline | the same, the signing swarm, and its signature |
 
 The signature covers the block, which gives the height, parent and supporters. The names are for display only, and are
 not verified.
@@ -18,16 +18,7 @@ from functools import cached_property
 from pathlib import Path
 
 from bootstrap.home import checksummed_file
-from consensus.blocks import (
-    MAX_BLOCK,
-    Block,
-    Core,
-    SupportStatement,
-    TakeoverTx,
-    block_hash,
-    decode_tx,
-    sign_core,
-)
+from consensus.blocks import MAX_BLOCK, Block, Core, SupportStatement, TakeoverTx, block_hash, decode_tx, sign_core
 from wire import cbor, cose
 from wire.errors import ConfigError, RemoteError, UsageError
 from wire.ids import Digest, SwarmId, swarm_id_of
@@ -69,7 +60,7 @@ class Request:
 
     @property
     def others(self) -> list[str]:
-        """The members without a vote until they prove alive."""
+        """Return the members that have no vote until they prove to be alive."""
         return sorted(name for name in self.names.values() if name not in self.supporters)
 
     def name_of(self, swarm: SwarmId) -> str:
@@ -78,7 +69,7 @@ class Request:
 
 @dataclass(frozen=True)
 class Signature:
-    """One member's."""
+    """One member's signature of a request."""
 
     request: Request
     swarm: SwarmId
@@ -86,7 +77,6 @@ class Signature:
 
 
 def request_of(drafted: Mapping[str, object]) -> Request:
-    """Convert a node's answer to a request."""
     members = drafted["members"]
     assert isinstance(members, list), "as the API answers"
     return Request(
@@ -103,7 +93,6 @@ def write_request(path: Path, request: Request) -> None:
 
 
 def read_request(path: Path) -> Request:
-    """The request in a file. Raises ConfigError."""
     return _read(path, REQUEST)[0]
 
 

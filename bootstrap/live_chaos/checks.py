@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 MAX_RSS = 100_000_000  # bytes of memory that a node may take
-BLAME = ("banned", "fork_found", "damage")  # trace records that no honest federation leaves
+BLAME = ("banned", "fork_found", "damage")  # trace records that never occur if all nodes are honest
 
 Status = Mapping[str, Any]
 Finding = tuple[str, str]  # swarm, what is wrong
@@ -32,7 +32,7 @@ class Task:
 
     swarm: str
     number: int
-    row: Mapping[str, Any]  # as `zenmesh task show` says it
+    row: Mapping[str, Any]  # as `zenmesh task show` returns it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,7 +73,6 @@ class Evidence:
 
     @property
     def honest(self) -> list[str]:
-        """The swarms that are not hostile."""
         return [swarm for swarm in self.swarms if swarm not in self.hostile]
 
 
@@ -105,7 +104,7 @@ def converged(evidence: Evidence) -> Iterator[Finding]:
 
 
 def durable(evidence: Evidence) -> Iterator[Finding]:
-    """Everyone reads, in the end, every write that was acknowledged."""
+    """In the end, every honest node reads every acknowledged write."""
     written = [write for write in evidence.written if write.swarm in evidence.honest]
     for reader in evidence.honest:
         if reader not in evidence.read:
@@ -130,14 +129,14 @@ def worked(evidence: Evidence) -> Iterator[Finding]:
 
 
 def once(evidence: Evidence) -> Iterator[Finding]:
-    """No agent did what another attempt had done already."""
+    """No task ran twice."""
     twice = [key for key, times in Counter(evidence.worked).items() if times > 1]
     if twice:
         yield "", f"{len(twice)} tasks were done more than once, first {min(twice)}"
 
 
 def forward(evidence: Evidence) -> Iterator[Finding]:
-    """No node's chain, and nothing that it holds of a swarm's log, ever gets shorter."""
+    """No node's chain, and no node's copy of a swarm's log, ever gets shorter."""
     highest: dict[tuple[str, str], int] = {}
     for seen in _honest_sightings(evidence):
         lengths = {f"log of {row['swarm']}": row["seq"] for row in seen.status["members"]}

@@ -98,7 +98,7 @@ class LiveCluster:
                 submitter.finish(PATIENCE_S)
 
     def wait_for_writes(self, each: int) -> None:
-        """Wait until every swarm has acknowledged so many more writes."""
+        """Wait until every swarm has acknowledged `each` more writes."""
         for writer in self.writers:
             if not writer.wait_for(each, PATIENCE_S):
                 raise Stuck(f"no {each} writes were acknowledged within {PATIENCE_S:.0f} s by {writer.name}")
@@ -134,7 +134,7 @@ class LiveCluster:
             swarm.end(signal.SIGKILL)
 
     def pause(self, number: int, seconds: float) -> None:
-        """A process hangs for a while, with all its connections (SIGSTOP)."""
+        """Stop a process for `seconds` with SIGSTOP. Its connections stay open."""
         swarm = self.swarms[number]
         self.say(f"{swarm.name} hangs for {seconds:.1f} s (SIGSTOP)", paused=(swarm.name,))
         self._hanging = swarm
@@ -145,7 +145,7 @@ class LiveCluster:
         self.say(f"{swarm.name} goes on (SIGCONT)", resumed=(swarm.name,))
 
     def kill(self, number: int, seconds: float) -> None:
-        """A process ends at once, and after a while starts from its disk."""
+        """Kill a process, and restart it from its disk after `seconds`."""
         swarm = self.swarms[number]
         self.say(f"{swarm.name} is killed (kill -9), for {seconds:.1f} s", killed=(swarm.name,))
         swarm.end(signal.SIGKILL)
@@ -153,7 +153,7 @@ class LiveCluster:
         self._start(swarm)
 
     def isolate(self, number: int, seconds: float) -> None:
-        """A swarm is cut off from all others for a while, which may be too short to be noticed."""
+        """Cut a swarm off from all others for `seconds`, which may be too short to be noticed."""
         others = [other for other in range(len(self.swarms)) if other != number]
         sides = ([number], others)
         cut = tuple(tuple(self.swarms[member].name for member in side) for side in sides)
@@ -221,7 +221,6 @@ class LiveCluster:
 
     @property
     def honest(self) -> list[Swarm]:
-        """The swarms that are not hostile."""
         return [swarm for swarm in self.swarms if swarm.name not in self.evidence.hostile]
 
     def finish_writing(self) -> None:
@@ -303,7 +302,6 @@ class LiveCluster:
             swarm.end(signal.SIGTERM)
 
     def trace_file(self, name: str) -> Path:
-        """Where the node of this swarm writes its trace."""
         return self._directory / f"{name}.trace"
 
     def _uncaught(self, looks: Mapping[str, Status]) -> list[str]:

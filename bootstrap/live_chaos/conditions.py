@@ -5,7 +5,7 @@ link. A lost segment arrives one retransmission timeout later, the timeout doubl
 data waits behind it. After too many losses the connection is reset.
 
     line = Line(random)
-    due = line.due(len(segment), arrived, Way(delay_ms=300, loss=0.1))  # seconds, or None: the connection is reset
+    due = line.due(len(segment), arrived, LinkConditions(delay_ms=300, loss=0.1))  # None: a reset
 
 | condition | on a relay | on namespaces |
 |---|---|---|
@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from random import Random
 
 SEGMENT = 1_400  # bytes of a segment
-RETRANSMIT_S = 0.2  # after which a lost segment is sent again, as Linux does on a LAN
+RETRANSMIT_S = 0.2  # the retransmission timeout of Linux on a LAN
 GIVE_UP = 5  # times that a segment is lost before the connection is reset
 
 

@@ -24,9 +24,7 @@ class Lag:
 
 
 def lags(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str]) -> dict[str, Lag]:
-    """Return the lag of each writer among `swarms`. A writer is left out if none of its batches reached all
-    others.
-    """
+    """Return the lag of each writer among `swarms` that has a batch that reached all others."""
     found = waits(traced, swarms)
     return {writer: Lag(median=round(median(took)), longest=max(took)) for writer, took in found.items() if took}
 

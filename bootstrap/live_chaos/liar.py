@@ -48,33 +48,26 @@ class CorruptingNetwork:
         self._rules.lies[_MYSELF.name] = rate
 
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
-        """Send a message to a peer, perhaps corrupted."""
         for said in self._rules.spoken(_MYSELF, message):
             self._network.send(peer, channel, said)
 
     def publish(self, topic: str, message: bytes) -> None:
-        """Publish a message, perhaps corrupted."""
         for said in self._rules.spoken(_MYSELF, message):
             self._network.publish(topic, said)
 
     async def receive(self) -> NetworkEvent:
-        """The next event."""
         return await self._network.receive()
 
     def subscribe(self, topic: str) -> None:
-        """Join a topic."""
         self._network.subscribe(topic)
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Connect to a peer."""
         self._network.dial(peer, addresses)
 
     def disconnect(self, peer: PeerId, reason: str) -> None:
-        """Disconnect from a peer."""
         self._network.disconnect(peer, reason)
 
     def set_trusted(self, peer: PeerId, trusted: bool) -> None:
-        """Lift or restore a peer's limits."""
         self._network.set_trusted(peer, trusted)
 
 

@@ -1,7 +1,7 @@
 """Forwards one connection through a relay, under the current conditions of its link.
 
     source ──► reader ──► queue, with the time of arrival ──► sender ──► sink
-                 └────────── over a clear way ──────────────────────────►
+                 └────────── over a clear link ─────────────────────────►
 
 Each direction has two threads, so that delayed data does not block reading. If the link is clear and the queue is
 empty, the reader forwards directly, so that relays do not slow a busy federation. All threads read the current
@@ -44,7 +44,6 @@ class Board:
 
     @property
     def network(self) -> Network:
-        """The current conditions."""
         return self._network
 
     def close(self) -> None:
@@ -131,7 +130,6 @@ class Link:
             self._hang_up()  # the readers see it, and end
 
     def _hang_up(self) -> None:
-        """Shut down both ends cleanly."""
         if not self._was_reset:
             self._shut(socket.SHUT_RDWR)
 

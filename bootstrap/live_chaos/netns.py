@@ -24,7 +24,6 @@ import signal
 import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 from bootstrap.live_chaos import rules
@@ -110,9 +109,7 @@ class Lan:
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()
 
     def _build_switch(self) -> None:
@@ -144,11 +141,9 @@ class Lan:
             command("ip", "-n", name, "addr", "add", f"{self.ipv6(index)}/64", "dev", "eth0", "nodad")
 
     def ipv4(self, index: int) -> str:
-        """The current IPv4 address of node `index`."""
         return f"10.{self._subnet}.{self._generation[index]}.{index + 1}"
 
     def ipv6(self, index: int) -> str:
-        """The current global IPv6 address of node `index`."""
         return f"fd{self._subnet}::{self._generation[index]:x}:{index + 1:x}"
 
     def argv(self, index: int, argv: Sequence[str]) -> list[str]:

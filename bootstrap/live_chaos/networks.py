@@ -1,6 +1,6 @@
 """The networks of a live run: LANs of network namespaces or, without root, loopback with relays.
 
-| ground | cuts, loss and bandwidth limits | delay | how nodes find each other | needs |
+| network | cuts, loss and bandwidth limits | delay | how nodes find each other | needs |
 |---|---|---|---|---|
 | `LanNetwork` | nftables drops the frames | none | tickets, mDNS, announcements | root, `ip`, `nft` |
 | `LoopbackNetwork` | relays hold the bytes, or reset connections | relays | tickets, announcements | nothing |
@@ -52,8 +52,8 @@ def make_network(count: int, *, root: bool | None, lans: Sequence[Sequence[int]]
     """Use namespaces if they are available, else loopback. `root=True` requires namespaces; False forces loopback.
 
     Raises:
-        Unavailable: namespaces were insisted on and cannot be had.
-        UsageError: there have to be several `lans`, and there are no namespaces for them.
+        Unavailable: namespaces are required and not available.
+        UsageError: several `lans` are required, and namespaces are not available.
     """
     reason = "--no-root was given" if root is False else missing()
     if lans and reason is not None:
@@ -89,7 +89,6 @@ class LanNetwork:
         swarm.arguments += ("--mdns",)
 
     def launch(self, number: int) -> Launch:
-        """Start it in its namespace."""
         return functools.partial(self._lans.exec, number)
 
 
@@ -104,7 +103,6 @@ class LoopbackNetwork:
         self.close = self._relays.close
 
     def lacks(self, way: LinkConditions) -> str:
-        """Relays support all conditions."""
         return ""
 
     def settle(self, number: int, swarm: Swarm) -> None:

@@ -1,7 +1,7 @@
 """Runs a live plan to its verdict, and leaves no process, namespace, relay or home behind.
 
 Cleanup runs after the story's end, Ctrl-C, SIGTERM or an exception, and further signals are ignored meanwhile. After
-`kill -9` the keeper cleans up. Homes, logs and traces are kept if a check failed or if the user asked for them.
+`kill -9` the watchdog cleans up. Homes, logs and traces are kept if a check failed or if the user asked for them.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ def play(plan: Plan, *, root: bool | None, keep: bool, tell: Tell) -> Verdict:
     """Run a plan's story on a new network, and check the evidence.
 
     Raises:
-        Unavailable: the ground cannot be had, or a command failed.
-        UsageError: no ground that can be had here is one for this story.
+        Unavailable: the network is not available, or a command failed.
+        UsageError: no available network fits this story.
     """
     with contextlib.ExitStack() as stack:
         stack.enter_context(_terminable())

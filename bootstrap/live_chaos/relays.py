@@ -4,8 +4,8 @@
 
 A node announces its relay's port instead of its own. The relay looks up the dialing process in the kernel's tables,
 so it knows both ends and can apply any partition. Across a partition, bytes, new connections and closes wait silently
-until it heals, as behind a dead switch. The relay also applies delay, loss and bandwidth limits (`ways`). It needs no
-privileges, but needs Linux (`/proc`, all of 127.0.0.0/8).
+until it heals, as behind a dead switch. The relay also applies delay, loss and bandwidth limits (`conditions`). It
+needs no privileges, but needs Linux (`/proc`, all of 127.0.0.0/8).
 """
 
 from __future__ import annotations
@@ -40,11 +40,9 @@ class Relays:
             threading.Thread(target=self._accept, args=(number,), daemon=True).start()
 
     def listen(self, number: int) -> str:
-        """Where node `number` has to listen."""
         return f"/ip4/{NODE_HOST}/tcp/{self._node_ports[number]}"
 
     def announce(self, number: int) -> str:
-        """What node `number` has to announce."""
         return f"/ip4/{RELAY_HOST}/tcp/{self._listeners[number].getsockname()[1]}"
 
     def partition(self, *groups: Sequence[int]) -> None:

@@ -26,7 +26,7 @@ from wire.errors import UsageError
 
 MIN_SWARMS, MAX_SWARMS = 2, 16
 WRITES_PER_MINUTE = 120  # of each swarm, unless the story says otherwise
-KILLED_WRITES_PER_MINUTE = 600  # of each swarm of `recovery`: so many that some are under way when all are killed
+KILLED_WRITES_PER_MINUTE = 600  # per swarm in `recovery`: enough that some are in flight when all are killed
 BUSY_WRITES_PER_MINUTE = 1000  # of all swarms of `high-load`
 AGENTS = 2  # of each swarm
 TASKS_PER_MINUTE = 30  # of each swarm that has work
@@ -165,11 +165,7 @@ STORIES: dict[str, Story] = {
 
 
 def make_plan(name: str, *, seed: int, swarms: int | None, seconds: float) -> Plan:
-    """The plan of a story.
-
-    Raises:
-        UsageError: no such story, or not with so many swarms.
-    """
+    """Return the plan of a story. Raises UsageError for an unknown story, or a wrong number of swarms."""
     if name not in STORIES:
         raise UsageError(f"no live scenario {name!r}; there are: {', '.join(STORIES)}")
     story = STORIES[name]

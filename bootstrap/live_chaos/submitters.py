@@ -38,12 +38,10 @@ class Submitter:
         self._threads = [threading.Thread(target=each, daemon=True) for each in (self._submit, self._collect)]
 
     def start(self) -> None:
-        """Submit and collect from now on."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """Submit no more."""
         self._enough.set()
 
     def finish(self, patience_s: float) -> None:

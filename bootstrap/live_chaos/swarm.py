@@ -67,7 +67,7 @@ class Swarm:
 
     @contextlib.contextmanager
     def web(self, *arguments: str) -> Iterator[str]:
-        """Run `zenmesh web` on a free port of loopback; its login link. Raises Unavailable if it does not start."""
+        """Run `zenmesh web` on a free port of loopback, and yield its login link. Raises Unavailable."""
         command = [*ZENMESH, "web", "--home", str(self.path), "--listen", "127.0.0.1:0", "--json", *arguments]
         with self.launch(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as server:
             try:
@@ -80,7 +80,7 @@ class Swarm:
                 server.terminate()
 
     def discover(self) -> set[str]:
-        """The swarms that `zenmesh discover` shows where this one's node is."""
+        """Return the swarms that `zenmesh discover` finds from this swarm's network."""
         command = [*ZENMESH, "discover", "--json"]
         out, _ = self.launch(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).communicate()
         return {row["swarm"] for row in json.loads(out or b'{"found": []}')["found"] if row["swarm"]}

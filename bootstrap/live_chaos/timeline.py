@@ -57,7 +57,7 @@ def live_page(
     command: str,
     ground: str,
 ) -> str:
-    """The HTML text. `peers` names the swarm of a peer id; a violation is its check, its swarm and what is wrong."""
+    """Return the HTML page. `peers` maps peer ids to swarms. A violation is (check, swarm, message)."""
     begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)
     for record in sorted([*_deeds(deeds, begin), *_lines(traced, peers, begin)], key=lambda record: record.at):
@@ -82,9 +82,7 @@ def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
 
 
 def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:
-    """Yield a scenario action for each partition, degraded link and Byzantine swarm, so that the page draws
-    its span.
-    """
+    """Yield a scenario action for each partition, degraded link and Byzantine swarm, so that the page draws it."""
     for deed in deeds:
         at = deed.wall_ms - begin
         over = [other.wall_ms - begin for other in deeds if other.wall_ms >= deed.wall_ms and other.healed]

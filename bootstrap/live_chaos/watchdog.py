@@ -1,8 +1,8 @@
 """A watchdog process that cleans up after a live run is killed.
 
-A run cleans up after SIGINT and SIGTERM, but cannot after `kill -9`. The keeper runs in its own session and reads a
+A run cleans up after SIGINT and SIGTERM, but cannot after `kill -9`. The watchdog runs in its own session and reads a
 pipe that only the run holds. When the pipe closes, it kills every process that names the run's directory, and removes
-the namespaces and the directory. A run that ends cleanly says so first, and the keeper does nothing.
+the namespaces and the directory. A run that ends cleanly says so first, and the watchdog does nothing.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ _DONE = b"done"
 def kept_clean(directory: Path, *, keep: bool) -> Iterator[None]:
     """Clean up after this process if it dies inside the block. With `keep`, the directory stays."""
     command = [sys.executable, "-m", __name__, str(directory), str(os.getpid()), "keep" if keep else "remove"]
-    keeper = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
+    watchdog = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
     try:
         yield
     finally:
         with contextlib.suppress(BrokenPipeError):
-            keeper.communicate(_DONE)
+            watchdog.communicate(_DONE)
 
 
 def clean_up(directory: Path, run: int, *, keep: bool) -> None:
     """Kill the processes and remove the files and namespaces that the process `run` left."""
-    while left := _concerned(directory):
+    while left := _processes_naming(directory):
         for pid in left:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -44,7 +44,7 @@ def clean_up(directory: Path, run: int, *, keep: bool) -> None:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _concerned(directory: Path) -> list[int]:
+def _processes_naming(directory: Path) -> list[int]:
     """Return this user's other processes whose command lines name the directory."""
     found = []
     name = str(directory).encode()
@@ -57,7 +57,6 @@ def _concerned(directory: Path) -> list[int]:
 
 
 def main() -> None:
-    """Wait for the end of standard input, and clean up unless told that all is done."""
     directory, run, what = sys.argv[1:]
     if sys.stdin.buffer.read() != _DONE:
         clean_up(Path(directory), int(run), keep=what == "keep")

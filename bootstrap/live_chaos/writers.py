@@ -40,7 +40,6 @@ class Writer(threading.Thread):
         self._grown = threading.Condition()
 
     def run(self) -> None:
-        """Write until `stop`."""
         number = 0
         pace = Pace(self._pause_s, time.monotonic())
         while not self._done.wait(pace.next(time.monotonic())):

@@ -98,7 +98,9 @@ def _node_for(preset: Preset) -> Path | None:
 
 
 def _make(place: Path, fill: Callable[[Path, Path], None]) -> None:
-    """Fill a directory once, with the help of a scratch directory. Programs note their paths, so it is not moved."""
+    """Fill a directory once, in place, with a scratch directory. It is not moved, because programs record their
+    paths.
+    """
     place.parent.mkdir(parents=True, exist_ok=True)
     with (data_directory() / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -12,7 +12,6 @@ def data_directory() -> Path:
 
 
 def config_directory() -> Path:
-    """Return the directory for the user's settings."""
     return _base("XDG_CONFIG_HOME", ".config")
 
 

@@ -10,5 +10,4 @@ from bootstrap.system.systemd_service import SystemdService
 
 
 def service_class() -> type[Service]:
-    """launchd on macOS, else systemd."""
     return {"darwin": LaunchdService}.get(sys.platform) or SystemdService

@@ -49,9 +49,7 @@ class Service(ABC):
 
     @property
     def command(self) -> list[str]:
-        """Return the command that the manager starts. The shell execs the node, and Python's path survives an
-        upgrade.
-        """
+        """The command that the manager starts. The shell execs the node, and Python's path survives an upgrade."""
         node = [sys.executable, "-P", "-m", "bootstrap.cli", "run", "--home", str(self.home)]
         return ["/bin/sh", "-c", _START, str(self.home / FILE), *node]
 
@@ -145,5 +143,5 @@ def manage(command: Sequence[str], *, check: bool = True) -> subprocess.Complete
 
 
 def _is_this_python(path: str) -> bool:
-    """The program itself is a link, which all environments share."""
+    """Compare the directories. The program itself is a link, whose target all environments share."""
     return os.path.realpath(os.path.dirname(path)) == os.path.realpath(os.path.dirname(sys.executable))

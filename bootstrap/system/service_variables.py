@@ -27,7 +27,6 @@ def named_by_pools(config: Config) -> list[str]:
 
 
 def saved_names(home: Path) -> list[str]:
-    """The variables that the file has."""
     return [_name(line) for line in _lines(home) if "=" in line and not line.startswith("#")]
 
 

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 
 def read(file: Path) -> Scenario:
-    """The scenario in a file. Raises UsageError."""
     from chaos.scenario import load
 
     try:

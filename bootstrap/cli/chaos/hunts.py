@@ -1,4 +1,4 @@
-"""`zenmesh chaos fuzz` and `canaries`: look for seeds that break an invariant, with all cores that are given."""
+"""`zenmesh chaos fuzz` and `canaries`: search in parallel for seeds that break an invariant."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def fuzz(
 
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
-    """Every verdict, in order of seeds."""
+    """Return the verdicts, sorted by seed."""
     from chaos.campaign import campaign
 
     began = time.monotonic()

@@ -98,7 +98,6 @@ def replay(
 
 
 def seconds_of_faults(option: str) -> int:
-    """Parse `--for`."""
     return int(between("--for", option, "1s", "24h"))
 
 
@@ -141,7 +140,6 @@ def _write_page(file: Path, report: Report, again: str) -> None:
 
 
 def as_dict(violation: Violation) -> dict[str, Any]:
-    """A violation for programs."""
     return {
         "checker": violation.checker,
         "at_s": violation.at / 1e6,
@@ -151,7 +149,6 @@ def as_dict(violation: Violation) -> dict[str, Any]:
 
 
 def sentence(violation: Result) -> str:
-    """A violation for people."""
     where = violation["host"] or "the world"
     return f"{violation['checker']}: {violation['what']} ({where}, at {violation['at_s']:.6f} s)"
 

@@ -113,7 +113,7 @@ def _takes_only_words(home: str | None, credentials: str | None, type_: str, to:
 
 
 def _directory(repo: str | None, *, needed: bool) -> Path:
-    """The top of the repository, unless the user names a directory. An earlier conversation has its own."""
+    """Return the top of the repository, or the directory that the user named. An old conversation needs none."""
     from zenmesh.files import DirectoryError, git
 
     if repo == "":

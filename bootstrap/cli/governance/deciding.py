@@ -16,7 +16,7 @@ from mesh.protocol.commands import FailureKind
 from wire.errors import NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client
 
-GRACE_S = 30.0  # after the deadline; by then no quorum is there to close the proposal
+GRACE_S = 30.0  # waited after the deadline; a proposal that is still open then has no quorum
 _WAIT_S = 30.0  # of one request: the node answers as soon as the proposal is decided
 
 OPEN = "OPEN"
@@ -54,8 +54,10 @@ class Asked:
 
 
 def await_decision(asked: Asked) -> dict[str, Any]:
-    """Return the decision with its proof. Raises NoQuorum if nobody could close it by the deadline, and NotRunning if
-    the node has gone; the proposal goes on without it.
+    """Return the decision with its proof.
+
+    Raises NoQuorum if nobody could close the proposal by the deadline, and NotRunning if the node has gone. The
+    proposal goes on without it.
     """
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)
@@ -78,9 +80,7 @@ def await_decision(asked: Asked) -> dict[str, Any]:
 
 
 def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
-    """Print the current or final outcome. The exit code says whether the proposal succeeded, or was only
-    submitted.
-    """
+    """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
     result = await_decision(asked) if wait else asked.opened()
     hand_over(result, as_json, lambda result: _show(result, names_in(asked.client)))
     done = result["status"] in (OPEN, APPROVED) and not result.get("void")
@@ -95,7 +95,7 @@ def _show(result: Result, names: Names) -> None:
 
 
 def details_of(home: str | None, text: str, credentials: str | None = None) -> dict[str, object]:
-    """The details in `text`, with ids in the place of names. Raises UsageError."""
+    """Parse `--details`, and replace the names of swarms by their ids. Raises UsageError."""
     details = parsed(text, "--details", 'quote it for the shell: \'{"kind": "task"}\'')
     if not isinstance(details, dict):
         raise UsageError('--details is a JSON object, such as \'{"kind": "task"}\'')
@@ -108,9 +108,7 @@ def details_of(home: str | None, text: str, credentials: str | None = None) -> d
 
 
 def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
-    """Return the id of the swarm with this name or id, among `states` if given. Raises UsageError for none or
-    several.
-    """
+    """Return the id of the one swarm with this name or id, among `states` if given. Raises UsageError."""
     if is_swarm_id(swarm):
         return swarm
     called = [row for row in rows if row["swarm"] == swarm]

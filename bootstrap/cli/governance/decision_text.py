@@ -21,7 +21,7 @@ _SHOWN = 48  # characters of one detail on a terminal
 
 
 def names_in(client: Client) -> Names:
-    """The names of all swarms that the node knows; none when it does not say."""
+    """Return the names of all swarms that the node knows, or none if it does not answer."""
     try:
         return {row["swarm_id"]: row["swarm"] for row in client.call("members")["members"]}
     except ZenmeshError:
@@ -29,7 +29,6 @@ def names_in(client: Client) -> Names:
 
 
 def decision_facts(result: Result, names: Names) -> dict[str, object]:
-    """A decision for people."""
     tally, proposer = result["tally"], result["proposer_id"]
     decided = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(result["decided_ms"] / 1000))
     return {
@@ -56,9 +55,7 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
 
 
 def _named_in(certificate: str) -> str:
-    """Return the swarm that a certificate claims to be for, unverified; or the text itself if it is no
-    certificate.
-    """
+    """Return the swarm that a certificate names, unverified. Text that is no certificate is returned as it is."""
     from consensus.certificates import peek_cert
 
     try:
@@ -74,10 +71,8 @@ def names_of_swarms(details: Mapping[str, object]) -> tuple[str, ...]:
 
 
 def is_swarm_id(text: str) -> bool:
-    """Whether it is the id of a swarm, and no name."""
     return len(text) == 32 and set(text) <= set("0123456789abcdef")
 
 
 def shown_id(text: str, short: bool) -> str:
-    """An id in a table."""
     return f"{text[:_ID_SHOWN]}…" if short else text

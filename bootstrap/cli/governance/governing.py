@@ -12,14 +12,7 @@ from bootstrap.cli.console import facts, on_terminal, say, table
 from bootstrap.cli.governance.deciding import Asked, details_of, tell_decision
 from bootstrap.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
 from bootstrap.cli.node.health_text import duration_text
-from bootstrap.cli.options import (
-    CredentialsOption,
-    DeadlineOption,
-    JsonOption,
-    NodeOption,
-    WaitOption,
-    between,
-)
+from bootstrap.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption, between
 from wire.errors import UsageError
 
 ACTIONS = (
@@ -196,7 +189,7 @@ def _show_verified(result: Result, names: Names) -> None:
 
 
 def _id(text: str) -> str:
-    """The beginning of an id, as the node takes it. Raises UsageError."""
+    """Normalize a prefix of a proposal's id. Raises UsageError."""
     found = text.lower().rstrip("…")
     if not 1 <= len(found) <= 32 or not set(found) <= set("0123456789abcdef"):
         raise UsageError(f"{text!r} is not a proposal id: up to 32 hexadecimal digits, as `zenmesh proposals` shows")

@@ -114,7 +114,7 @@ def remove_pool(home: Home, type_: str) -> Lent:
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """A key, headers and prices stay only while their server does: at another, they leak or void the quota."""
+    """A key, headers and prices are dropped with their server: at another they would leak, or void the quota."""
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
     changed = {name for name in given if given[name] != old.get(name)}
@@ -137,7 +137,7 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
-    """Errors name the option, not its field."""
+    """Set the pool and validate the file. Errors name the option, not its field."""
     file.set_pool(table["type"], table)
     try:
         config = file.checked()
@@ -207,7 +207,7 @@ def _save(home: Home, file: ConfigFile) -> bool:
 
 
 def _strangers(home: Home, pool: Pool) -> list[str]:
-    """A name with a typo would lend to nobody, or to whoever takes that name."""
+    """Warn of names that are no members. A typo would lend to nobody, or to whoever takes that name."""
     members = {row["swarm"] for row in ask(str(home.path), "status").get("members", ())}
     unknown = {*pool.lend_to, *(pool.move_to or ())} - {ANY_SWARM, *members}
     return [f"no member of the federation is called {name} yet" for name in sorted(unknown)]

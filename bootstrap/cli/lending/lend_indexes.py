@@ -30,7 +30,7 @@ def index_hints(pool: Pool) -> Iterator[str]:
 
 
 def _settings(kind: str) -> Iterator[str]:
-    """Yield the values of the setting, the one that counts first."""
+    """Yield the values of the setting, in order of precedence."""
     variables = (name for variable in INDEXES[kind] for name in (variable, variable.upper()))
     yield from filter(None, map(os.environ.get, variables))
     name, *files = _SETTINGS[kind]

@@ -97,7 +97,7 @@ def _is_runtime(program: str) -> bool:
 
 
 def _package_of(script: str) -> list[str]:
-    """A script and the packages of npm that it can import. Its other neighbours may be private."""
+    """Return a script and the npm packages that it can import. Its other neighbours may be private."""
     path = Path(script)
     around = [folder for folder in path.parents if folder.name == "node_modules"]
     beside = [folder / "node_modules" for folder in path.parents if path.suffix in (".js", ".mjs", ".cjs", ".ts")]
@@ -105,7 +105,7 @@ def _package_of(script: str) -> list[str]:
 
 
 def _installation(program: str) -> list[str]:
-    """The program to run, followed by the paths that belong to it."""
+    """Return the program to run, followed by the paths that belong to it."""
     name, needs = os.path.basename(program), []
     if _PYTHON.fullmatch(name):
         program, *needs = ask_program(program, "-I", "-c", _ASK_PYTHON)
@@ -123,7 +123,7 @@ def _installation(program: str) -> list[str]:
 
 
 def ask_program(*command: str) -> list[str]:
-    """The lines that a program prints. Raises UsageError."""
+    """Run a program, and return the lines that it prints. Raises UsageError."""
     try:
         ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
     except OSError as error:

@@ -25,7 +25,6 @@ def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[
 
 
 def quota_text(pool: Pool) -> str:
-    """The quota in words."""
     limits = [dollars(micro_usd(pool.usd_per_day))] * bool(pool.usd_per_day)
     limits += [f"{pool.tokens_per_day:,} tokens"] * bool(pool.tokens_per_day)
     text = f"{' and '.join(limits)} a day for each borrower" if limits else "no limit"

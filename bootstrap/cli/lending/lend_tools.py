@@ -81,7 +81,7 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
 
 
 def read_warnings(paths: Sequence[str]) -> Iterator[str]:
-    """Yield what is wrong with showing these directories to get at a tool."""
+    """Yield warnings about `--read` directories that were meant to make a tool work."""
     for path in map(Path, paths):
         if any(os.path.exists(path / name) for name in ("rustup", "bin/rustup")) and not rustup_home(paths):
             yield f"--read {path}: rustup finds no toolchain in the sandbox. Use --tool cargo"

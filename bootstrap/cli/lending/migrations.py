@@ -14,7 +14,7 @@ from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from mesh.protocol.commands import FailureKind
 from wire.errors import UsageError
 
-LOOK_S = 0.5  # between two questions to the node, while it moves agents
+LOOK_S = 0.5  # between two polls of the node, while it moves agents
 _VERBS = {"MOVING": "moves to", "DONE": "has moved to", "UNCERTAIN": "is not confirmed by"}
 
 MigrationArgument = Annotated[str, typer.Argument(metavar="ID", help="The migration, or the beginning of its id.")]
@@ -94,7 +94,7 @@ def drain(
     node = node_of(home, credentials)
     result = node.call("drain", {"undo": undo})
     told: list[str] = []
-    while wait and result["draining"] and (result["working"] or result["moving"]):  # for hours, if a task stays
+    while wait and result["draining"] and (result["working"] or result["moving"]):  # hours, if a task cannot move
         for line in [_stays(row) for row in result["staying"] if row["agent"]]:
             if line not in told and not as_json:
                 told.append(line)

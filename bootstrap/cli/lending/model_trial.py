@@ -61,7 +61,6 @@ class Tried:
 
     @property
     def cost(self) -> str:
-        """Describe the cost of the trial."""
         used = self.usage
         if not used.total:
             return "nothing"
@@ -90,7 +89,7 @@ def try_model(home: Home, config: Config, type_: str) -> Tried:
         pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
     scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
     level = LOGGER.level
-    LOGGER.setLevel(logging.CRITICAL)  # the result says it
+    LOGGER.setLevel(logging.CRITICAL)  # the result reports the error
     try:
         return trio.run(_take_turn, pool, sandbox, scratch)
     finally:

@@ -57,14 +57,16 @@ def remove(
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
     """Show who takes over when the queen of this swarm has failed."""
     row, _ = own_row(home, credentials)
-    result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": row["backups"]}
-    hand_over(result, as_json, _show)
+    _report(row, as_json)
 
 
 def _change(
     home: str | None, root_file: Path | None, as_json: bool, change: Callable[[Result, str], list[Backup]]
 ) -> None:
-    row = reissue(home, root_file, change)
+    _report(reissue(home, root_file, change), as_json)
+
+
+def _report(row: Result, as_json: bool) -> None:
     result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": row["backups"]}
     hand_over(result, as_json, _show)
 

@@ -55,10 +55,10 @@ def reissue(
     from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock
 
-    place = home_of(home)
-    row, federation = own_row(str(place.path))
+    opened = home_of(home)
+    row, federation = own_row(str(opened.path))
     named = backups(row, federation)
-    root = root_key(place, root_file)
+    root = root_key(opened, root_file)
     certificate = certified(row, federation, root, named, clock.wall_ms(), until_ms)
     ordered = ask(home, "renew", {"certificate": certificate.hex()})
     return {**row, **ordered}

@@ -64,7 +64,6 @@ class Check:
     advice: str = ""
 
     def as_dict(self) -> dict[str, str]:
-        """As shown with --json."""
         return {name: str(value) for name, value in asdict(self).items()}
 
 
@@ -89,7 +88,7 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
     checks: dict[str, Check] = {}
     for examination in (*EXAMINATIONS, *([_models] if models else [])):
         for check in _carefully(examination, subject):
-            checks.setdefault(check.found, check)  # a cause that spoils several checks is told once
+            checks.setdefault(check.found, check)  # report a cause once, also if it fails several checks
     return list(checks.values())
 
 
@@ -200,7 +199,7 @@ def _agents(subject: _Subject) -> Iterator[Check]:
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
         else:
             yield _pool(subject, pool)
-    running = (subject.status or {}).get("pools")  # under a service manager the node may have less than this shell
+    running = (subject.status or {}).get("pools")  # a service may have fewer rights than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
         if row["problem"]:

@@ -90,7 +90,6 @@ def uninstall(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def service_of(home: Path) -> Service:
-    """The service of a home on this system."""
     from bootstrap.system.managers import service_class
 
     return service_class()(home.resolve())
@@ -102,7 +101,7 @@ def check_possible(option: str | None) -> None:
 
 
 def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> None:
-    """The end of `up --service`: save the options that were given, start the service, and wait for the federation."""
+    """Finish `up --service`: save the given options, start the service, and wait for the federation."""
     from bootstrap.cli.node.start_screen import READY, follow, refusal
 
     service = service_of(home.path)
@@ -187,7 +186,7 @@ def _described(service: Service) -> dict[str, object]:
 
 
 def _command(name: str, result: Result) -> str:
-    """A command for this service. Only that of the default home needs no --home."""
+    """Return the command line for this service. Only the default home needs no --home."""
     home = "" if result["name"] == "zenmesh" else f" --home {shlex.quote(result['home'])}"
     return f"`zenmesh service {name}{home}`"
 

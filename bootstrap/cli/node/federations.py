@@ -167,7 +167,6 @@ def join(
 
 
 def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str | None) -> Join:
-    """The join that the command line means. Raises UsageError."""
     from bootstrap.home.multiaddrs import parse_typed
     from consensus.tickets import parse_ticket
 
@@ -196,11 +195,11 @@ def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
     given = {name: text for name, text in fields.items() if text is not None}
     client = client_of(home)
     asked = client.call("join", {**given, "lan": operation.lan})
-    return _word(client) or {"state": asked["state"], "reason": asked["reason"]}
+    return _await_join(client) or {"state": asked["state"], "reason": asked["reason"]}
 
 
-def _word(client: Client) -> dict[str, Any] | None:
-    """Return the outcome of a join. Raises Rejected."""
+def _await_join(client: Client) -> dict[str, Any] | None:
+    """Poll for the outcome of a join, and return the last one seen. Raises Rejected."""
     last: dict[str, Any] | None = None
     deadline = time.monotonic() + _ANSWER_S
     while time.monotonic() < deadline:

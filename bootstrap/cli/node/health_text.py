@@ -9,7 +9,7 @@ POWERS = {"decide": "decide proposals, or let members join or leave"}
 
 
 def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
-    """`failed for 2 min 5 s, by alpha, beta`; None for a member that nobody watches."""
+    """Return text such as `failed for 2 min 5 s, by alpha, beta`, or None for a member that nobody watches."""
     if health is None:
         return None
     words = str(health["state"])
@@ -35,7 +35,7 @@ def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
 
 
 def duration_text(seconds: float) -> str:
-    """A duration for people: its two largest units."""
+    """Return a duration in its two largest units."""
     days, rest = divmod(int(seconds), 86400)
     hours, rest = divmod(rest, 3600)
     minutes, rest = divmod(rest, 60)

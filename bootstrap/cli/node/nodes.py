@@ -88,7 +88,6 @@ def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 
 
 def show_status(status: Result, activity: Activity | None = None, verbose: bool = False) -> None:
-    """The node for people."""
     activity = activity or Activity()
     facts(summary(status, activity) | (_details(status) if verbose else {}))
     if verbose:
@@ -122,7 +121,6 @@ def _show_members(status: Result) -> None:
 
 
 def show_federation(status: Result) -> None:
-    """One line for each member, and the totals."""
     members, totals = status["federation"]["members"], status["federation"]["totals"]
     columns = ["swarm", "state", "busy", "free", "queued", "running", "done", "failed", "tokens used", "lent", "age"]
     table(columns, [(cells + [None] * len(columns))[: len(columns)] for cells in map(_report_cells, members)])
@@ -185,7 +183,6 @@ def _government(status: Result) -> str | None:
 
 
 def show_peers(rows: list[dict[str, Any]]) -> None:
-    """Links and dials for people."""
     if not rows:
         say("no peers: this node has no links and knows no addresses")
         return

@@ -70,12 +70,12 @@ def relay(
     from mesh.protocol.peers.relay_address import RelayAddress
     from mesh.runtime.relay_server.server import RelayConfig
 
-    places = check_field("listen", listen or _LISTEN)
+    listening = check_field("listen", listen or _LISTEN)
     check_field("metrics", metrics or "")
     _announced(announce or [], str(PORT))
     files = RelayDirectory(directory.expanduser().absolute())
     config = RelayConfig(
-        listen=places,
+        listen=listening,
         token=files.token(),
         max_nodes=max_nodes,
         max_links=max_links,
@@ -85,7 +85,7 @@ def relay(
 
     def started(server: RelayServer, scraped: list[str]) -> None:
         own = server.addresses()
-        addresses = _announced(announce or [], (own or places)[0].split("/")[4]) or own
+        addresses = _announced(announce or [], (own or listening)[0].split("/")[4]) or own
         ordered = sorted(addresses, key=lambda address: widest([address]) != widest(addresses))
         relays = [RelayAddress(address, server.peer_id, config.token) for address in ordered]
         files.write_addresses(relays)
@@ -113,7 +113,7 @@ def _announced(hosts: list[str], port: str) -> tuple[str, ...]:
 
 
 def _show(result: Result, relays: list[RelayAddress]) -> None:
-    """The token is shown on a terminal alone: other output ends up in logs."""
+    """Print the relay's address. Only a terminal gets the token, because other output ends up in logs."""
     from mesh.protocol.peers.reach import Reach, widest
 
     say(f"The relay runs at {', '.join(relay.name for relay in relays) or 'no address'}.")
@@ -150,9 +150,9 @@ def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
     from mesh.protocol.peers.relay_address import parse_relays
 
     with editing(home.config_file) as file:
-        peers, places = {relay.peer for relay in relays}, {relay.address for relay in relays}
+        peers, addresses = {relay.peer for relay in relays}, {relay.address for relay in relays}
         before = parse_relays(file.checked().relays)
-        kept = [relay for relay in before if relay.peer not in peers and relay.address not in places]
+        kept = [relay for relay in before if relay.peer not in peers and relay.address not in addresses]
         file.set_field("relays", [relay.text for relay in dict.fromkeys((*kept, *relays))])
         file.checked()
         file.save()

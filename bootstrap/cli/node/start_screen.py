@@ -5,8 +5,8 @@ changes. So the node knows nothing of screens, and no screen can hold it up.
 
 | where | what is shown |
 |---|---|
-| a terminal | the story, above a progress bar while the node starts, for life; of the log only warnings |
-| anything else | the story as plain lines until the node is OPERATIONAL; the log tells the rest |
+| a terminal | all changes while the node runs, and a progress bar during its start; of the log only warnings |
+| anything else | the changes as plain lines until the node is OPERATIONAL; the log tells the rest |
 | `--log-format` given | nothing: the log is what was asked for |
 | `--json` | one object once the node listens |
 """
@@ -64,7 +64,6 @@ class Story:
     _percent: int = -1
 
     def news(self, status: Result) -> Iterator[str]:
-        """The lines to say now."""
         if not self._who:
             self._who = True
             yield f"swarm {status['swarm']} (project {status['project']}), node {status['peer_id']}"
@@ -112,7 +111,6 @@ class Story:
 
 
 def relay_failures(status: Result) -> list[str]:
-    """A line for each relay that has failed. An older node names no relays."""
     failed = (row for row in status.get("relays", ()) if row["error"])
     return [f"the relay {row['name']} cannot be used: {row['error']}" for row in failed]
 

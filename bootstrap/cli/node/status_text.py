@@ -93,7 +93,7 @@ def without_vote_text(member: dict[str, str], *, own: bool) -> str:
 
 
 def _members(status: Result) -> list[str]:
-    """The first line names who is online. Each member that is not, or is not in good standing, has its own."""
+    """The first line names the members that are online. Each offline or inactive member gets a line of its own."""
     rows = sorted(status["members"], key=lambda row: (row["swarm_id"] != status["swarm_id"], row["swarm"]))
     online, others = [], []
     for row in rows:
@@ -170,7 +170,7 @@ def _limits(status: Result) -> Iterator[str]:
 def _decisions(status: Result) -> Iterator[str]:
     for request in status["pending_joins"]:
         yield f"{request['swarm']} asks to be admitted: `zenmesh federation admit {request['swarm']}`"
-    for member in status.get("without_vote", ()):  # an older node says nothing of it
+    for member in status.get("without_vote", ()):  # an older node lacks this field
         yield without_vote_text(member, own=member["swarm"] == status["swarm"])
     if count := (status.get("consensus") or {}).get("open_proposals"):
         yield f"{_count(count, 'proposal')} open: `zenmesh proposals`"

@@ -32,7 +32,7 @@ def mcp(home: NodeOption = None, credentials: CredentialsOption = None, as_json:
 
 
 def _install_command() -> str:
-    """Name this very environment. Those that uv makes have no pip."""
+    """Return the command that installs into this environment. Environments made by uv have no pip."""
     python = sys.executable
     installer = [python, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", python]
     return shlex.join([*installer, REQUIREMENT])

@@ -168,7 +168,6 @@ def _by_name(rows: dict[str, Any]) -> dict[str, Any]:
 
 
 def parsed(text: str, what: str = "the value", hint: str = _QUOTE) -> object:
-    """The JSON value in `text`. Raises UsageError."""
     try:
         value: object = json.loads(text, parse_constant=_refuse)
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # 1e999 is read as infinity

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
-    """Refuse before the work what `make_branch` would refuse after it. `turn` is a task of the conversation."""
+    """Check the branch before the work, as `make_branch` does after it. `turn` is a task of the conversation."""
     from zenmesh import files
     from zenmesh.files import origins
 
@@ -25,9 +25,9 @@ def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
         raise UsageError("--branch needs a repository: add --repo DIR")
     sent = turn and turn.info.get("sent_files")
     origin = origins.recall(bytes.fromhex(sent)) if sent else None
-    if (place := repo or (origin and origin.directory)) and Path(place).expanduser().is_dir():
+    if (directory := repo or (origin and origin.directory)) and Path(directory).expanduser().is_dir():
         conversation = (turn.info.get("conversation") or turn.id) if turn else ""
-        files.check_branch(Path(place).expanduser(), name, conversation)
+        files.check_branch(Path(directory).expanduser(), name, conversation)
 
 
 def make_branch(
@@ -44,7 +44,6 @@ def make_branch(
 
 
 def branch_row(branch: Branch) -> Result:
-    """Return a branch as JSON."""
     return {"name": branch.name, "commits": [{"id": one, "subject": subject} for one, subject in branch.commits]}
 
 

@@ -110,14 +110,14 @@ def apply_changes(
 
 
 def has_changes(task: Task) -> bool:
-    """Return False if a task leaves nothing to apply. What is left out of it is named."""
+    """Return False if a task leaves nothing to apply. Files that are left out are named in warnings."""
     with suppress(ZenmeshError):  # `task diff` will say what is wrong
         return bool(task.changes())
     return True
 
 
 def _show_proposed(task: Task, as_json: bool) -> None:
-    """The change of a lender's project comes only as text."""
+    """Print the change to a lender's project, which arrives only as text."""
     if not task.info["ended_ms"]:
         raise UsageError(f"task {task.id[:8]} has not ended, and its diff comes with its answer: wait for it")
     if as_json:
@@ -183,7 +183,7 @@ def _rows(changes: Iterable[Change]) -> list[Result]:
 
 
 def show_patch(patch: bytes, *, exact: bool = True) -> None:
-    """Print a patch. A pipe gets the `exact` bytes. A terminal gets colours, and nothing that could steer it."""
+    """Print a patch. A pipe gets the `exact` bytes. A terminal gets colours, and no control characters."""
     if not patch:
         warn("the agent changed nothing")
     elif exact and not on_terminal():

@@ -54,7 +54,7 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """A test that is unsteady, or needs the lender's tools, looks the same as a lie."""
+    """Explain a verdict. A flaky test, or one that needs the lender's tools, looks the same as a false claim."""
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender said that it passed" * bool(is_refuted), one["why"]]
     if has_logs and one["why"] and one["checks"] and one["verdict"] != "no_result":

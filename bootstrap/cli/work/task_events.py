@@ -55,7 +55,6 @@ class EventView:
         self._cost: list[str] = []
 
     def take(self, event: TaskEvent) -> list[Row]:
-        """Return the rows of the next event."""
         rows = list(self._rows(event))
         if rows:
             self._activity.clear()
@@ -72,7 +71,7 @@ class EventView:
         return rows
 
     def running(self) -> list[Row]:
-        """The rows that change: running calls with their latest output, and thoughts."""
+        """Return the rows that still change: running calls with their latest output, and thoughts."""
         rows: list[Row] = []
         for call in list(self._calls.values())[-RUNNING_CALLS:]:
             rows += [(), (("● ", "dim"), (call.title, "bold")), *self._below(_output(call.output, OUTPUT_LINES))]
@@ -185,7 +184,7 @@ class EventView:
             del self._waits[what]
 
     def _head(self, name: str, call: _Call, colour: str) -> Iterator[Row]:
-        """The title of a call, unless the last row belongs to that call."""
+        """Yield the title of a call, unless the last row belongs to that call."""
         if self._block != ("call", name):
             yield from self._begin(("call", name))
             first, *more = call.command.strip().split("\n")
@@ -219,7 +218,6 @@ class LastWords:
         self._has_ended = False
 
     def take(self, event: TaskEvent) -> None:
-        """Take the next event."""
         if event["kind"] == "text":
             if self._has_ended:
                 self.lines.clear()
@@ -263,7 +261,6 @@ def _count(number: int, thing: str) -> str:
 
 
 def plain_row(row: Row) -> str:
-    """A row without styles."""
     return "".join(harmless(text) for text, _ in row)
 
 

@@ -38,7 +38,7 @@ class Bar:
         self.hide()
 
     def show(self, text: str, done: float, total: float | None) -> None:
-        """Draw it. Without a `total` it pulses."""
+        """Draw the bar. Without a `total` it pulses."""
         if self._progress is None and self._wanted:
             self._progress = _start(lambda: self.above)
         if self._progress is not None:
@@ -60,12 +60,12 @@ class Bar:
         self.show(f"files: {done / 1e6:,.1f} MB", done, total or None)
 
     def close(self) -> None:
-        """Remove it for good."""
+        """Remove the bar for good."""
         self._wanted = False
         self.hide()
 
     def hide(self) -> None:
-        """Remove it until the next `show`."""
+        """Remove the bar until the next `show`."""
         if self._progress is not None:
             self._progress.stop()
             self._progress = None

@@ -16,7 +16,7 @@ from zenmesh import Rejected, Task
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent
 
-LOOK_S = 1.0  # whether somebody else has answered
+LOOK_S = 1.0  # between two checks whether somebody else has answered
 
 
 def question_lines(question: Result) -> Iterator[tuple[str, str]]:

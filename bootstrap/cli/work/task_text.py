@@ -22,7 +22,7 @@ BRIEF = 60  # characters in a list
 
 
 def show_result(task: Task) -> None:
-    """Print a text so that it cannot steer a terminal, and other values as JSON. Warn if that changes the output."""
+    """Print a text without control characters, and other values as JSON. Warn if that changes the output."""
     value = task.result()
     if isinstance(value, str):
         with redirect_stdout(io.StringIO()) as page:
@@ -169,7 +169,7 @@ def show_tasks(result: Result, filtered: bool) -> None:
 
 
 def _brief(task: Result) -> str | None:
-    """The beginning of why it waits or failed, of what its agent says, or of its input."""
+    """Return the start of the reason why a task waits or failed, of its agent's note, or of its input."""
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
     said = "it waits for your answer" if task.get("question") else said or review_text(task) or _input(task)
     return said if not said or len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"

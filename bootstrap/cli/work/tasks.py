@@ -34,7 +34,7 @@ from zenmesh._submission import text_bytes
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-SILENT_S = 10.0  # before a script hears why its task waits
+SILENT_S = 10.0  # before a script is told why its task waits
 PAGE = 50  # tasks of a list on a terminal
 
 
@@ -192,7 +192,7 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
-    """Wait for a turn that has got words, and for the next one if they came too late. Return the exit code."""
+    """Wait for a turn that got a message, and for the next turn if it came too late. Return the exit code."""
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
         turn = node.task(later)
@@ -406,7 +406,7 @@ def _on_screen(result: object, last_words: str) -> bool:
 
 
 def _facts(task: Result) -> list[str]:
-    """What a task has cost, and whether its check passed."""
+    """Return a task's cost, and whether its check passed."""
     spent, cost, check = task_text.tokens(task), cost_text(task.get("cost")), task.get("check")
     facts = [spent and ", ".join(filter(None, [f"tokens: {spent}", cost]))]
     return list(filter(None, [*facts, check and check["status"] == "passed" and "its check passed"]))

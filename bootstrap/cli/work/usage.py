@@ -23,7 +23,6 @@ def usage(
 
 
 def usd_text(usd: float | None) -> str | None:
-    """An amount of dollars, if it is known."""
     from mesh.protocol.spending import dollars, micro_usd
 
     return None if usd is None else dollars(micro_usd(usd))

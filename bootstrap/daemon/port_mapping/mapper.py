@@ -1,6 +1,6 @@
 """Keeps one port mapped for as long as the node runs.
 
-Each minute it looks at the route, the router's outside address and the mapping, and mends what has changed. That one
+Each minute it looks at the route, the router's outside address and the mapping, and fixes what has changed. That one
 rule renews the lease, and covers a router's restart, a new outside address and a laptop in another network.
 """
 
@@ -20,7 +20,7 @@ from mesh.runtime.reporting import LOGGER
 CHECK_S = 60.0
 SHORTEST_S = 5.0  # between two checks, whatever lifetime the router grants; and after the first failure
 ROUND_S = 30.0  # for one protocol, with all its requests
-START_S = 5.0  # the node waits so long for the first mapping, so that its first ticket names it
+START_S = 5.0  # the node waits this long for the first mapping, so that its first ticket names it
 UNMAP_S = 2.0
 NOT_MAPPED = "the port is not mapped"
 

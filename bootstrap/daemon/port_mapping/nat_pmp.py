@@ -1,6 +1,6 @@
 """A client of NAT-PMP (RFC 6886).
 
-It does not listen for the router's announcements of a restart. The node asks again every minute, which mends that.
+It does not listen for the router's announcements of a restart. The node renews the mapping every minute instead.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class NatPmp(Router):
         return await self._ask(_MAP_TCP, bytes(2) + body, _PORTS.size, begins=body[:2])
 
     async def _ask(self, opcode: int, body: bytes, size: int, begins: bytes = b"") -> bytes:
-        """The body of the answer. The socket is connected, so the kernel drops what other hosts send."""
+        """Return the body of the answer. The socket is connected, so the kernel drops what other hosts send."""
         try:
             with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
                 await channel.bind((self.route.local, 0))

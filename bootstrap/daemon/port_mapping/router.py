@@ -66,7 +66,7 @@ class Router(ABC):
 
 
 def default_route() -> Route | None:
-    """The way to the default gateway. Nothing is sent to find it."""
+    """Return the route to the default gateway. Nothing is sent to find it."""
     try:
         gateway = linux_gateway(Path("/proc/net/route").read_text()) if sys.platform == "linux" else _bsd_gateway()
     except (OSError, ValueError, subprocess.SubprocessError):

@@ -77,7 +77,7 @@ class Upnp(Router):
         return max(addresses)
 
     async def map(self, wanted: int) -> Mapping:
-        """The other ports are the same at each start, so that tickets stay good and a left mapping is found again."""
+        """The fallback ports are the same at each start, so that tickets stay valid and a stale mapping is reused."""
         others = random.Random(f"{self.route.local}:{self.port}").sample(range(10_000, 60_000), OTHER_PORTS)
         refusal = _Fault(718)
         for port in dict.fromkeys([wanted, *others]):
@@ -141,7 +141,7 @@ class Upnp(Router):
         raise RouterError(f"the answer by UPnP is HTTP status {status}")
 
     async def _discover(self) -> list[tuple[str, str]]:
-        """Search by multicast, and at the gateway itself: a firewall here lets only the answer to that one in."""
+        """Search by multicast and by unicast: a local firewall admits only the gateway's answer to a unicast."""
         seen: set[str] = set()
         failure: RouterError = NoAnswer()
         with suppress(OSError), trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
