@@ -25,7 +25,7 @@ Call = Callable[[str, bytes], Awaitable[Outcome]]
 
 @dataclass(frozen=True, slots=True)
 class CallServer:
-    """The HTTP server of the control API, which the daemon lends to the runtime."""
+    """The HTTP server of the control API, which the daemon provides to the runtime."""
 
     listen: Callable[[Path], socket.socket]
     serve: Callable[[trio.SocketListener, Call], Awaitable[None]]
@@ -54,7 +54,7 @@ class TaskSocket:
         await self._server.serve(self._listener, self._call)
 
     def close(self) -> None:
-        """Stop listening, if it does."""
+        """Stop listening. This can be repeated."""
         if self._listener is not None:
             self._listener.socket.close()
             self._listener = None

@@ -45,8 +45,8 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 MAX_VALUE = 1024 * 1024  # bytes of a result; what is larger belongs into files
 MAX_ERROR = 8000  # characters
-STOP_S = 5.0  # between a polite end and the other one
-QUIET_S = 0.02  # an agent that writes very much has to wait so long, and the node can do other things
+STOP_S = 5.0  # between SIGTERM and SIGKILL
+QUIET_S = 0.02  # the pause for an agent that floods its output, so that the node can do other things
 SPARE_DISK = 256 * 1024 * 1024  # bytes that agents leave free
 
 Report = Callable[[msgspec.Struct], None]
@@ -68,7 +68,7 @@ class Notifier:
             await self._waiting.park()
 
     async def within(self, seconds: float, condition: Callable[[], object]) -> bool:
-        """Wait so long for `condition`, and return whether it is true."""
+        """Wait up to `seconds` for `condition`, and return whether it is true."""
         with trio.move_on_after(max(0.0, seconds)):
             await self.until(condition)
         return bool(condition())
@@ -91,7 +91,6 @@ class Host:
         self.recovered: list[RunEnded] = []  # runs from before the start: the node may not have listened yet
 
     def workspace(self, name: str, keeps: Retention) -> Workspace:
-        """The directories of the agent `name`."""
         side = self.private / "agents" / name
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
@@ -107,7 +106,7 @@ class Host:
         for side in self.private.glob("agents/*"):
             if side.name in recovering and has_note(side):
                 continue
-            with suppress(OSError, ZenmeshError):  # an agent that needs this place says what is wrong with it
+            with suppress(OSError, ZenmeshError):  # an agent that needs this directory reports the error
                 workspace = self.workspace(side.name, Retention.WORK)
                 workspace.keep_attempt(self.interrupted)
                 workspace.reset()
@@ -200,7 +199,7 @@ def first_error(group: BaseException) -> BaseException:
 
 
 def is_json(text: bytes) -> bool:
-    """Whether everybody can read `text` as JSON."""
+    """Return True if `text` is valid JSON in UTF-8."""
     try:
         msgspec.json.decode(text.decode())
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -209,7 +208,7 @@ def is_json(text: bytes) -> bool:
 
 
 class Backoff:
-    """The pause before a process that ended is started again: longer each time, until one has proved itself."""
+    """The delay before a process is restarted. It doubles each time, until a process has worked for a while."""
 
     FIRST_S = 0.1
     LONGEST_S = 60.0
@@ -218,7 +217,7 @@ class Backoff:
         self._next = 0.0
 
     def pause(self, *, proved: bool) -> float:
-        """Seconds to wait now; `proved`: the last one did its work for a while."""
+        """Return the seconds to wait now. `proved`: the last process worked for a while."""
         if proved:
             self._next = 0.0
         pause, self._next = self._next, min(self.LONGEST_S, max(self.FIRST_S, 2 * self._next))

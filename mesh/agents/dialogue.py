@@ -49,7 +49,7 @@ from wire.errors import ZenmeshError
 
 MAX_RESULT = 16 << 20  # bytes, where the borrower takes it as a file: it passes through the node's memory
 AROUND_RESULT = 4096  # bytes that a line may have beside its result
-NOISY = 100  # lines at once: then the agent has to wait, and the node can do other things
+NOISY = 100  # lines at once, after which the agent must wait, so that the node can do other things
 PROGRESS_S = 0.1  # between two reports of how far a run is
 NOTE_CHARS = 500
 EFFECT_CHARS = 256
@@ -61,7 +61,7 @@ KINDS = LINES  # of `output`
 
 
 class _Line(msgspec.Struct):
-    """Any line of an agent. Values that are of the wrong type are judged where they are used."""
+    """Any line of an agent. Values of the wrong type are checked where they are used."""
 
     op: str
     version: Any = ""
@@ -87,7 +87,7 @@ _NO_JSON = "is not valid JSON, which has no NaN, no single quotes, and is UTF-8 
 _decoder = msgspec.json.Decoder(_Line)
 
 
-def _understood(line: bytes) -> tuple[bytes, _Line | None]:
+def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:
     """Split a line into its text and the message that follows it, if there is one."""
     begins = 0
     if line[:1] != b"{" and (found := _MESSAGE.search(line)):
@@ -241,7 +241,7 @@ class Dialogue:
             if lines:
                 lines[0], begun = bytes(begun) + lines[0], bytearray()
             begun += rest
-            if whole := begun.endswith(b"}") and len(begun) <= MAX_VALUE and _understood(bytes(begun))[1] is not None:
+            if whole := begun.endswith(b"}") and len(begun) <= MAX_VALUE and _parse_line(bytes(begun))[1] is not None:
                 lines, begun = [*lines, bytes(begun)], bytearray()
             self._hear(lines)
             if len(lines) > NOISY:
@@ -256,7 +256,7 @@ class Dialogue:
     def _hear(self, lines: list[bytes]) -> None:
         texts: list[bytes] = []
         for line in lines:
-            text, said = _understood(line)
+            text, said = _parse_line(line)
             if text or said is None:
                 texts.append(text + b"\n")
             if said is not None and said.op in HANDLERS:
@@ -394,8 +394,10 @@ class Dialogue:
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
 
     def _ended_by(self, said: _Line) -> Run | None:
-        """Return the run that this answer ends. An answer that names no task of the agent fails the run. Otherwise
-        the agent would wait for the next task, and the node for this one.
+        """Return the run that this answer ends.
+
+        An answer that names no task of the agent fails the run. Otherwise the agent would wait for the next task, and
+        the node for this one.
         """
         run = self._run
         if run is None or (self._last_task and said.task == self._last_task != run.order.task):

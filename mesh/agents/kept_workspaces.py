@@ -43,7 +43,7 @@ _SPARE = ".spare"
 
 
 class Key(NamedTuple):
-    """The place of an entry."""
+    """The address of an entry."""
 
     owner: str
     name: str

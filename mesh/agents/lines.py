@@ -114,7 +114,7 @@ class LinesAgent:
         await in_thread(context.workspace.reset)
         while self.run is not None or not context.retired:
             began, self._dialogue = trio.current_time(), None
-            failure = context.setup.obstacle() or await self._one_life()
+            failure = context.setup.obstacle() or await self._run_process()
             if failure:
                 context.log.note(failure)
             if self._last is not None:  # the agent has stayed free, and a run that has come waits for a new process
@@ -140,7 +140,7 @@ class LinesAgent:
 
     # while a process lives
 
-    async def _one_life(self) -> str:
+    async def _run_process(self) -> str:
         """Start a process and serve it until it has ended. Return why, if the node did not want that."""
         context = self.context
         context.log.begin()
@@ -314,8 +314,10 @@ class LinesAgent:
         return bytes(value)
 
     async def _drain_for_move(self, run: Run, dialogue: Dialogue) -> None:
-        """Let the process read the answers to its effects, then end it. Without the answers the move fails: the
-        borrower may have granted an effect that nobody would do."""
+        """Let the process read the answers to its effects, then end it.
+
+        Without the answers the move fails: the borrower may have granted an effect that nobody would carry out.
+        """
         dialogue.hold_effects()
         if await self._within(ANSWER_S, lambda: not dialogue.asked or dialogue.ended or run.outcome):
             await self._drain(dialogue)

@@ -1,6 +1,6 @@
 """The log of one agent: a file of bounded size, and its tail for the result of a task.
 
-Agents write what they like, so control characters are escaped: nothing that an agent writes steers a terminal.
+Agents write what they like, so control characters are escaped: their output cannot control a terminal.
 """
 
 from __future__ import annotations
@@ -20,9 +20,7 @@ _STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours, and moves of the cu
 
 
 def plain(line: bytes) -> str:
-    """Return a line as a terminal would finally show it. Progress meters overwrite their line with carriage
-    returns.
-    """
+    """Return a line as a terminal would finally show it. Progress meters overwrite theirs with carriage returns."""
     line = _STYLE.sub(b"", line).rstrip().rpartition(b"\r")[2]
     return escaped(line.decode(errors="replace"))
 
@@ -42,7 +40,7 @@ class AgentLog:
         self._size = path.stat().st_size if path.exists() else 0
 
     def write(self, data: bytes) -> None:
-        """Take more of what the agent wrote. A full disk costs lines, never the agent."""
+        """Append the agent's output. A full disk loses lines, but never stops the agent."""
         whole, end, self._begun = (self._begun + data).rpartition(b"\n")
         if len(self._begun) > LINE_BYTES:
             whole, end, self._begun = whole + end + self._begun, b"\n", b""
@@ -68,7 +66,7 @@ class AgentLog:
 
     @property
     def now(self) -> str:
-        """The line that it writes at the moment."""
+        """The line that the agent is writing now."""
         return _seen(self._begun) or self.last
 
     def tail(self) -> str:

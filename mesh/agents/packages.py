@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 KEPT = (".local", ".cache")
 
-_PLACES = {
+_LOCATIONS = {
     "XDG_CACHE_HOME": "$cache",  # pip, uv, Go's builds, Yarn, Corepack, Deno, Composer, ccache and many more
     "XDG_DATA_HOME": "$share",  # the tools and Pythons of uv, pipx, the store of pnpm
     "XDG_BIN_HOME": "$local/bin",
@@ -48,7 +48,7 @@ _PLACES = {
 }
 _PROGRAMS = ("$local/bin", "$share/go/bin", "$share/gem/bin")
 _SHARED = {"uv", "pipx", "pnpm", "mise", "virtualenv", "man", "doc"} | {
-    place.split("/")[1] for place in _PLACES.values() if place.startswith("$share/")
+    path.split("/")[1] for path in _LOCATIONS.values() if path.startswith("$share/")
 }
 
 INDEXES: Mapping[str, tuple[str, ...]] = {  # the variables that name an index of each kind
@@ -75,17 +75,17 @@ def is_installed(path: bytes) -> bool:
 
 def install_variables(home: Path) -> dict[str, str]:
     """The variables that lead package managers into `home`."""
-    return {name: _below(home, place) for name, place in _PLACES.items()}
+    return {name: _below(home, path) for name, path in _LOCATIONS.items()}
 
 
 def installed_programs(home: Path) -> list[str]:
     """The directories into which they put programs, for the PATH."""
-    return [_below(home, place) for place in _PROGRAMS]
+    return [_below(home, path) for path in _PROGRAMS]
 
 
-def _below(home: Path, place: str) -> str:
+def _below(home: Path, template: str) -> str:
     local, cache = (home / name for name in KEPT)
-    return Template(place).substitute(local=local, share=local / "share", cache=cache)
+    return Template(template).substitute(local=local, share=local / "share", cache=cache)
 
 
 def index_variables(indexes: Iterable[str]) -> dict[str, str]:

@@ -177,7 +177,7 @@ class Agents:
         return [project.problem for project in projects if project and project.problem]
 
     def refused_hosts(self, type_: str) -> list[str]:
-        """The hosts that the tasks of a pool asked for in vain."""
+        """Return the hosts that the tasks of a pool were refused."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
         return gateway.refused.hosts if gateway else []
 
@@ -243,9 +243,7 @@ class Agents:
         self._changes.notify()
 
     async def _keep(self, name: str) -> None:
-        """Keep an agent running while a pool wants it. A disk error restarts the agent, and does not stop the
-        node.
-        """
+        """Keep an agent running while a pool has it. A disk error restarts the agent, and does not stop the node."""
         backoff = Backoff()
         while generation := self._wanted.get(name):
             generation.users.add(name)
@@ -302,7 +300,7 @@ class Agents:
                 self._host.interrupted.expire(everything=self._full)
             if self._host.trash.filled:
                 self._changes.notify()
-            if self._hidden_inodes() != self._covered:  # a key file was replaced, and its cover went with it
+            if self._hidden_inodes() != self._covered:  # a key file was replaced, and the mount that hid it is gone
                 self._apply()
             if time.localtime().tm_gmtoff != self._utc_offset_s:
                 self._report_agents(ReportAgents())
@@ -315,9 +313,7 @@ class Agents:
         return inodes
 
     def _watch_disk(self) -> None:
-        """Stop agents before the disk is full, since a node that cannot write stops. Take no tasks until there is
-        room.
-        """
+        """Stop agents before the disk is full, since a node that cannot write stops. Take no tasks until then."""
         directory = self._host.directory
         free = _free_disk(directory) if directory.exists() else SPARE_DISK
         if free < SPARE_DISK:

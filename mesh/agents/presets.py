@@ -18,9 +18,7 @@ LONGEST_ANSWER = 32_000  # tokens, in a context window that the lender names
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preset:
-    """The command and settings of one vendor's agent. In an environment, $url is the gateway and $model the pool's
-    first model.
-    """
+    """The command and settings of a vendor's agent. $url stands for the gateway, and $model for the first model."""
 
     command: tuple[str, ...]
     package: str  # on npm
@@ -37,7 +35,6 @@ class Preset:
     settings: Mapping[str, str] = field(default_factory=dict)  # files by path; their directories are read-only
 
     def variables(self, pool: Pool) -> Environment:
-        """The environment of this agent in `pool`."""
         return {**self.environment, **self.choose(pool)}
 
 

@@ -57,7 +57,7 @@ class Ended:
 
     @property
     def killer(self) -> str:
-        """The signal that ended it. A shell or a sandbox around it tells of one by a status above 128."""
+        """The signal that ended it. A shell or a sandbox around it reports a signal as a status above 128."""
         with suppress(ValueError):
             return signal.Signals(-self.status if self.status < 0 else self.status - 128).name
         return ""
@@ -69,13 +69,13 @@ class Ended:
 
 
 def script_of(command: Sequence[str]) -> int | None:
-    """The place of the word that names the file to run: an interpreter's script, or a program by its path."""
+    """Return the index of the word that names the file to run: an interpreter's script, or a program's path."""
     if _INTERPRETER.fullmatch(os.path.basename(command[0])):
-        for place, word in enumerate(command[1:], 1):
+        for index, word in enumerate(command[1:], 1):
             if word in _CODE:
                 break
             if _SCRIPT.fullmatch(word):
-                return place
+                return index
     return 0 if "/" in command[0] else None
 
 
@@ -95,8 +95,8 @@ def obstacle(program: str, *arguments: str) -> str:
         if not interpreter.startswith("-") and "=" not in interpreter and shutil.which(interpreter) is None:
             return f"{program!r} needs {interpreter!r}, which is not here: install that, or fix its first line"
     command = (program, *arguments)
-    if (place := script_of(command)) and os.path.isabs(command[place]) and not os.path.exists(command[place]):
-        return f"there is no {command[place]!r}: put it there, or name another place in config.toml"
+    if (index := script_of(command)) and os.path.isabs(command[index]) and not os.path.exists(command[index]):
+        return f"there is no {command[index]!r}: put it there, or name another place in config.toml"
     return ""
 
 
@@ -125,7 +125,7 @@ class Process:
         os.set_blocking(self._input, False)
 
     def write(self, data: bytes) -> None:
-        """Put `data` into its standard input; never waits. What does not fit goes as `pump` can send it."""
+        """Write to its standard input without waiting. `pump` sends what does not fit."""
         if self._input < 0 or self._closing:
             return
         if not self._unsent:
@@ -136,11 +136,11 @@ class Process:
 
     @property
     def unsent(self) -> int:
-        """Bytes that `write` took and the process has not."""
+        """The bytes that `write` has buffered."""
         return len(self._unsent)
 
     async def send(self, data: bytes) -> None:
-        """Write, and wait until the process has taken it or listens no more. Not while `pump` runs."""
+        """Write, and wait until the process has read it or closed its input. Do not call this while `pump` runs."""
         self.write(data)
         while self._unsent and self._input >= 0:
             await self._send_some()
@@ -241,8 +241,9 @@ class Launcher:
         self._lock = trio.Lock()
 
     async def open(self) -> None:
-        """Start the helper process early, since an upgrade may replace this node's code while it runs. If that fails,
-        the first `start` tries again.
+        """Start the helper process early, since an upgrade may replace this node's code while it runs.
+
+        If that fails, the first `start` tries again.
         """
         async with self._lock:
             with suppress(OSError):

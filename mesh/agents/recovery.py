@@ -5,7 +5,7 @@
     side/planning  exists while that run has no approved plan
     side/left      the workspace that is still in place, under a warm process
 
-The files of the run are still in its directories. The agent's place packs them before it takes the next task.
+The files of the run are still in its directories. The agent packs them before it takes the next task.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ class KeptPaths(msgspec.Struct):
     installed: list[bytes]
 
 
-_NOTES = {
+_NOTES = {  # the file of each note, then the files that it replaces
     Running: (RUNNING, ENDED, LEFT),
     RunEnded: (ENDED, RUNNING),
     KeptPaths: (LEFT,),
-}  # and those that it replaces
+}
 
 
 def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:

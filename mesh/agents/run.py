@@ -63,7 +63,7 @@ class Run:
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
-        self.refused: list[str] = []  # hosts that it asked the gateway for in vain
+        self.refused: list[str] = []  # hosts that the gateway refused it
         self._context = place
         self._git = GitSteps(place, self.note)
         self._limits = order.max_tokens, order.quota

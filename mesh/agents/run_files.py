@@ -47,7 +47,7 @@ OTHER_WORKSPACE = (
 
 
 class RunFiles:
-    """The directories of `place`, for the time of one run."""
+    """The directories of an agent, for the time of one run."""
 
     def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.about = EntryInfo()
@@ -279,7 +279,7 @@ class RunFiles:
 
 
 async def keep_workspace(context: AgentContext, left: recovery.KeptPaths) -> None:
-    """Move a workspace from the directories of `place` to the kept ones. No process lives."""
+    """Move a workspace from the agent's directories to the kept ones. No process lives."""
     with suppress(OSError, ZenmeshError):
         await in_thread(context.workspace.set_aside, left.ignored, left.installed)
         context.host.workspaces.keep(left.key, context.workspace.kept, left.about)

@@ -47,7 +47,7 @@ def wants_closed(pool: Pool) -> bool:
 
 
 def read_only(paths: Iterable[str | Path]) -> list[Mount]:
-    """Mount each of `paths` at its own place."""
+    """Mount each of `paths` at its own path."""
     return [Mount(Path(path), Path(path)) for path in paths]
 
 

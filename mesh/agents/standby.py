@@ -69,9 +69,7 @@ class Standbys:
         return standby
 
     async def _await_start(self, standby: Standby) -> None:
-        """Wait for its first output or its exit. Until then it may not have its mounts, and its directories must
-        stay.
-        """
+        """Wait for its first output or its exit. Until then it may lack its mounts, so its directories must stay."""
         if not standby.heard:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(standby.context.log_errors, standby.process)
@@ -80,7 +78,7 @@ class Standbys:
                 nursery.cancel_scope.cancel()
 
     async def live(self) -> None:
-        """Keep so many of them as the pool wants, until cancelled."""
+        """Keep the pool's number of standbys, until cancelled."""
         host = self._shared.host
         async with trio.open_nursery() as nursery:
             for number in map(str, range(1, max(1, self._shared.setup.pool.standby) + 1)):
@@ -109,7 +107,8 @@ class Standbys:
         if obstacle := self._shared.setup.obstacle():
             raise ZenmeshError(obstacle)
         context = AgentContext(self._name, self._shared, workspace)
-        await trio.to_thread.run_sync(workspace.reset)  # never abandoned: after a reload another uses this place
+        # never abandoned: after a reload another standby uses this directory
+        await trio.to_thread.run_sync(workspace.reset)
         return Standby(await context.start(ZENMESH_EPOCH="1"), context)
 
     async def _offer(self, standby: Standby) -> Ended | None:

@@ -110,8 +110,8 @@ def _supervise(handles: list[int]) -> None:
     """Supervise one agent. Never returns."""
     status = 1
     try:
-        for place, handle in enumerate(handles):  # the fork server's own are 0 to 4, so `handle` is above `place`
-            os.dup2(handle, place, inheritable=place < 3)
+        for number, handle in enumerate(handles):  # the fork server's own are 0 to 4, so `handle` is above `number`
+            os.dup2(handle, number, inheritable=number < 3)
         most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         os.closerange(DESCRIPTORS, most if most != resource.RLIM_INFINITY else _MANY)
         _become_subreaper()
@@ -128,8 +128,9 @@ def _supervise(handles: list[int]) -> None:
 
 
 def _run(order: dict[str, object], control: socket.socket, wake: int) -> dict[str, object]:
-    """Start the agent, and wait until all its processes have exited. `status` is its exit status, negative for a
-    signal; `failure` says why it was ended or never began.
+    """Start the agent, and wait until all its processes have exited.
+
+    `status` is its exit status, negative for a signal. `failure` says why it was ended or never began.
     """
     agent, failure = _start(order)
     if failure:
@@ -160,7 +161,7 @@ def _run(order: dict[str, object], control: socket.socket, wake: int) -> dict[st
 
 
 def _start(order: dict[str, object]) -> tuple[int, str]:
-    """Fork the agent: its process id, and why it could not be started."""
+    """Fork the agent. Return its process id, and why it could not be started."""
     reading, writing = os.pipe()  # closed by a successful exec
     agent = os.fork()
     if agent == 0:
@@ -217,7 +218,7 @@ def _word(control: socket.socket) -> bytes:
 def _pause(control: socket.socket, wake: int) -> str:
     """Keep the agent stopped until the node says RESUME. Return why it must end instead."""
     deadline, before = time.monotonic() + _PAUSE_S, None
-    while (still := _stand_still()) is None or still != before:  # one look may miss a process that is being born
+    while (still := _stand_still()) is None or still != before:  # one scan may miss a process that is being forked
         if time.monotonic() > deadline:
             return "it cannot be paused"
         _kill(_descendants(os.getpid()), signal.SIGSTOP)
@@ -258,7 +259,7 @@ def _stat(directory: str) -> list[bytes]:
 
 
 def _become_subreaper() -> None:
-    """Get the orphans among all descendants as children, where the system knows how."""
+    """Adopt orphaned descendants as children, if the system supports that."""
     if _SUBREAPS:
         ctypes.CDLL(None).prctl(_SUBREAPER, 1, 0, 0, 0)
 

@@ -40,7 +40,7 @@ class WarmWorkspaces:
         return hold
 
     def release(self, hold: Hold) -> None:
-        """The workspace is with the kept ones, or the next turn has it. This can be repeated."""
+        """Release the hold: the workspace is kept, or the next turn has it. This can be repeated."""
         self._holds = [other for other in self._holds if other is not hold]
         hold.released.set()
 

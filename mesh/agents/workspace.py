@@ -9,7 +9,7 @@
     side/inventory   what was written to `task`, if that is kept afterwards (`kept_trees.py`)
     side/kept/       the workspace of a conversation, on its way in or out (`kept_workspaces.py`)
     side/running     what is needed to save the run after a crash, as is `side/left` (`recovery.py`)
-    side/host/       the agent's own `work`, while an agent that moved here uses that place
+    side/host/       the agent's own `work`, while an agent that moved here uses that path
 
 All below `top`, `tmp` and `shm` is hostile input, and so is a checkpoint. While a process lives, only `zenmesh.files`
 and the trash touch it: they follow no link. No agent holds `side`. Most methods may take long, and run in a thread.
@@ -82,7 +82,7 @@ class Workspace:
     # while no process lives
 
     def reset(self) -> None:
-        """Make a clean place for the next task, whatever an agent or a killed node left."""
+        """Clean the directories for the next task, whatever an agent or a killed node left."""
         for directory in (self.top, self.side):
             directory.mkdir(mode=_PRIVATE, parents=True, exist_ok=True)
         self.top.chmod(_PRIVATE)
@@ -124,9 +124,7 @@ class Workspace:
         self._next.rename(self.top)
 
     def restore(self, root: bytes, *, with_work: bool) -> None:
-        """Restore an agent's checkpoint from another node. If it includes `work`, this agent's own `work` is set
-        aside.
-        """
+        """Restore a checkpoint from another node. If it includes `work`, this agent's own `work` is set aside."""
         self.reset()
         _make(self._arriving)
         files.restore(root, self._store, self._arriving)

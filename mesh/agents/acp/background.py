@@ -19,7 +19,7 @@ MAX_COMMAND = 80  # characters
 
 
 def leftovers(before: Collection[int]) -> str:
-    """A warning that names the commands which run now and did not run `before`, if there are any."""
+    """Return a warning that names the commands that run now and did not run `before`, if there are any."""
     left = [command for session, command in running_commands().items() if session not in before]
     more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
     named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more

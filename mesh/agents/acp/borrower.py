@@ -31,7 +31,7 @@ class Borrower:
         self.attended: bool = order.get("attended", False)
         self.on_planning = on_planning
         self.waiting: list[Message] = []  # words that the agent has not got
-        self.approval = ""  # the id of her last reply, if that approves a plan and has come as words
+        self.approval = ""  # the id of the borrower's last reply, if that approves a plan and came as words
         self._seen: set[str] = set()
         self._replies: dict[str, Reply | None] = {}  # by the id of an open question
         self._changed = asyncio.Event()
@@ -64,7 +64,7 @@ class Borrower:
             del self._replies[id_]
 
     def notify(self) -> None:
-        """Have all that wait check their conditions."""
+        """Wake all waiters to check their conditions."""
         self._changed.set()
         self._changed = asyncio.Event()
 

@@ -29,7 +29,7 @@ class TurnFailed(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Agent:
-    """The vendor's program, the mode of its sessions, and the place of the lender's project."""
+    """The vendor's program, the mode of its sessions, and the path of the lender's project."""
 
     command: tuple[str, ...]
     mode: str = ""
@@ -105,13 +105,13 @@ async def _connected(
 
 
 async def _end_group(group: int) -> None:
-    """Wait for all processes of the agent, because a child may still write the history. Insist if they stay."""
+    """Wait for all processes of the agent, because a child may still write the history. Signal those that stay."""
     with suppress(ProcessLookupError):
-        for patience, insisting in ((LINGER_S, signal.SIGTERM), (EXIT_S, signal.SIGKILL)):
+        for patience, number in ((LINGER_S, signal.SIGTERM), (EXIT_S, signal.SIGKILL)):
             for _ in range(round(patience / _POLL_S)):
                 os.killpg(group, 0)
                 await asyncio.sleep(_POLL_S)
-            os.killpg(group, insisting)
+            os.killpg(group, number)
 
 
 def explained(error: acp.RequestError) -> str:

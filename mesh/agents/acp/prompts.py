@@ -24,13 +24,14 @@ class Commands:
         self._announced = asyncio.Event()
 
     def announce(self, names: set[str]) -> None:
-        """Take the agent's list."""
         self._names = names
         self._announced.set()
 
     async def message(self, prompt: str, notes: Sequence[str]) -> str:
-        """Join the node's notes and the prompt. Only a command may stand first with its slash: agents would take
-        "/health answers 500" for one too, and drop it."""
+        """Join the node's notes and the prompt.
+
+        Only a command may begin with a slash: agents would take "/health answers 500" for one too, and drop it.
+        """
         self.used = ""
         if prompt.lstrip().startswith("/"):
             with suppress(TimeoutError):

@@ -29,7 +29,6 @@ class Form:
         }
 
     def question(self, id_: str) -> Question:
-        """The event for the borrower."""
         fields = tuple(
             Field(
                 name=name,

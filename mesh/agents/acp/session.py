@@ -56,7 +56,7 @@ class Session:
         self.commands = Commands()
         self.listener: Listener | None = None
         self._stack = AsyncExitStack()
-        self._left: object = None  # all that the process depends on, as the last turn left it
+        self._inputs: object = None  # all that the process depends on, as of the last turn
         self._replayed: list[str] = []  # the user's messages in a history that is being loaded
 
     @property
@@ -69,7 +69,7 @@ class Session:
     async def turn(self, record: Record, work: str, home: str, model: str) -> AsyncIterator[None]:
         """Have the session of `record` open in this block. An error ends the process, and becomes a TurnFailed."""
         variables = self.agent.variables(model)
-        if self._left != (msgspec.json.encode(record), work, home, variables) or not await self._lives():
+        if self._inputs != (msgspec.json.encode(record), work, home, variables) or not await self._responds():
             await self.close()
         self.is_new = False
         try:
@@ -79,13 +79,13 @@ class Session:
         except BaseException as error:
             await self.close(error)
             raise
-        self._left = msgspec.json.encode(record), work, home, variables
-        if not (self.agent.preset or self._says("savesEachTurn")):  # it may write its history only when it exits
+        self._inputs = msgspec.json.encode(record), work, home, variables
+        if not (self.agent.preset or self._meta("savesEachTurn")):  # it may write its history only when it exits
             await self.close()
 
     async def close(self, error: BaseException | None = None) -> None:
         """End the process, with its history saved. With an `error` of the agent, this raises TurnFailed."""
-        session, self.id, self._left = self.id, "", None
+        session, self.id, self._inputs = self.id, "", None
         if session and self._can.close is not None:
             with suppress(TimeoutError, ConnectionError, acp.RequestError):
                 await asyncio.wait_for(self.connection.close_session(session_id=session), EXIT_S)
@@ -108,12 +108,11 @@ class Session:
     @property
     def steers(self) -> bool:
         """Whether the agent takes messages in a running turn."""
-        return isinstance(steering := self._says("steering"), dict) and steering.get("supported") is True
+        return isinstance(steering := self._meta("steering"), dict) and steering.get("supported") is True
 
     # what the agent calls
 
     async def session_update(self, update: object, **_: Any) -> None:
-        """Take one update."""
         match update:
             case schema.AvailableCommandsUpdate(available_commands=commands):
                 self.commands.announce({command.name for command in commands})
@@ -148,11 +147,11 @@ class Session:
         can = self._hello.agent_capabilities
         return (can and can.session_capabilities) or schema.SessionCapabilities()
 
-    def _says(self, name: str) -> object:
+    def _meta(self, name: str) -> object:
         return (self._hello.field_meta or {}).get(name)
 
-    async def _lives(self) -> bool:
-        """Check that the agent responds. Any answer will do, even that there is no such method."""
+    async def _responds(self) -> bool:
+        """Any answer counts, even that there is no such method."""
         try:
             await asyncio.wait_for(self.connection.ext_method("zenmesh/ping", {}), EXIT_S)
         except acp.RequestError:
@@ -184,7 +183,7 @@ class Session:
                 raise TurnFailed(f"the agent cannot load the conversation: {explained(error)}") from None
             return None  # the first turn was cut before the agent had saved anything
         if doubts:
-            await self._lives()  # a round trip: the replay's last updates are handled by then
+            await self._responds()  # a round trip: the replay's last updates are handled by then
             history = "".join(self._replayed)
             record.heard = {id_: begins for id_, begins in record.heard.items() if begins in history}
         self._replayed = []

@@ -90,7 +90,7 @@ class ToolCall:
             self._command = command
         edits = [part for part in update.content or () if isinstance(part, schema.FileEditToolCallContent)]
         self._edits = edits or self._edits
-        paths = [place.path for place in update.locations or ()] + [edit.path for edit in edits]
+        paths = [location.path for location in update.locations or ()] + [edit.path for edit in edits]
         self._path = self._relative(paths[0]) if paths else self._path
 
     def _started(self) -> ToolStart:

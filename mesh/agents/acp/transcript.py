@@ -69,7 +69,6 @@ class Transcript:
         self._call(call).refuse(why)
 
     async def session_update(self, update: object, **_: Any) -> None:
-        """Take one update of the agent."""
         if not self.live:
             return
         match update:

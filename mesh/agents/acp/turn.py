@@ -196,7 +196,7 @@ class _Turn:
         return list(self._borrower.waiting)
 
     def _approves(self, all_words: Sequence[Message]) -> bool:
-        """Whether they approve a plan that no longer waits, as after a move. That ends plan mode, between prompts."""
+        """Return True if the words approve a plan that no longer waits, as after a move. That ends plan mode."""
         return self._record.planning and any(words.id and words.id == self._borrower.approval for words in all_words)
 
     def _note(self, all_words: Sequence[Message]) -> None:

@@ -18,7 +18,7 @@ from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
 
 @dataclass(slots=True)
 class OutputRate:
-    """The most output tokens in a second that a server has shown in a whole answer."""
+    """The highest rate of output tokens that a server has shown in a whole answer."""
 
     tokens_per_s: float = 0
 
@@ -57,7 +57,7 @@ class Billing:
 
 
 def _possible(usage: Usage) -> Usage:
-    """The table refuses more cached tokens than input, and a server's numbers need not add up."""
+    """Clamp the cached tokens. The price table refuses more of them than input, and a server's numbers may be off."""
     from_cache = min(usage.cache_read_tokens, usage.input_tokens)
     to_cache = min(usage.cache_write_tokens, usage.input_tokens - from_cache)
     return replace(usage, cache_read_tokens=from_cache, cache_write_tokens=to_cache)

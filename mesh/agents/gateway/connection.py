@@ -71,11 +71,9 @@ class Connection:
             raise refused
 
     async def begin(self, status: int, headers: Iterable[tuple[bytes, bytes]]) -> None:
-        """Send the status and the headers of the answer."""
         await self._send(h11.Response(status_code=status, headers=[*headers, (b"connection", b"close")]))
 
     async def write(self, data: bytes) -> None:
-        """Send a part of the answer."""
         self._answered = True
         await self._send(h11.Data(data=data))
 

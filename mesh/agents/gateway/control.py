@@ -95,7 +95,7 @@ class Gateway:
         """Keep the process alive until cancelled. Runs fail when it dies, because their count is lost."""
         while True:
             try:
-                await self._one_life()
+                await self._run_process()
             except OSError as error:
                 LOGGER.error("the gateway of %s cannot start: %s", self._pool.type, error)
             finally:
@@ -195,8 +195,8 @@ class Gateway:
             premium_tiers=pool.premium_tiers,
         )
 
-    async def _one_life(self) -> None:
-        """The process ends with its input, so it never outlives the node."""
+    async def _run_process(self) -> None:
+        """Run the gateway process until it exits. It ends with its input, so it never outlives the node."""
         process = await trio.lowlevel.open_process(
             [sys.executable, "-P", "-m", "mesh.agents.gateway"],
             stdin=subprocess.PIPE,

@@ -17,7 +17,7 @@ from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.meter import as_object
 from wire.text import clean
 
-REPAIR_S = 60  # a person has to mend a key or an account
+REPAIR_S = 60  # a person has to fix a key or an account
 LONGEST_WAIT_S = 3600
 MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"

@@ -94,9 +94,7 @@ class Inference:
                 await self._forward(upstream, most, connection)
 
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
-        """Handle an error that no retry can fix. It ends the run, unless the request was a helper: the work may be
-        done.
-        """
+        """Handle an error that no retry can fix. It ends the run, unless the request was only a helper."""
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         self.progress.failed(asked, failure)
         if asked.is_work:
@@ -104,7 +102,7 @@ class Inference:
         return Refused(failure.reason)
 
     def _lacks_price(self, model: str) -> UpstreamError | None:
-        """A limit in dollars cannot hold a model without a price."""
+        """Return an error if a limit in dollars applies and the model has no price."""
         unknown = f"the lender knows no price for the model {model[:MAX_NAME]!r}"
         if self._prices.of(model) is not None:
             return None
@@ -198,9 +196,7 @@ class Inference:
         await connection.write(self._without_key(body))
 
     async def _refuses_everything(self, refused: Upstream) -> bool:
-        """Find out whether the task or the lender's settings caused the refusal of a coding agent's first work
-        request.
-        """
+        """Return True if the lender's settings, and not the task, caused the refusal of the first work request."""
         is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
         return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 

@@ -12,9 +12,7 @@ SOCKET = "socket"  # its name in the directory of a run
 
 
 class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
-    """An upstream error: a run could not use its model. The borrower reads `reason`; only the lender reads `words`
-    and `remedy`.
-    """
+    """A run could not use its model. The borrower reads `reason`; only the lender reads `words` and `remedy`."""
 
     reason: str
     limit: bool = False  # a limit of its spending ends the run; otherwise the lender's key or server is at fault

@@ -107,7 +107,7 @@ class Meter:
         return Usage(read, max(written, least_output), from_cache, min(to_cache, read - from_cache))
 
     def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
-        """The input and output tokens, for a server of the highest pace."""
+        """Return the input and output tokens, assuming the fastest server."""
         usage = self.usage(int(cut_after_s) * TOKENS_PER_SECOND)
         return usage.input_tokens, usage.output_tokens
 
@@ -131,7 +131,8 @@ class Meter:
         for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too
             self.ending.read(event)
             answer = as_object(event.get("message")) or as_object(event.get("response")) or event
-            of_choices = (choice.get("usage") for choice in _objects(answer.get("choices")))  # Moonshot's place
+            # Moonshot reports it there
+            of_choices = (choice.get("usage") for choice in _objects(answer.get("choices")))
             usage = as_object(answer.get("usage") or answer.get("usageMetadata") or next(of_choices, None))
             for counts in (usage, *(as_object(usage[name]) for name in _DETAILS if name in usage)):
                 self._count(counts)

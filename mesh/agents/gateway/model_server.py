@@ -19,9 +19,7 @@ class ModelServer:
 
     def __init__(self, client: httpx.AsyncClient) -> None:
         self._client = client
-        self._foreign: set[int] = (
-            set()
-        )  # hashes of the encrypted reasoning in the last request that was refused for it
+        self._foreign: set[int] = set()  # hashes of the encrypted reasoning that the server last refused
         self._probed = False
 
     async def send(self, upstream: Upstream) -> httpx.Response:

@@ -3,7 +3,7 @@
 Agents cannot be trusted to report that their model failed: some call it a success, others try again for ever.
 
 A request that offers the agent's tools is *work*. The others are *helpers*: they ask for a title, a summary or the
-choice of a model. A helper's success mends nothing. Its failure counts only if the work then stops unfinished.
+choice of a model. A helper's success clears no failure. Its failure counts only if the work then stops unfinished.
 """
 
 from __future__ import annotations
@@ -55,7 +55,6 @@ class Progress:
         return self._of_work
 
     def begin(self, *, offers_tools: bool, model: str) -> PendingRequest:
-        """A request starts."""
         self._uses_tools |= offers_tools
         return PendingRequest(offers_tools or not self._uses_tools, model, self._failures)
 
@@ -68,9 +67,8 @@ class Progress:
             self._answered, self._of_helper = not ending.calls_tool, None
             self._in_a_row = self._helpers_in_a_row = 0
             ran_beside = asked.failures_before < self._failures and asked.model == self._failed_model
-            if self._of_work and (
-                self._of_work.of_task or not ran_beside
-            ):  # only a retry shows that the server works
+            # Only a retry shows that the server works.
+            if self._of_work and (self._of_work.of_task or not ran_beside):
                 self._of_work = None
 
     def failed(self, asked: PendingRequest, failure: UpstreamError) -> None:
@@ -93,13 +91,12 @@ class Progress:
             self.give_up(failure)
 
     def refused(self, why: str) -> None:
-        """The gateway itself has refused a request. It cannot tell what for, so that counts as a helper."""
+        """Record a request that the gateway itself refused. Its purpose is unknown, so it counts as a helper."""
         self.failed(
             PendingRequest(False, "", 0), UpstreamError(reason=f"the lender refused a request: {why}", of_task=True)
         )
 
     def give_up(self, failure: UpstreamError) -> None:
-        """End the run."""
         if not self.final:
             self.final = failure
             self._on_failed(failure)

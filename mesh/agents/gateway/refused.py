@@ -1,4 +1,4 @@
-"""The hosts that tasks asked for in vain, and what borrower and lender are told of them."""
+"""The hosts that tasks were refused, and the messages about them for borrower and lender."""
 
 from __future__ import annotations
 

@@ -114,8 +114,11 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
 
 
 def _with_model(model: str, route: re.Match[str], body: Json) -> str:
-    """Have `model` answer a request, and return its path. Agents choose models for sub-agents and summaries by
-    themselves, and replace names by those of newer versions. No setting of theirs reaches all these places."""
+    """Have `model` answer a request, and return its path.
+
+    Agents choose models for sub-agents and summaries by themselves, and replace names by those of newer versions.
+    None of their settings covers all these cases.
+    """
     if "model" not in route.groupdict():
         body["model"] = model
         return route.string
@@ -152,8 +155,11 @@ def _offers_vendor_tools(body: Json) -> bool:
 
 
 def _url(access: Access, path: str, query: str) -> str:
-    """People write an address with and without its /v1, or paste a whole endpoint. An address for OpenAI's libraries
-    has its version anywhere, as in /v1beta/openai. For the other APIs, a version in the middle is a proxy's own."""
+    """Build the server's URL. People write an address with or without its /v1, or paste a whole endpoint.
+
+    An address for OpenAI's libraries has its version anywhere, as in /v1beta/openai. For the other APIs, a version in
+    the middle belongs to a proxy.
+    """
     server = urlsplit(access.url)
     base = _ENDPOINT.sub("", server.path.rstrip("/"))
     if _VERSION.search(base if access.api == "openai" else base[base.rfind("/") :]):

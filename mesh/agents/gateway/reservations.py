@@ -1,7 +1,7 @@
 """Tell from a request how many tokens it can cost.
 
 Text and the answer have true upper bounds. The bytes of an image say nothing about its tokens, so it gets more than
-the vendors charge for the largest one. Documents and the finds of a vendor's tools have no useful bound: a whole
+the vendors charge for the largest one. Documents and the results of a vendor's tools have no useful bound: a whole
 context window for each would make all requests go one by one. They get an estimate.
 """
 

@@ -18,12 +18,11 @@ class Waits:
         self._wait: Wait | None = None
 
     def begin(self) -> None:
-        """A request starts."""
         self._under_way += 1
         self._set(Wait(what="model"))
 
     def end(self, failure: UpstreamError | None) -> None:
-        """Record the end of a request. After an upstream error (`trouble`), agents pause and ask again."""
+        """Record the end of a request. After an upstream error, agents pause and ask again."""
         self._under_way -= 1
         if self._under_way:
             return

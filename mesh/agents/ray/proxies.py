@@ -21,7 +21,7 @@ from zenmesh import files
 
 
 class GatewayProxy(Gateway):
-    """A socket that leads to the node's gateway. Key, limit and usage are the node's business."""
+    """A socket that leads to the node's gateway. The node handles the key, the limit and the usage."""
 
     def __init__(self, pool: Pool, channel: Channel, forwarder: Forwarder, nursery: trio.Nursery) -> None:
         super().__init__(pool)

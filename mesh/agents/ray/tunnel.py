@@ -90,11 +90,9 @@ class Connections:
         return b""
 
     def close(self, number: int) -> None:
-        """Close a connection, if it is open."""
         if stream := self._streams.pop(number, None):
             stream.socket.close()
 
     def close_all(self) -> None:
-        """Close every connection."""
         for number in list(self._streams):
             self.close(number)

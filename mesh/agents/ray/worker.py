@@ -45,7 +45,7 @@ _DRIVERS = ("CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # containers name the drive
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Share(Pool):
-    """A pool of which one agent runs here."""
+    """A pool with only the one agent that runs on this worker."""
 
     agent: str
 
