@@ -41,7 +41,7 @@ VERSION = 1  # in `Root.version`: the oldest version that can read the root
 # Where a shared chunk or a page ends depends on the paths in it, so that one new file moves few of the later ends.
 _PAGE = 128 * KIB  # bytes of entries after which a page ends at the latest
 _PAGE_ENDS = 1024  # on average, one path in this many ends a page
-_SHARED_ENDS = 512 * KIB  # a shared chunk ends after about so many bytes
+_SHARED_ENDS = 512 * KIB  # a shared chunk ends after about this many bytes
 
 _NO_NAMES = frozenset((b"", b".", b".."))
 
@@ -123,7 +123,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     size: Natural  # bytes of all files
     pages: bytes
     extra: Listing = Listing()  # deletions, and links that lead out
-    local: Listing = Listing()  # the sender's own versions, where the tree has changes that she has not applied
+    local: Listing = Listing()  # the sender's own versions, where the tree has unapplied changes
     origin: bytes = b""  # tells equal trees from different places apart
     checkout: Checkout | None = None
     rules: bytes = b""  # tells equal trees that were chosen by different rules apart
@@ -164,7 +164,6 @@ def _refuse_tag(*_arguments: object) -> NoReturn:
 
 
 def hashes_of(joined: bytes) -> list[bytes]:
-    """Split `joined` into its hashes."""
     return [joined[at : at + HASH_SIZE] for at in range(0, len(joined), HASH_SIZE)]
 
 
@@ -185,7 +184,7 @@ def read_root(chunk: bytes) -> Root:
 
 
 def check_size(entries: int, size: int) -> None:
-    """Raises ManifestError for a directory that is too large to travel."""
+    """Raise ManifestError for a directory that is too large to travel."""
     if entries > MAX_ENTRIES:
         raise ManifestError(f"it has {entries} entries; at most {MAX_ENTRIES} are allowed")
     if size > MAX_SIZE:
@@ -207,11 +206,9 @@ def chunks_of_page(chunk: bytes) -> list[bytes]:
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Yield the entries of a whole directory. Raises ManifestError unless each comes once, after its parent
-    directory.
-    """
+    """Yield the entries of a whole directory. Raises ManifestError unless each comes once, after its parent."""
     last: list[bytes] = []
-    parents = 0  # so many parts of `last` are directories
+    parents = 0  # this many parts of `last` are directories
     for entry in entries:
         parts = entry.path.split(b"/")
         if parts <= last:
@@ -228,14 +225,14 @@ def order(entry: Entry) -> bytes:
 
 
 def check_path(path: bytes) -> None:
-    """Raises ManifestError unless `path` names something inside a directory."""
+    """Raise ManifestError unless `path` names something inside a directory."""
     parts = path.split(b"/")
     if 0 in path or not _NO_NAMES.isdisjoint(parts) or len(parts) > MAX_DEPTH or len(path) > MAX_PATH:
         raise ManifestError(f"{shown(path)} is not a path inside a directory")
 
 
 def _check(entry: Entry) -> None:
-    """Raises ManifestError for an entry that could do harm, or that has two spellings."""
+    """Raise ManifestError for an entry that could do harm, or that has two encodings."""
     check_path(entry.path)
     size, offset, content, target = entry.size, entry.offset, entry.content, entry.target
     if entry.kind in FILES:
@@ -280,5 +277,4 @@ def ends_page(path: bytes, size: int) -> bool:
 
 
 def _draw(path: bytes) -> int:
-    """Hash a path to 32 bits."""
     return int.from_bytes(sha256(path).digest()[:4], "big")

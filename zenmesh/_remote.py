@@ -13,7 +13,7 @@ import httpx
 from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
 
 _RENEW_AFTER = 0.8  # of a token's lifetime
-_TIMEOUT = httpx.Timeout(150.0, connect=10.0, pool=None)  # longer than a long poll and the node's own patience
+_TIMEOUT = httpx.Timeout(150.0, connect=10.0, pool=None)  # longer than a long poll and the node's timeout
 
 
 class RemoteTransport:
@@ -44,7 +44,6 @@ class RemoteTransport:
         return answer.status_code, answer.content
 
     def close(self) -> None:
-        """Close all connections."""
         self._http.close()
 
     def _current_token(self, refused: str = "") -> str:
@@ -65,7 +64,7 @@ class RemoteTransport:
             raise self._explained(error) from error
 
     def _explained(self, error: httpx.TransportError) -> ZenmeshError:
-        """Tell wrong credentials from a server that is away: waiting helps only with the second."""
+        """Distinguish wrong credentials from an unreachable server: only the second is worth a retry."""
         from cryptography import x509
 
         cause: BaseException | None = error

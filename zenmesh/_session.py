@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from zenmesh.files import NodeChunks
 
 RECONNECT_S = 60.0
-POLL_S = 20  # how long the node may hold one question
+POLL_S = 20  # how long the node may hold one long poll
 LONG_POLLS = 128  # of one client at once, so that its waits cannot take all connections of the node
 _RETRY_S = 0.2
 _MAX_DIGITS = 4300  # of an integer that Python reads
@@ -69,7 +69,6 @@ class Session:
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
 
     def chunks(self) -> NodeChunks:
-        """Return the node's chunk store."""
         from zenmesh.files import NodeChunks
 
         def call_raw(operation: str, body: bytes) -> bytes:

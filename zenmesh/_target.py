@@ -58,7 +58,7 @@ def _existing_task_socket(path: Path) -> Path:
 
 
 def _control_socket(home: Path) -> Path:
-    """The node of a home with a long path listens elsewhere, and writes the place into `control.path`."""
+    """Return the socket's path. If the home's path is long, the node listens elsewhere: see `control.path`."""
     direct = home / "control.sock"
     if len(os.fsencode(direct)) <= MAX_ADDRESS:
         return direct

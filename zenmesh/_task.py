@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
 CHECKPOINT_POLL_S = 0.1
-ATTACHED_EVERY_S = 10.0  # the node waits 30 s for the next sign
+ATTACHED_EVERY_S = 10.0  # the node waits 30 s for the next heartbeat
 
 
 class Event(NamedTuple):
@@ -39,7 +39,7 @@ class Event(NamedTuple):
 
 
 def printable(text: str) -> str:
-    """Replace the characters that could steer a terminal."""
+    """Replace control characters by question marks."""
     return "".join(one if one.isprintable() or one == "\t" else "?" for one in text)
 
 
@@ -105,7 +105,7 @@ class Task:
 
     @contextmanager
     def _attached(self) -> Iterator[None]:
-        """Tell the node again and again that somebody is here, also while the caller waits for a person."""
+        """Send the node heartbeats that say somebody is attached, also while the caller waits for a person."""
         gone = threading.Event()
 
         def tell() -> None:

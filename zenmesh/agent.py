@@ -146,9 +146,7 @@ class Task:
 
 
 class _Node:
-    """The channel to the node. It takes over standard input and output, so that no library or child can disturb
-    it.
-    """
+    """The channel to the node. It takes over standard input and output, so that nothing else can write to it."""
 
     def __init__(self) -> None:
         sys.stdout.flush()

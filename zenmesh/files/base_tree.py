@@ -1,4 +1,4 @@
-"""The base of a conversation: the borrower's files when it began, and what she has committed since."""
+"""The base of a conversation: the borrower's files when it began, and her commits since."""
 
 from __future__ import annotations
 

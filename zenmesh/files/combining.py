@@ -84,7 +84,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
 
 
 def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return the edits of a result, without those of files that the later task keeps at home."""
+    """Return the edits of a result, without those of files that the later task does not send."""
     return {
         path: edit
         for path, edit in edits_of(earlier, result, store).items()
@@ -201,7 +201,7 @@ class _History:
         return names.get(last, BASE)
 
     def _replayed(self, changes: Writes, earlier: BaseTree, parent: str) -> Writes:
-        """Return a commit's changes with the user's edits since `earlier`. A file that she keeps at home has none."""
+        """Return a commit's changes with the user's edits since `earlier`. A file that is not sent has none."""
         replayed = dict(changes)
         for path, blob in changes.items():
             if (was := earlier.sent(path)) != (own := self._files.get(path)):

@@ -134,7 +134,7 @@ class CommitWriter:
 
 
 def plain_message(message: bytes) -> str:
-    """Return a message as text that cannot steer the terminal that shows `git log`."""
+    """Return a message without control characters, which `git log` would send to a terminal."""
     text = _CONTROL.sub("", message.decode(errors="replace")[:MAX_MESSAGE])
     return "".join(letter for letter in text if ord(letter) & 0xFFFE != 0xFFFE).strip() or "(no message)"
 

@@ -131,14 +131,13 @@ def kind_of_file(mode: int) -> Kind:
 
 
 def read_pieces(handle: int, size: int) -> Iterator[bytes]:
-    """Yield up to `size` bytes of a file. A file that keeps growing does not hold us."""
+    """Yield up to `size` bytes of a file, so that a growing file cannot block us."""
     while size and (piece := os.read(handle, min(size, CHUNK))):
         size -= len(piece)
         yield piece
 
 
 def write_pieces(handle: int, pieces: Iterable[bytes]) -> None:
-    """Write all of each piece."""
     for piece in pieces:
         while piece:
             piece = piece[os.write(handle, piece) :]

@@ -30,7 +30,7 @@ class Conflict(DirectoryError):
 
 
 class Report:
-    """Names paths to a person, without flooding her terminal or a log. Use it in a `with` statement."""
+    """Reports paths to the user, without flooding a terminal or a log. Use it in a `with` statement."""
 
     def __init__(self, tell: Tell) -> None:
         self._tell = tell

@@ -90,7 +90,7 @@ def add_git(
 
 
 def _check_rules(place: Path, head: str, rules: Rules, turn: _NextTurn | None) -> None:
-    """Raise DirectoryError if the history has a file that rule 1 keeps at home."""
+    """Raise DirectoryError if the history has a file that rule 1 does not let leave."""
     paths = paths_in_history(place, head) if rules.exclude or any(rules.ignore_files) else {}
     if named := [shown(path) for path in filter(rules.exclusion(), paths)]:
         advice = "start a conversation without --history, or without the exclusion"

@@ -46,10 +46,10 @@ class Overlay:
 
 
 class Merge:
-    """A merge of edits into `ours`. `writes` has the new files; None deletes. In `conflicts`, the user's version
-    stays.
+    """A merge of edits into `ours`. `writes` has the new files, where None deletes.
 
-    With a `label` for the side of the edits, lines in conflict get git's markers instead.
+    In `conflicts`, the user's version stays. With a `label` for the side of the edits, lines in conflict get git's
+    markers instead.
     """
 
     def __init__(self, patch: Edits, ours: Tree, label: str = "") -> None:

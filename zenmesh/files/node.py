@@ -43,7 +43,6 @@ class NodeChunks:
         self._count(self._total)
 
     def get(self, name: bytes) -> bytes:
-        """Fetch a chunk from the node."""
         chunk = self._call(GET, name)
         self._count(len(chunk))
         return chunk

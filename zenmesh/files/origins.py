@@ -60,7 +60,7 @@ def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool) -> N
 
 
 def left_out(top: Path) -> list[bytes]:
-    """Return the untracked files and directories that the rules of a repository have kept at home."""
+    """Return the untracked files and directories that the rules of a repository have left out."""
     try:
         return _left_out(top).read_bytes().split(b"\0")
     except OSError:

@@ -1,4 +1,4 @@
-"""Rule 1: a file leaves only if the user's rules allowed it at the first turn, and at every look since.
+"""Rule 1: a file leaves only if the user's rules allowed it at the first turn, and at every scan since.
 
 A conversation keeps the contents of each set of rules that it has seen, and only ever adds to them. So it does not
 matter what an agent does to an ignore file, or how its change was applied.

@@ -26,7 +26,7 @@ from zenmesh.files.packing import Reader
 from zenmesh.files.store import Chunks
 
 RACY_NS = 2 * 10**9  # a file this young can change again and keep its times: the coarsest clocks tick that slowly
-SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about so much
+SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
 
 
 class _Section(msgspec.Struct, array_like=True):
@@ -35,7 +35,7 @@ class _Section(msgspec.Struct, array_like=True):
 
 
 def ends_section(path: bytes, size: int) -> bool:
-    """Return True if a section ends after this entry. No other entry has a say, so an edit stays in its section."""
+    """Return True if a section ends after this entry. It depends on no other, so an edit stays in its section."""
     return zlib.crc32(path) * SECTION_SIZE < (SECTION_SIZE // SECTION_ENTRIES + size) << 32
 
 

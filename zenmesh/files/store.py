@@ -47,7 +47,6 @@ class Caps:
     size: int = MAX_SIZE  # bytes of all files
 
     def check(self, entries: int, size: int) -> None:
-        """Raise ManifestError if that is too much."""
         if entries > self.entries or entries > MAX_ENTRIES:
             raise ManifestError(f"it has {entries} entries; at most {min(self.entries, MAX_ENTRIES)} are allowed")
         if size > self.size or size > MAX_SIZE:

@@ -18,7 +18,7 @@ from zenmesh.files.rules import Rules, ignore_file_of, matcher, under
 class Survey:
     """The real directory `place`, as a repository or as plain files. Raises DirectoryError and OSError.
 
-    With `note`, later looks remember what is left out now.
+    With `note`, later scans remember what is left out now.
     """
 
     def __init__(self, place: Path, *, repo: bool, note: bool = True) -> None:
@@ -68,7 +68,7 @@ class Survey:
         return replace(GitRules.of(checkout, texts, tracked), ignore_case=git.ignores_case(self.place))
 
     def _held(self, prefix: bytes, note: bool) -> tuple[str, ...]:
-        """Return the untracked files that an earlier look left out and no rule matches now."""
+        """Return the untracked files that an earlier scan left out and no rule matches now."""
         top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
         noted = origins.left_out(top)
         held = under(noted, [prefix + path for path in self.known.untracked])

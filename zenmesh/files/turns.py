@@ -83,7 +83,7 @@ def send_next_turn(
 
 
 def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tuple[str, ...]:
-    """Without a note, nobody knows the excludes. So every file stays that the agent has not seen."""
+    """Without a note the excludes are unknown, so hold back every file that the agent has not seen."""
     seen, survey = set(conversation.sent.base_paths()), conversation.survey
     assert survey is not None
     with working_tree(survey.place) as tree, opened(survey.place) as top:

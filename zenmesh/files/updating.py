@@ -115,7 +115,7 @@ def _unlink(parent: int, name: bytes) -> None:
 
 
 def _place(top: int, entry: Entry, contents: Contents) -> os.stat_result:
-    """Have `entry` on the disk, and return its status."""
+    """Put `entry` on the disk, and return its status."""
     with parent_of(top, entry.path) as (parent, name):
         with suppress(FileNotFoundError):
             if not _is_there(parent, name, entry, contents):

@@ -59,7 +59,7 @@ class WorkingTree:
         self._kept = 0
 
     def close(self) -> None:
-        """Let go of the directory that was used last."""
+        """Close the directory that was used last."""
         if self._open is not None:
             handle, self._open = self._open[1], None
             os.close(handle)
@@ -76,7 +76,7 @@ class WorkingTree:
         return self._blobs[path]
 
     def below(self, path: bytes) -> list[bytes]:
-        """Return all but the directories below `path`."""
+        """Return the paths below `path` that are not directories."""
         with suppress(OSError):
             if self._exists(path):
                 with parent_of(self._top, path + b"/") as (inner, _):
@@ -84,7 +84,7 @@ class WorkingTree:
         return []
 
     def has_staging(self) -> bool:
-        """Return True if a change has not ended."""
+        """Return True if a change is under way, or was killed."""
         return os.path.lexists(self.directory / STAGING)
 
     def remove_staging(self) -> bool:
@@ -94,7 +94,7 @@ class WorkingTree:
         return found
 
     def change(self, writes: Mapping[bytes, Blob | None]) -> None:
-        """Write these files, and delete those with None. Each was looked at with `get` before."""
+        """Write these files, and delete those with None. Each must have been read with `get` before."""
         os.mkdir(STAGING, 0o700, dir_fd=self._top)
         undo = ExitStack()
         with opened(STAGING.encode(), self._top) as staging:
