@@ -30,7 +30,7 @@ from wire.errors import Overloaded, RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import Instant
 
-_LAST_WORDS = 3  # probe periods that a backup waits for the end of its queen's log, if an accuser has it
+_LOG_WAIT = 3  # probe periods that a backup waits for the end of its queen's log, if an accuser has it
 
 
 class BackupQueen(Service):
@@ -52,12 +52,10 @@ class BackupQueen(Service):
             self._context.timers.set("backup", max(now, self._next_look), self._look)
 
     def _look(self, now: Instant, out: Outbox) -> None:
-        """Check periodically whether the queen has failed and it is this backup's turn. If so, ask for the
-        failover.
-        """
+        """Submit a failover if the queen has failed and it is this backup's turn. Runs periodically."""
         context = self._context
-        part, member = context.backup(), context.chain.member(context.me.swarm)
-        if part is None or member is None:
+        backup, member = context.backup(), context.chain.member(context.me.swarm)
+        if backup is None or member is None:
             return
         self._next_look = now + context.config.profile.probe // 2
         context.timers.set("backup", self._next_look, self._look)
@@ -65,27 +63,27 @@ class BackupQueen(Service):
             self._alone_since = None
         elif self._alone_since is None:
             self._alone_since = now
-        heirs = _heirs(member, context.chain_ms(now))
-        evidence = self._evidence(member, now) if part in heirs and context.chain.governed else None
+        successors = _successors(member, context.chain_ms(now))
+        evidence = self._evidence(member, now) if backup in successors and context.chain.governed else None
         if evidence is not None:
-            self._take_over(member, evidence, heirs.index(part), now, out)
+            self._take_over(member, evidence, successors.index(backup), now, out)
         elif self._asked is not None:
             self._driver.withdraw(self._asked)
             self._asked = None
 
-    def _take_over(self, member: Member, evidence: FailureEvidence, place: int, now: Instant, out: Outbox) -> None:
+    def _take_over(self, member: Member, evidence: FailureEvidence, position: int, now: Instant, out: Outbox) -> None:
         """Submit the failover at this backup's turn. Wait longer if an accuser holds more of the queen's log."""
         profile = self._context.config.profile
-        due = evidence.since + place * profile.rank_delay
-        lacks = self._held(member)[0] < evidence.seq
-        if now < due + (_LAST_WORDS * profile.probe if lacks else 0):
+        due = evidence.since + position * profile.rank_delay
+        lacks = self._log_head(member)[0] < evidence.seq
+        if now < due + (_LOG_WAIT * profile.probe if lacks else 0):
             return
         if self._asked is None or not self._driver.waits(self._asked):
             self._ask(member, evidence, now, out)
 
     def _ask(self, member: Member, evidence: FailureEvidence, now: Instant, out: Outbox) -> None:
         context = self._context
-        close_seq, close_hash = self._held(member)
+        close_seq, close_hash = self._log_head(member)
         statement = FailoverStatement(
             context.federation, member.swarm, member.term + 1, close_seq, close_hash, context.chain_ms(now)
         )
@@ -102,12 +100,12 @@ class BackupQueen(Service):
         gone = None if self._alone_since is None else self._alone_since + profile.probe * profile.missed_probes
         return FailureEvidence(since=gone, seq=0, accusations=()) if gone is not None and now >= gone else None
 
-    def _held(self, member: Member) -> tuple[int, bytes]:
+    def _log_head(self, member: Member) -> tuple[int, bytes]:
         """Return the sequence number and hash of this node's copy of the current term's log."""
         head = self._context.replica.head(Author(member.swarm, member.term))
         return (head.seq, head.hash) if head else (0, ZERO_DIGEST)
 
 
-def _heirs(member: Member, wall_ms: int) -> list[Backup]:
-    """The backups that may take over, in their order."""
+def _successors(member: Member, wall_ms: int) -> list[Backup]:
+    """Return the backups that may take over, in their order."""
     return sorted((b for b in member.backups if b.not_after_ms > wall_ms), key=lambda b: (b.rank, b.key))

@@ -23,8 +23,8 @@ def uses_collectors(context: Context) -> bool:
 
 def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> SwarmId | None:
     """Return the voter that collects the accusations against `accused`. It may be this node's swarm."""
-    place, swarms = voters.position(accused) or 0, [voter.swarm for voter in voters.validators]
-    for swarm in swarms[place + 1 :] + swarms[:place]:
+    position, swarms = voters.position(accused) or 0, [voter.swarm for voter in voters.validators]
+    for swarm in swarms[position + 1 :] + swarms[:position]:
         link = context.links.of_swarm(swarm)
         if swarm == context.me.swarm or (link is not None and not link.missed and Feature.COLLECTOR in link.features):
             return swarm

@@ -40,11 +40,7 @@ from consensus.succession import CLOCKS_APART_MS, FAILOVER_FOR_MS
 from consensus.validators import Validator, ValidatorSet
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    HeartbeatReceived,
-    PingMissed,
-    Refuted,
-)
+from mesh.protocol.core.notices import HeartbeatReceived, PingMissed, Refuted
 from mesh.protocol.core.reachability import is_large, quorate
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
@@ -196,7 +192,7 @@ class Detector(Service):
         others = [voter.swarm for voter in voters.validators if voter.swarm != own]
         self._probes.look(others, now, out)
         self._context.timers.set(TIMER, self._probes.next_look, self.look)
-        if self._follow(voters.epoch, others):
+        if self._enter_epoch(voters.epoch, others):
             early, self._early = self._early, {}
             for raw in early.values():
                 with suppress(RemoteError):
@@ -204,21 +200,21 @@ class Detector(Service):
         silent = frozenset(self._probes.silent(now))
         if not silent and not self._cases:
             return
-        waiting = self._waiting()
+        not_pursued = self._not_pursued()
         heard = [self._context.me.swarm, *(swarm for swarm in others if swarm not in silent)]
         for swarm in others:
             if swarm in silent:
                 if not confirmed(swarm, heard, voters):
                     self._cut_off[swarm] = now
-                elif swarm not in waiting and self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
+                elif swarm not in not_pursued and self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
                     self._accuse(swarm, voters, now, out)
             elif swarm in self._cases and self._probes.silence(swarm, now) == 0:
                 self._answered(swarm, out)
         for swarm, case in self._cases.items():
-            if swarm not in waiting:
+            if swarm not in not_pursued:
                 self._confirm(swarm, case, voters, now, out)
 
-    def _waiting(self) -> frozenset[SwarmId]:
+    def _not_pursued(self) -> frozenset[SwarmId]:
         """Return the failed voters that are not pursued yet. All nodes choose by swarm id, so they agree."""
         if not is_large(self._context):
             return frozenset()
@@ -229,7 +225,7 @@ class Detector(Service):
         """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""
         return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
-    def _follow(self, epoch: int, others: list[SwarmId]) -> bool:
+    def _enter_epoch(self, epoch: int, others: list[SwarmId]) -> bool:
         """Clear the accusations when a new epoch has begun, and return True then.
         Cases are dropped for swarms that no longer vote, and for the queen that this node has just replaced.
         """
@@ -243,9 +239,7 @@ class Detector(Service):
         return True
 
     def _answered(self, swarm: SwarmId, out: Outbox) -> None:
-        """Drop this node's accusation of a voter that answers again. Other nodes' accusations stay until
-        they expire.
-        """
+        """Drop this node's accusation of a voter that answers again. Those of other nodes stay until they expire."""
         case = self._cases[swarm]
         if case.accused_at is not None or case.failed_at is not None:
             out.trace(TraceKind.RECOVERED, swarm=self._context.name_of(swarm))
@@ -259,10 +253,10 @@ class Detector(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Send this node's accusations on a new link. The peer may be a backup that needs them to take over."""
-        waiting = self._waiting()
+        not_pursued = self._not_pursued()
         for swarm, case in self._cases.items():
             mine = case.said.get(self._context.me.swarm)
-            if mine is not None and swarm not in waiting and not (link.swarm == swarm and link.queen):
+            if mine is not None and swarm not in not_pursued and not (link.swarm == swarm and link.queen):
                 out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, mine[1])
 
     def _accuse(self, swarm: SwarmId, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
@@ -341,7 +335,7 @@ class Detector(Service):
             return
         if body.incarnation < self._incarnation(swarm, body.term):
             self._context.counters["accusations_refuted"] += 1
-            self._show(swarm, accuser, out)
+            self._forward_refutation(swarm, accuser, out)
             return
         self._cases.setdefault(swarm, Case()).hear(body, raw)
         self._probes.heed(swarm, now)
@@ -357,13 +351,11 @@ class Detector(Service):
             return open_accusation(raw, context.chain.validators(), context.federation, context.verify)
         except Stale:
             context.counters["accusations_overtaken"] += 1
-            self._keep(raw)
+            self._keep_early(raw)
             return None
 
-    def _keep(self, raw: bytes) -> None:
-        """Keep an accusation of a later epoch if a key of its accuser signed it. One is kept per accuser
-        and accused.
-        """
+    def _keep_early(self, raw: bytes) -> None:
+        """Keep an accusation of a later epoch if its accuser signed it: one for each accuser and accused."""
         context = self._context
         body, key = open_statement(
             raw, ContentType.ACCUSE, Accusation, context.federation, MAX_ACCUSATION, context.verify
@@ -446,7 +438,7 @@ class Detector(Service):
         known = self._refutations.get(swarm)
         return known.incarnation if known is not None and known.term == term else 0
 
-    def _show(self, swarm: SwarmId, accuser: SwarmId, out: Outbox) -> None:
+    def _forward_refutation(self, swarm: SwarmId, accuser: SwarmId, out: Outbox) -> None:
         """Forward the refuting heartbeat of `swarm` to an accuser that has missed it."""
         link = self._context.links.of_swarm(accuser)
         if link is not None:

@@ -20,9 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    Probed,
-)
+from mesh.protocol.core.notices import Probed
 from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import ProbeReport, ProbeRequest
@@ -73,9 +71,7 @@ class Probes(Service):
             self._last_heard[link.swarm] = link.silent_since if link.missed else now
 
     def unheard_since(self, swarm: SwarmId, now: Instant) -> Instant | None:
-        """Return since when a member is silent, if that is suspiciously long. This uses only the link and sends
-        nothing.
-        """
+        """Return since when a member is silent, if that is suspiciously long. Uses only the link; sends nothing."""
         link = self._context.links.of_swarm(swarm)
         if link is not None:
             missed = link.missed + link.missed_elsewhere
@@ -89,7 +85,6 @@ class Probes(Service):
 
     @property
     def next_look(self) -> Instant:
-        """When to look again."""
         return self._next
 
     def silence(self, swarm: SwarmId, now: Instant) -> int:
@@ -165,9 +160,7 @@ class Probes(Service):
     # probing through others
 
     def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox, *, many: bool) -> None:
-        """Request indirect probes. If `many` are silent, as in a partition or at startup, ask only one peer and back
-        off.
-        """
+        """Request indirect probes. If `many` are silent, as in a partition, ask only one peer and back off."""
         config, timeout = self._context.config, self._context.links.timeout
         asked = self._asked_at.get(swarm)
         pause = min(self.silence(swarm, now) // 2, max(LONGEST_PAUSE * timeout, self._ration())) if many else 0

@@ -1,4 +1,4 @@
-"""What a node and its runtime say to each other, so that the node can check the results of its own tasks.
+"""The orders and notices by which a node checks the results of its own tasks.
 
 A check is an ordinary task for the built-in pool `CHECKER`. Each order is answered by one notice.
 """
@@ -11,7 +11,7 @@ from zenmesh._checker import CHECKER as CHECKER
 
 
 class StartChecker(msgspec.Struct, frozen=True, kw_only=True):
-    """Have the built-in pool from now on. Ends with `CheckerStarted`."""
+    """Start the built-in pool. Ends with `CheckerStarted`."""
 
 
 class CheckerStarted(msgspec.Struct, frozen=True, kw_only=True):

@@ -53,7 +53,7 @@ class Candidate(Struct, array_like=True, kw_only=True):
 
 
 class Comparison(Struct, array_like=True, kw_only=True):
-    """With `best_of`, the task makes so many attempts first. Else its candidates were given."""
+    """With `best_of`, the task first makes that many attempts. Otherwise its candidates were given."""
 
     best_of: Natural = 0
     types: tuple[str, ...] = ()

@@ -10,7 +10,7 @@ from wire.ids import PeerId
 from wire.manifest import MAX_SIZE
 from wire.time import Instant
 
-Arrived = Callable[[str, Instant, Outbox], None]  # the error, empty when the directory is whole here, and durable
+Arrived = Callable[[str, Instant, Outbox], None]  # the error; empty when all of it is here and durable
 
 
 class Files(Protocol):
@@ -19,11 +19,11 @@ class Files(Protocol):
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
     ) -> None:
-        """Bring a directory here from `peer`, which offered it, unless its files have over `limit` bytes."""
+        """Bring a directory here from `peer`, unless its files exceed `limit` bytes. Call `done` once, later."""
         ...
 
     def offer(self, root: bytes, peer: PeerId) -> None:
-        """Let `peer` fetch it."""
+        """Let `peer` fetch it, until each `offer` is withdrawn."""
         ...
 
     def withdraw(self, root: bytes, peer: PeerId) -> None:

@@ -59,9 +59,7 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
         return swarm is not None and (self.swarms is None or swarm in self.swarms)
 
     def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
-        """Say why the work may not move to this swarm; empty if it may. `idle`: it is a conversation between
-        turns.
-        """
+        """Say why the work may not move to this swarm, if so. `idle`: it is a conversation between turns."""
         if not self.admits(swarm):
             return "the borrower did not name it with --to"
         if self.budget_milli is not None and cost_milli > self.budget_milli:

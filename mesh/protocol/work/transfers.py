@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 import msgspec
 
@@ -47,14 +48,14 @@ from wire.types import Channel, MessageType
 PATIENCE = seconds(60)  # a transfer without progress is given up after this
 SILENCE = seconds(20)  # a missing chunk is requested again after this, while the pace is unknown
 LATE = seconds(2)  # with a known pace: added to the time that all requested chunks should take
-CHECK = seconds(1)  # between two looks at a transfer
+CHECK = seconds(1)  # between two checks of a transfer
 MIN_WINDOW = 2  # chunks on their way: one that arrives, and the next
 PACE = seconds(1) // 256  # between two chunks for one peer, on average
 BURST = seconds(0.1)  # by which a sender may be ahead of its pace
 READS = 2  # chunks that are read for one peer at once
 MAX_QUEUE = 4 * MAX_CHUNKS  # that a peer may have asked for
 OVERHEAD = 256 * CHUNK  # bytes that a directory may bring beyond its limit: pages, and unused parts of chunks
-SWEEP = seconds(15 * 60)  # between two times that unused chunks are dropped
+SWEEP = seconds(15 * 60)  # between two sweeps for unused chunks
 
 
 @dataclass(slots=True)
@@ -78,7 +79,7 @@ class _Source:
 
     flying: int = 0  # chunks asked for that have not come
     owed: int = 0  # the same, with those that were given up: they may still come
-    shortest: Instant | None = None  # from a question to its answer
+    shortest: Instant | None = None  # from a request to its answer
     latest: Instant | None = None  # when the last chunk came, if more were on their way
     interval: Instant | None = None  # between two large chunks, smoothed
 
@@ -112,7 +113,7 @@ class _Client:
 
 
 class Transfers(Service):
-    """Brings directories here, and serves those that others may have."""
+    """Implements `Files`: fetches directories, and serves those that were offered."""
 
     name = "transfers"
 
@@ -129,8 +130,6 @@ class Transfers(Service):
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
     ) -> None:
-        """Bring the directory `root` here from `peer`. `done` is called once, later: with "" when all of it is here
-        and durable, else with why not. Its files may have `limit` bytes."""
         self._sources.setdefault(peer, _Source())
         fetch = self._fetches.get(root)
         if fetch is not None:
@@ -141,15 +140,13 @@ class Transfers(Service):
             return
         fetch = self._fetches[root] = _Fetch(root, [peer], [done], now, limit)
         self._find_missing(fetch, out)
-        self._look_later(fetch, now)
+        self._check_later(fetch, now)
 
     def offer(self, root: bytes, peer: PeerId) -> None:
-        """Let `peer` fetch the directory `root`, until as many `withdraw`."""
         offered = self._clients.setdefault(peer, _Client()).offered
         offered[root] = offered.get(root, 0) + 1
 
     def withdraw(self, root: bytes, peer: PeerId) -> None:
-        """Take back one `offer`."""
         client = self._clients.get(peer)
         if client is None or root not in client.offered:
             return
@@ -159,20 +156,16 @@ class Transfers(Service):
             client.served.pop(root, None)
 
     def size(self, root: bytes) -> int:
-        """The bytes of a directory's files, while `done` of its `fetch` runs. Else 0."""
         return self._arrived.size if self._arrived.root == root else 0
 
     def served(self, root: bytes, peer: PeerId) -> int:
-        """Bytes of the directory that went to `peer` since it was offered."""
         client = self._clients.get(peer)
         return 0 if client is None else client.served.get(root, 0)
 
     def keep(self, owner: str, roots: Sequence[bytes]) -> None:
-        """The directories that `owner` needs from now on. What nobody needs is dropped after a while."""
         self._kept[owner] = tuple(roots)
 
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
-        """Ask `find` at each sweep what `owner` needs. If it raises StoreError, that sweep drops nothing."""
         self._finders[owner] = find
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -188,7 +181,7 @@ class Transfers(Service):
         self._sweep_later(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Go on where the last link broke. It may have broken without our noticing."""
+        """Resume where the last link broke. It may have broken unnoticed."""
         self._cut_off(link.peer)
         self._ask(link.peer, now, out)
 
@@ -284,13 +277,13 @@ class Transfers(Service):
         out.blame(liar, Offence.PROTOCOL, "a chunk that does not match its hash")
         fetch.wanted.append(stored.name)
         if liar == fetch.sources[0]:
-            self._hold(fetch)
+            self._requeue(fetch)
         if len(fetch.sources) > 1 and liar in fetch.sources:
             fetch.sources.remove(liar)
         elif liar in fetch.sources:
             self._finish(fetch, f"{self._context.name_of_peer(liar)} sent something other than it offered", now, out)
 
-    def _hold(self, fetch: _Fetch) -> None:
+    def _requeue(self, fetch: _Fetch) -> None:
         """Mark the outstanding chunks to be requested again."""
         self._sources[fetch.sources[0]].flying -= len(fetch.asked)
         fetch.wanted.extendleft(reversed(fetch.asked))
@@ -300,17 +293,17 @@ class Transfers(Service):
         """Treat all chunks in transit from or to `peer` as lost."""
         for fetch in self._fetches.values():
             if fetch.sources[0] == peer:
-                self._hold(fetch)
+                self._requeue(fetch)
         if peer in self._sources:
             self._sources[peer].latest = None
         if peer in self._clients:
             self._clients[peer].queue.clear()
             self._clients[peer].reading.clear()
 
-    def _look_later(self, fetch: _Fetch, now: Instant) -> None:
-        self._context.timers.set((self.name, fetch.root), now + CHECK, lambda then, out: self._look(fetch, then, out))
+    def _check_later(self, fetch: _Fetch, now: Instant) -> None:
+        self._context.timers.set((self.name, fetch.root), now + CHECK, partial(self._check, fetch))
 
-    def _look(self, fetch: _Fetch, now: Instant, out: Outbox) -> None:
+    def _check(self, fetch: _Fetch, now: Instant, out: Outbox) -> None:
         """Check a transfer: ask again, try another source, or give up."""
         busy = fetch.listing or fetch.storing > 0
         if not busy and now >= fetch.progress + PATIENCE:
@@ -319,11 +312,11 @@ class Transfers(Service):
         asked = max(fetch.asked.values(), default=now)
         silent = now >= max(asked, fetch.progress) + self._sources[fetch.sources[0]].silence()
         if silent or fetch.refused or not self._context.links.stands(fetch.sources[0]):
-            self._hold(fetch)
+            self._requeue(fetch)
             fetch.refused = False
             fetch.sources.append(fetch.sources.pop(0))
             self._ask(fetch.sources[0], now, out)
-        self._look_later(fetch, now)
+        self._check_later(fetch, now)
 
     def _why_not(self, fetch: _Fetch) -> str:
         peer, seconds_ = fetch.sources[0], PATIENCE // seconds(1)
@@ -334,7 +327,7 @@ class Transfers(Service):
         return f"nothing came from {self._context.name_of_peer(peer)} for {seconds_} s"
 
     def _finish(self, fetch: _Fetch, error: str, now: Instant, out: Outbox) -> None:
-        self._hold(fetch)
+        self._requeue(fetch)
         del self._fetches[fetch.root]
         self._context.timers.cancel((self.name, fetch.root))
         self._context.counters["transfers_failed" if error else "transfers_done"] += 1
@@ -357,9 +350,7 @@ class Transfers(Service):
         while client.queue and len(client.reading) < READS:
             if client.paced > now + BURST:
                 again = client.paced - BURST
-                self._context.timers.set(
-                    (self.name, peer), again, lambda then, outbox: self._serve(peer, client, then, outbox)
-                )
+                self._context.timers.set((self.name, peer), again, partial(self._serve, peer, client))
                 return
             client.paced = max(client.paced, now) + PACE
             root, name = client.queue.popleft()

@@ -3,7 +3,7 @@
     LEASES = Transitions(TraceKind.LEASE, {None: (IDLE,), IDLE: (BUSY, ENDED), BUSY: (IDLE, ENDED)})
     loan.state = LEASES.step(loan.id, loan.state, BUSY, out, task=order.task)
 
-Each step leaves a trace record with `id`, `was` and `state`. A search of the log for an id tells its story.
+Each step leaves a trace record with `id`, `was` and `state`. Search the log for an id to see its history.
 """
 
 from __future__ import annotations

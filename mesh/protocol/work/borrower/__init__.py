@@ -1,1 +1,1 @@
-"""The parts of the borrower: its tasks, their queue and archive, and the operations on them."""
+"""The borrower's services: its tasks, their queue and archive, and the operations on them."""

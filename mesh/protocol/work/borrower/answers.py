@@ -85,7 +85,7 @@ class Answers:
         out.add(Reply(request_id=request_id, outcome=Success(result=result)))
 
     def later(self, request_id: int, result: Callable[[Instant], Mapping[str, object]]) -> Call:
-        """The answer to a request that waits."""
+        """Return the callback that answers a waiting request."""
         reply = refusable(lambda request_id, make, now, out: self.reply(request_id, make(now), now, out))
         return lambda now, out: reply(request_id, result, now, out)
 

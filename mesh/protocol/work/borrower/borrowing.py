@@ -19,24 +19,11 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.borrower.lease import BorrowedLease, BorrowedState, HeldLease
-from mesh.protocol.work.borrower.notices import (
-    AgentsMayBeFree,
-    Granted,
-    LeaseLost,
-    LeaseMoved,
-)
+from mesh.protocol.work.borrower.notices import AgentsMayBeFree, Granted, LeaseLost, LeaseMoved
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, unknown_swarm
 from mesh.protocol.work.borrower.requests import LeaseRequests
 from mesh.protocol.work.borrower.task import task_of
-from mesh.protocol.work.messages import (
-    LEASE_TTL,
-    Lease,
-    LeaseGrant,
-    LeaseRelease,
-    LeaseRenew,
-    LeaseState,
-    Offer,
-)
+from mesh.protocol.work.messages import LEASE_TTL, Lease, LeaseGrant, LeaseRelease, LeaseRenew, LeaseState, Offer
 from mesh.protocol.work.senders import Sender, guarded
 from wire import cbor
 from wire.ids import PeerId
@@ -65,7 +52,7 @@ class Borrowing(Service):
     ) -> None:
         self._context = context
         self._direct = direct
-        self._own_problem = own_problem  # of this node's agents of a type
+        self._own_problem = own_problem  # says why this node's agents of a type cannot work
         self._offers = offers
         self.requests = requests
         self._woke: Instant | None = None
@@ -138,7 +125,6 @@ class Borrowing(Service):
         return [loan for loan in self._leases.values() if loan.lender == peer]
 
     def offers(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        """Return the matching pools, busy or not."""
         return self._offers.matching(want)
 
     def why_waiting(self, want: Requirements) -> str:
@@ -156,12 +142,11 @@ class Borrowing(Service):
         return [loan for loan in self._leases.values() if loan.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
-        """The lease held by name whose id begins so."""
+        """Return the only held lease whose id has this prefix."""
         found = [loan for loan in self.held() if loan.lease.id.hex().startswith(beginning)]
         return found[0] if len(found) == 1 else None
 
     def loan(self, lease: bytes | None) -> BorrowedLease | None:
-        """An agent that this node has."""
         return None if lease is None else self._leases.get(lease)
 
     # for tasks
@@ -234,7 +219,7 @@ class Borrowing(Service):
             self._await_link(lender, now)
 
     def done(self, loan: BorrowedLease, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
-        """A run has ended, by default the oldest. Return True if the agent may have another without a new request."""
+        """End a run, by default the oldest. Return True if the agent may have another without a new request."""
         loan.drop(run or loan.run)
         if not loan.run:
             loan.step(BorrowedState.IDLE, out)
@@ -252,7 +237,6 @@ class Borrowing(Service):
             self.release(loan, now, out)
 
     def release_spare(self, now: Instant, out: Outbox) -> None:
-        """Give back the agent that lingers, if there is one."""
         if self._spare is not None:
             self.release(self._spare, now, out)
 

@@ -153,7 +153,7 @@ class Calls(Service):
         self._deadlocks.watch(request_id, task, now)
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:
-        """The error is the same for a task of somebody else and for none, and tells nothing about other ids."""
+        """Raise the same error for somebody else's task as for an unknown one, so that it reveals no ids."""
         keys = subtask_keys(parent)
         for id_ in ids:
             task = self._store.get(id_)

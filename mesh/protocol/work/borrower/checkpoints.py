@@ -35,7 +35,7 @@ class Checkpoints:
         files.keep_found("checkpoints", lambda now: [root for roots in self._fetching.values() for root in roots])
 
     def of_running(self, peer: PeerId, run: str, checkpoint: Checkpoint, now: Instant, out: Outbox) -> None:
-        """Take a checkpoint of a turn that goes on. If it does not come, the lender names it again."""
+        """Take a checkpoint of a running turn. If its transfer fails, the lender offers it again."""
         number = min(checkpoint.number, LAST - 1)
 
         def keep(task: Task) -> None:

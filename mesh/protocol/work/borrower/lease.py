@@ -12,9 +12,7 @@ from mesh.protocol.messages import Bytes16, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.offers import Requirements
-from mesh.protocol.work.messages import (
-    Lease,
-)
+from mesh.protocol.work.messages import Lease
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import PeerId
 from wire.time import Instant
@@ -75,7 +73,7 @@ class BorrowedLease:
     renewed: Instant  # when the last renewal that was answered was sent
     asked: Instant  # when the last one was sent
     run: str = ""
-    held: HeldLease | None = None  # it was asked for by name, and is kept when idle
+    held: HeldLease | None = None  # set if the user or the queens requested it: it is kept when idle
     adopted: bool = False  # after a restart or a move: its terms are not known
     in_series: bool = False  # it was requested right after another task had ended
     state: BorrowedState | None = None

@@ -35,7 +35,7 @@ class Live:
     note: str = ""
     fetching: list[bytes] = field(default_factory=list)  # the directories of a result that has arrived
     seq: int = 0  # of the last line
-    question: task_events.Question | task_events.Plan | None = None  # that is open
+    question: task_events.Question | task_events.Plan | None = None  # the open one
     question_seq: int = 0
     in_plan_mode: bool | None = None  # as the last plan, or its approval, shows
     heard: set[str] = field(default_factory=set)  # the ids of the remarks that have reached the agent

@@ -1,4 +1,4 @@
-"""The notices by which the borrower's services hear of leases, moves and clients."""
+"""The notices that tell the borrower's services about leases, moves and clients."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class TaskCompares(Struct, frozen=True):
 
 
 class TaskEnded(Struct, frozen=True):
-    """A task has ended, well or not."""
+    """A task has ended, in any state."""
 
     task: Task
 

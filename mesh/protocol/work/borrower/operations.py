@@ -38,7 +38,7 @@ from wire.types import MIB
 
 WAIT_BYTES = 4 * MIB  # of results in one answer
 PAGE_BYTES = 128 * MIB
-ROW_BYTES = 1024  # about, without the result
+ROW_BYTES = 1024  # an estimate, without the result
 
 
 class TaskOperations(Service):

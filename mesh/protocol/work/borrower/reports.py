@@ -155,7 +155,7 @@ class Reports(Service):
             self._tasks.waiters.changed(task, now, out)
 
     def _follow_dialogue(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Note whether the agent waits for an answer, and whether a plan holds it back."""
+        """Record whether the agent waits for an answer, and whether the task is in plan mode."""
         live = self._store.live(task)
         asked = live.question if task.state is TaskState.RUNNING else None
         task.set_waiting(asked is not None, self._context.wall_ms(now))
@@ -228,7 +228,7 @@ class Reports(Service):
             self._take(task, attempt, result, now, out)
 
     def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
-        """The lender is away. It sends its result again on the next link."""
+        """Wait for an unreachable lender. It sends its result again on the next link."""
         live = self._store.live(task)
         live.fetching, live.note = [], f"it is done, but its files did not come: {error}"
         self._tasks.changed(task, now, out)
@@ -243,7 +243,7 @@ class Reports(Service):
         self._store.commit_soon(now, partial(self._acknowledge, PeerId(attempt.lender), result))
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        """`Tasks` ignores the loss of a lease while the files of a result arrive."""
+        """Give the task up if its lease is gone. `Tasks` ignores that loss while the files of a result arrive."""
         if task.state is TaskState.RUNNING and self._tasks.borrowing.loan(task.on) is None:
             self._tasks.give_up(task, why, now, out)
 
@@ -299,7 +299,7 @@ class Reports(Service):
             self._move_conversation(task, peer, now)
 
     def _expect_checkpoint(self, task: Task, peer: PeerId, moved: TaskMoved, now: Instant) -> None:
-        """A run moved before its cancel reached it. So its work comes from the new lender."""
+        """Handle a run that moved before its cancel reached it: its work comes from the new lender."""
         context, task.epoch = self._context, moved.epoch
         if task.admits(context.swarm_of(peer)):
             task.arrive(peer, context.name_of_peer(peer), moved.agent, task.ended_ms)
@@ -307,9 +307,7 @@ class Reports(Service):
             self._store.save(task, now)
 
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
-        """Record the move in the newest turn, since the next turn starts from it. It may be waiting, or have failed
-        without a run.
-        """
+        """Record the move also in the newest turn, which may be queued or failed: the next turn starts from it."""
         was = turn.keeper
         self._tasks.relocate(turn, to, now)
         for newest in filter(

@@ -18,18 +18,10 @@ from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.borrower.lease import Request
-from mesh.protocol.work.borrower.notices import (
-    Declined,
-    OffersChanged,
-)
+from mesh.protocol.work.borrower.notices import Declined, OffersChanged
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements
 from mesh.protocol.work.borrower.task import YEAR_S
-from mesh.protocol.work.messages import (
-    AgentOffers,
-    LeaseGrant,
-    LeaseRefusal,
-    LeaseRequest,
-)
+from mesh.protocol.work.messages import AgentOffers, LeaseGrant, LeaseRefusal, LeaseRequest
 from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -38,7 +30,7 @@ from wire.types import MessageType
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 MAX_REQUESTS = 64  # without an answer: a lender may claim any number of free agents
-TOLD_AT_MOST = 4  # lenders are told that we wait
+TOLD_AT_MOST = 4  # the most lenders that are told that we wait
 
 
 class LeaseRequests(Service):

@@ -16,13 +16,7 @@ from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease, Request
-from mesh.protocol.work.borrower.notices import (
-    AgentsMayBeFree,
-    Declined,
-    Granted,
-    LeaseLost,
-    OffersChanged,
-)
+from mesh.protocol.work.borrower.notices import AgentsMayBeFree, Declined, Granted, LeaseLost, OffersChanged
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli
 from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
@@ -47,7 +41,7 @@ class _Order:
 
 
 class Reservations(Service):
-    """Asks for such agents, and has `Borrowing` hold them."""
+    """Requests such agents, and lets `Borrowing` hold them."""
 
     def __init__(self, context: Context, offers: ReceivedOffers, borrowing: Borrowing) -> None:
         self._context = context
@@ -80,14 +74,14 @@ class Reservations(Service):
         else:
             order = self._orders.pop(request.command)
             order.got += notice.loans
-            self._go_on_asking(order, now, out)
+            self._ask_next(order, now, out)
 
     def _declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
-        """An order turns to the next lender. An allocation is asked for again when its lender sends offers."""
+        """Ask the next lender for an order. An allocation is requested again when its lender sends offers."""
         if notice.request.command is not None:
             order = self._orders.pop(notice.request.command)
             order.refusals.append(f"{self._context.name_of_peer(notice.request.peer)}: {notice.why}")
-            self._go_on_asking(order, now, out)
+            self._ask_next(order, now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """The queens may have given agents to this swarm: ask their owner for what is missing."""
@@ -138,9 +132,9 @@ class Reservations(Service):
             out.reply(request_id, refusal)
         else:
             self._borrowing.release_spare(now, out)
-            self._go_on_asking(_Order(request_id, operation), now, out)
+            self._ask_next(_Order(request_id, operation), now, out)
 
-    def _go_on_asking(self, order: _Order, now: Instant, out: Outbox) -> None:
+    def _ask_next(self, order: _Order, now: Instant, out: Outbox) -> None:
         """Ask the next lender for the missing agents. After the last lender, answer with those obtained."""
         wanted, missing = order.operation, order.operation.count - len(order.got)
         others = [(peer, offer) for peer, offer in self._offers.matching(order.want) if peer not in order.asked]

@@ -180,9 +180,7 @@ class TaskStore(Service):
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
     def crowded(self, *, batch: bool) -> str:
-        """Say why the archive has no room for a new task; empty if it has room. A batch stops before results are at
-        risk.
-        """
+        """Say why the archive has no room for a new task, if so. A batch stops before results are at risk."""
         limit, sizes = self._context.config.archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
@@ -265,7 +263,7 @@ class TaskStore(Service):
         return None if record is None else cbor.decode_as(record, Effect)
 
     def has_files(self, task: Task, now: Instant) -> bool:
-        """Files may be large, so they go long before the result does."""
+        """Return True while a task's files are kept. They may be large, so they expire long before its result."""
         return not task.ended or task.ended_ms >= self._context.wall_ms(now) - KEEP_FILES_MS
 
     def roots(self, now: Instant) -> list[bytes]:
@@ -305,7 +303,7 @@ class TaskStore(Service):
             self.live(task).add_event(event)
 
     def commit_soon(self, now: Instant, then: Call | None) -> None:
-        """Have a commit within `SAVE_WITHIN`, and call `then` after it."""
+        """Schedule a commit within `SAVE_WITHIN`, and call `then` after it."""
         if self._context.timers.when("save tasks") is None:
             self._context.timers.set("save tasks", now + SAVE_WITHIN, self.commit)
         if then is not None:

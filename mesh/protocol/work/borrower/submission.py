@@ -34,12 +34,12 @@ from zenmesh._keys import is_default_key
 
 MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
-MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds so much
+MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds this much
 MAX_SUBTASKS = 1000  # below one task, at all levels
 BY_OWNER = "review-"  # begins the id of a remark with which an owner has sent a change back
 MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
 _FAULTS = 20  # faults of a plan that are reported
-_FAILED_TURNS = 100  # in a row that are searched for a good one
+_FAILED_TURNS = 100  # the most failed turns in a row that are searched for a good one
 
 _REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
 _CHOOSES = re.compile(rb"\s*/(model|effort) +([A-Za-z0-9][!-~]{0,127})\s*")  # a command of coding agents
@@ -259,7 +259,7 @@ class Submission(Service):
         return task
 
     def _take_command(self, task: Task) -> None:
-        """The prompt "/model NAME" chooses as `--model` does. Else the next turn would set the old model again."""
+        """Treat the prompt "/model NAME" like `--model`. Otherwise the next turn would set the old model again."""
         if task.raw and (found := _CHOOSES.fullmatch(task.input)):
             what = Ability(found[1].decode())
             if any(offer.type == task.type and what in offer.abilities for _, offer in self._offers):
@@ -352,7 +352,7 @@ def _step_key(task: Task, text: bytes) -> str:
 
 
 def _continue(draft: Task, last: Task) -> None:
-    """The demands of a conversation hold until a turn names others."""
+    """Copy the demands of a conversation to its next turn, unless that turn names others."""
     if draft.type not in ("", last.type):
         raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {draft.type}")
     if last.works_on and draft.swarms not in ((), last.swarms):
@@ -366,7 +366,7 @@ def _continue(draft: Task, last: Task) -> None:
 
 
 def _limit_sent_back(draft: Task, last: Task) -> None:
-    """The borrower did not ask for this turn. So it gets only the rest of his limits, and no task socket."""
+    """Give a turn that the borrower did not ask for only the rest of his limits, and no task socket."""
     rules = {
         "the task is a subtask": last.parent,
         f"the task has used its {last.used_up}": last.used_up,
@@ -410,7 +410,7 @@ def _comparison(draft: Task, options: TaskOptions) -> Comparison | None:
 
 
 def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
-    """A subtask gets no right that its parent lacks."""
+    """Limit a subtask to the rights of its parent."""
     prefix = draft.memory_prefix = draft.memory_prefix or parent.memory_prefix
     rules = {
         "this task may not submit subtasks": parent.subtask_depth > 0,

@@ -19,7 +19,7 @@ from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import sha256
 
-MAX_ATTEMPTS = 20  # that a task lists
+MAX_ATTEMPTS = 20  # the most that a task lists
 SUMMARY = 200  # characters
 MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
 LAST = 1 << 32  # the number of the checkpoint in a result
@@ -195,7 +195,7 @@ class Task(Struct, array_like=True, kw_only=True):
     works_on: bool = False  # it has been given to an agent that works on that, so it stays with this lender
     review: Review | None = None
     diff: str = ""
-    sent_back: Natural = 0  # so many turns in a row, up to this one, were made of the owner's comments
+    sent_back: Natural = 0  # the number of turns in a row, up to this one, that were made of the owner's comments
     before_acceptance: bool = False  # it does not wait for the reviews of `after`
     awaits: str = ""  # the review or later turn that holds it back, for people
 
@@ -224,7 +224,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Its place in the queue."""
+        """Its sort key in the queue."""
         return -self.priority, self.number
 
     @property
@@ -286,7 +286,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return is_last and self.state is not TaskState.DONE
 
     def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
-        """Take a checkpoint whose directories are here. Where it lacks a part, that of the one before holds."""
+        """Take a checkpoint whose directories are here. Fill its missing parts from the previous one."""
         old = self.checkpoint if self.checkpoint and self.checkpoint.coding_agent == new.coding_agent else new
         state = new.state or (None if lender_has_history else old.state)
         self.checkpoint = replace(new, changes=new.changes or old.changes, state=state)
@@ -297,7 +297,7 @@ class Task(Struct, array_like=True, kw_only=True):
             self.conversation = self.conversation or self.id
 
     def keep_work(self, result: TaskResult) -> None:
-        """Take what the next attempt or turn needs of a result."""
+        """Take from a result what the next attempt or turn needs."""
         attempt = self.attempt_of(result.run)
         assert attempt is not None, "its lender was given the run"
         self.attempts[-1].checkpoint = LAST

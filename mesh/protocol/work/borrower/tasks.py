@@ -64,7 +64,7 @@ CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients and the next turn wa
 SKIPPED_TURNS = 100  # in a row that no agent ever had
 LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
 LEAVE_LENDER_FAILURES = 2  # attempts of one turn there, before it leaves the lender that has its workspace
-LENDER_GONE = seconds(120)  # a turn without a deadline waits so long for the lender of its conversation
+LENDER_GONE = seconds(120)  # a turn without a deadline waits this long for the lender of its conversation
 # A task may itself crash its agents. It fails when the weights of its consecutive unanswered attempts reach MAX_LOST.
 MAX_LOST = 20
 NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
@@ -150,9 +150,7 @@ class Tasks(Service):
         return recent and bool(saves) and task.takes(task.lender, task.run, LAST)
 
     def origin(self, turn: Task) -> Task:
-        """Return the turn that holds an ended turn's work: itself, or the previous one if it never reached an
-        agent.
-        """
+        """Return the turn that holds an ended turn's work: itself, or an earlier one if it never reached an agent."""
         for _ in range(SKIPPED_TURNS):
             if turn.attempts or (before := self._store.get(turn.continues)) is None:
                 break
@@ -278,9 +276,7 @@ class Tasks(Service):
                     self.terminate(task, TaskState.FAILED, refusal.message, now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
-        """Say why a conversation must leave the lender that has its workspace. It stays while no other can take
-        it.
-        """
+        """Say why a conversation must leave the lender that has its workspace, if another lender can take it."""
         want, task, keeper = group.want, group.tasks[0], PeerId(group.want.keeper)
         if not (keeper and task.has_history):
             return ""
@@ -394,7 +390,7 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def relocate(self, task: Task, keeper: PeerId, now: Instant) -> None:
-        """The conversation of a whole task has moved between two turns."""
+        """Record that a task's conversation has moved between two turns. The task must be whole."""
         task.keeper = keeper
         self._store.save(task, now)
         if self.queue.group_of(task) is not None:
@@ -469,7 +465,7 @@ class Tasks(Service):
         self.changed(task, now, out)
 
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
-        """The current run goes on at another lender. Old or lying lenders may have ignored the task's demands."""
+        """Follow the current run to another lender. Old or lying lenders may have ignored the task's demands."""
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self._offers.of(to, task.type)
         dear = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli

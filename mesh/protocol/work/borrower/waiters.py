@@ -10,7 +10,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
 from wire.time import SECOND, Instant, seconds
 
-GATHER = seconds(0.05)  # a request for many tasks waits so long for more of them after the first
+GATHER = seconds(0.05)  # a request for many tasks waits this long for more of them after the first
 GRACE_S = 30  # after a client's request: for its next one, also across a restart of this node
 
 

@@ -1,1 +1,1 @@
-"""The parts of a lender: agents, access rules, runs, and the state kept for borrowers."""
+"""The lender's services: agents, access rules, runs, and the state kept for borrowers."""

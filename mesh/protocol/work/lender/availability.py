@@ -26,7 +26,7 @@ class Pause(NamedTuple):
 
 
 class Availability:
-    """Judges by the wall clock. Hours and quotas do not bind this node's own tasks."""
+    """Decides by the wall clock. Hours and quotas do not bind this node's own tasks."""
 
     def __init__(self, context: Context, ledger: Ledger) -> None:
         self._context = context
@@ -36,11 +36,9 @@ class Availability:
         self.draining = False
 
     def set_draining(self, draining: bool) -> None:
-        """Take no new work, or take work again."""
         self.draining = draining
 
     def set_zone(self, utc_offset_s: int) -> None:
-        """Take the machine's time zone."""
         self._utc_offset_s = utc_offset_s
 
     def pause(self, peer: PeerId, pool: Pool, now: Instant) -> Pause | None:

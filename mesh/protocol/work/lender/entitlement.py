@@ -30,7 +30,7 @@ class Allocation(NamedTuple):
 
 
 class Entitlement:
-    """Checks the requests of borrowers. It has no state."""
+    """Checks the requests of borrowers."""
 
     def __init__(self, context: Context, roster: Roster) -> None:
         self._context = context

@@ -115,7 +115,7 @@ class History(Service):
             self._write(self._entry_of(run, now), out)
 
     def used(self, run: Run, report: RunUsage, now: Instant, out: Outbox) -> None:
-        """Note what a run has used. Its gateway forgets the names when a move fails, so they add up here."""
+        """Record a run's usage. Its gateway forgets the names when a move fails, so they are merged here."""
         if (entry := self._entries.get(run.entry)) is not None:
             models, hosts = _joined(entry.models, report.models), _joined(entry.hosts, report.hosts)
             self._change(entry, now, out, usage=run.spent, models=models, hosts=hosts)

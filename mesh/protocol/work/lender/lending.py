@@ -252,7 +252,7 @@ class Lending(Service):
     # renewing and ending a lease
 
     def _watch(self, loan: LentLease, now: Instant) -> None:
-        """The lease ends unless it is renewed, and at the end of its time in any case."""
+        """Set the timer that ends a lease unless it is renewed, and at the end of its time in any case."""
         at = min(now + LEASE_TTL, loan.ends) + OWNER_GRACE
         self._context.timers.set(("loan", loan.lease.id), at, partial(self._overdue, loan))
 

@@ -53,7 +53,7 @@ class Metering:
         return quota
 
     def book(self, report: RunUsage, now: Instant, out: Outbox) -> Run | None:
-        """Write down what a run has spent since its last report. Return the run, if it still counts."""
+        """Record what a run has spent since its last report. Return the run, if it is still metered."""
         meter = self._meters.get(report.run)
         if meter is None:
             return None
@@ -77,7 +77,7 @@ class Metering:
                 out.add(Instruct(order=LimitRun(run=name, max_tokens=meter.run.limits.tokens, quota=quota)))
 
     def ran_out(self, run: Run, now: Instant) -> Pause | None:
-        """A run reached a limit. Return the borrower's pause; None if the limit was the task's own."""
+        """Return the borrower's pause after a run reached a limit; None if the limit was the task's own."""
         if run.limits.reached_by(run.spent):
             return None
         pool = self._meters[run.name].pool

@@ -65,7 +65,7 @@ class Results:
         return [(RecordKind.RUN_RESULT, cbor.encode_struct(kept)) for kept in self._kept.values()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """The node starts: borrowers may fetch the directories again."""
+        """Offer the directories of restored results again."""
         for kept in self._kept.values():
             for root in kept.roots:
                 self._files.offer(root, kept.peer)
@@ -75,7 +75,6 @@ class Results:
         return len(self._kept)
 
     def has(self, name: str) -> bool:
-        """Return True while the result of a run is kept."""
         return name in self._kept
 
     def of(self, peer: PeerId) -> dict[str, KeptResult]:
@@ -122,7 +121,6 @@ class Results:
         return kept is not None
 
     def on_ack(self, peer: PeerId, ack: TaskAck, now: Instant, out: Outbox) -> None:
-        """Drop a result that the borrower has acknowledged."""
         if (name := run_name(peer, ack.run)) in self._kept:
             self._forget(name)
 

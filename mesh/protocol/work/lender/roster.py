@@ -1,6 +1,6 @@
 """The lender's own table: its pools and agents, who has each agent, and what runs on it.
 
-All parts of the lender share this one value. Leases begin, change and end through its methods alone.
+All services of the lender share this one value. Leases begin, change and end through its methods alone.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Agent:
     epoch: int = 1  # rises when a run comes from elsewhere: the runtime refuses orders of a lower one
     ready: bool = False
     worked: bool = False  # since it was ready
-    retired: bool = False  # the configuration has it no more
+    retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
     loan: LentLease | None = None
     counter: int = 0  # of its leases

@@ -154,9 +154,7 @@ class Runs(Service):
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Repeat the messages that a borrower may have missed. It ignores reports on a moved run before
-        TASK_MOVED.
-        """
+        """Repeat what a borrower may have missed. It ignores reports on a moved run before TASK_MOVED."""
         peer, results = link.peer, self._results.of(link.peer)
         runs = [run for run in self._roster.runs.values() if run.borrower == peer]
         for moved in [*(run.moved for run in runs), *(kept.moved for kept in results.values())]:
@@ -217,7 +215,7 @@ class Runs(Service):
         self.start(run, now, out)
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Begin, once both the directories and the agent are ready: it may still tidy up after the task before."""
+        """Start the run once its directories are here and its agent has finished tidying up after the last task."""
         order, loan, agent = run.order, run.loan, run.loan.agent
         if run.started or run.awaited or not agent.ready:
             return
@@ -267,7 +265,7 @@ class Runs(Service):
         out.add(Instruct(order=task))
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
-        """Write down the run of a coding agent, if its borrower takes checkpoints."""
+        """Persist the run of a coding agent, if its borrower takes checkpoints."""
         pool = run.pool
         if not (run.order.takes_checkpoints and pool.coding_agent):
             return None
@@ -486,7 +484,7 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """An agent reports the end of its run first. If it has not, the work of that run is gone."""
+        """Conclude the stopping runs of an idle agent. It reports their end first, so their work is gone."""
         for turn in self._unfinished.stopping():
             if turn.conversation.agent == notice.agent:
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)

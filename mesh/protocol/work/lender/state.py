@@ -20,7 +20,7 @@ from mesh.protocol.work.usage import Ledger
 
 
 class LenderState:
-    """Each part knows only those before it."""
+    """Each member is built only from those before it."""
 
     def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:
         self.files = files

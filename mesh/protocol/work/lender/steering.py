@@ -51,21 +51,21 @@ class Steering:
         files.keep_found("remarks", self._needed)
 
     def open(self, run: Run, now: Instant) -> None:
-        """A run has come. The attachments of its order are fetched with its other directories."""
+        """Open the dialogue of a new run. Its order's attachments are fetched with its other directories."""
         if run.pool.coding_agent:
             remarks = {remark.id: remark for remark in run.order.remarks}
             until = now + run.order.attached_s * SECOND
             self._dialogues[run.name] = _Dialogue(run, remarks, len(remarks), attached_until=until)
 
     def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[Words, ...], bool]:
-        """The agent begins. Return the words that it begins with, and whether somebody can answer it."""
+        """Return the words that the agent begins with, and whether somebody can answer it."""
         if (dialogue := self._dialogues.get(run.name)) is None:
             return (), False
         dialogue.ends, dialogue.attended = now + duration_s * SECOND, self._plan_look(dialogue, now)
         return tuple(remark.words for remark in list(dialogue.remarks.values())[: dialogue.told]), dialogue.attended
 
     def close(self, run: Run, now: Instant) -> list[Remark]:
-        """The run is over here. Return all that its borrower has said to it."""
+        """End the dialogue of a run. Return all that its borrower has said to it."""
         if (dialogue := self._dialogues.pop(run.name, None)) is None:
             return []
         self._context.timers.cancel(("attended", run.name))

@@ -35,7 +35,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
     why: str = RESTARTED  # the reason why it stops
     expired: bool = False  # its time is over, so another attempt would be useless
     over: bool = False
-    usage: Usage = NO_USAGE  # so far; it is not written down as it grows
+    usage: Usage = NO_USAGE  # so far; it is not persisted as it grows
 
     @property
     def name(self) -> str:
@@ -50,7 +50,7 @@ class Unfinished:
         self._turns: dict[str, Turn] = {}
 
     def restore(self, body: bytes) -> None:
-        """Take one from disk. No run outlives its node, so it is stopping."""
+        """Load a turn from disk. No run outlives its node, so it is stopping."""
         turn = cbor.decode_as(body, Turn)
         self._forget(turn.name)
         if not turn.over:
@@ -67,7 +67,7 @@ class Unfinished:
         return [self._turns[name] for name in self._roster.stopping]
 
     def open(self, turn: Turn, out: Outbox) -> None:
-        """Write a turn down, before its agent gets it."""
+        """Persist a turn, before its agent gets it."""
         self._turns[turn.name] = turn
         out.persist(RecordKind.TURN, cbor.encode_struct(turn))
 
@@ -77,12 +77,12 @@ class Unfinished:
             self._turns[name] = replace(self._turns[name], usage=usage)
 
     def stop(self, name: str, why: str, *, expired: bool) -> None:
-        """The run has lost its lease."""
+        """Record that the run has lost its lease."""
         turn = self._turns[name] = replace(self._turns[name], why=why, expired=expired)
         self._roster.stopping[name] = turn.conversation.borrower, turn.conversation.id
 
     def close(self, name: str, out: Outbox) -> None:
-        """The run has a durable result, or has moved away."""
+        """Forget a run that has a durable result, or has moved away."""
         if (turn := self._turns.get(name)) is not None:
             self._forget(name)
             out.persist(RecordKind.TURN, cbor.encode_struct(replace(turn, over=True)))

@@ -32,7 +32,7 @@ NOBODY = "no other node that can be reached lends agents of this type to the bor
 
 
 class Departures:
-    """Checks moves at their source. It has no state."""
+    """Checks moves at their source."""
 
     def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context
@@ -161,7 +161,10 @@ class Departures:
 
 
 def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
-    """An old node drops the permit, and could pass the task on at any cost: only `--to` accepts that risk."""
+    """Return the features that a destination needs. An old node drops the permit, and so ignores a budget.
+
+    It could pass the task on at any cost: only `--to` accepts that risk.
+    """
     only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
     used = {
         Feature.PERMITS: only_a_budget or request.confined or request.key not in ("", request.order.key),

@@ -1,8 +1,8 @@
 """Bodies of the messages by which a running agent moves from one node to another.
 
 source                                     destination
-  │ MOVE_REQUEST ────────────────────────► │  may it, and is there a free place of its type and version?
-  │ ◄──────────────────────── MOVE_ANSWER  │  yes: the place is reserved
+  │ MOVE_REQUEST ────────────────────────► │  may it, and is there a free agent of its type and version?
+  │ ◄──────────────────────── MOVE_ANSWER  │  yes: that agent is reserved
   │ MOVE_COPY ───────────────────────────► │  a copy, made while the agent works on; the destination fetches it
   │ ◄───────────────────────── MOVE_COPIED │
   │ MOVE_COPY, final ────────────────────► │  the agent has stopped: what changed since

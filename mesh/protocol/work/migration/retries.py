@@ -43,7 +43,7 @@ class MoveRetries(Service):
             self._look(move, work, now + RETRY_WITHIN, now, out)
 
     def _look(self, move: Move, work: Work, until: Instant, now: Instant, out: Outbox) -> None:
-        """Start the move once the link stands and the destination's offers have come."""
+        """Start the move once the link is up and the destination's offers have come."""
         if now > until or not self._departures.is_current(work) or any(one.work is work for one in self._moves.all()):
             return
         linked = move.destination is not None and self._context.links.stands(move.destination)

@@ -1,9 +1,9 @@
 """Moves: a running agent moves to another node, and resumes there where it stopped.
 
      step         what happens                                       durable
-    1 REQUEST     the source asks a node with a free place           –
+    1 REQUEST     the source asks a node with a free agent           –
     2 VALIDATE    policies, type and version                         –
-    3 ACCEPT      the place is reserved for a while                  –
+    3 ACCEPT      that agent is reserved for a while                 –
     4 PREPARE     a copy travels while the agent works               chunks
     5 CHECKPOINT  the agent ends its step, its last process is gone  –
     6 TRANSFER    what changed since the copy travels                chunks
@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -67,8 +68,8 @@ ANSWER = seconds(10)  # until a node has said whether it takes an agent
 PATIENCE = seconds(120)  # without a sign of the destination; then the agent goes on at the source
 OWN_COPY = seconds(1200)  # for the disk of the source
 AGAIN = seconds(2)  # between two HANDOFFs without an answer
-UNSURE = seconds(60)  # without an answer to HANDOFF: nobody can know from here whether the agent runs
-KEEP = 200  # moves that are over
+UNSURE = seconds(60)  # without an answer to HANDOFF; then the move is UNCERTAIN
+KEEP = 200  # the most ended moves that are remembered
 OVER = "its task has ended meanwhile"
 CONTINUED = "the conversation has gone on, or ended, meanwhile"
 MAX_EPOCH = (1 << 63) - 1
@@ -187,7 +188,7 @@ class Moves(Service):
             MessageType.MOVE_COPIED: Heard(MoveCopied, self._on_copied),
             MessageType.MOVE_ACTIVE: Heard(MoveActive, self._on_active),
         }
-        parties, otherwise = {Sender.DESTINATION: self._is_destination}, {MessageType.MOVE_COPIED: self._say_it_stays}
+        parties, otherwise = {Sender.DESTINATION: self._is_destination}, {MessageType.MOVE_COPIED: self._repeat_abort}
         return self._direct.table(guarded(self._context, heard, parties, otherwise))
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
@@ -247,13 +248,12 @@ class Moves(Service):
                 self._give_up(move, f"the link to {move.to} broke", now, out)
 
     def under_way(self) -> Iterator[tuple[PeerId | None, str]]:
-        """Each move that has not ended: the other node, and a sentence on where it stands."""
+        """Yield each move that has not ended: the other node, and a sentence on its state."""
         for move in self._moves.values():
             if move.state in (MoveState.MOVING, MoveState.UNCERTAIN):
                 yield move.destination, f"the move of {move.agent} to {move.to} is {move.state} at {move.step}"
 
     def all(self) -> list[Move]:
-        """Every move that is remembered, the oldest first."""
         return list(self._moves.values())
 
     def movable(self) -> list[str]:
@@ -341,7 +341,7 @@ class Moves(Service):
         move = self._moves.get(body.move)
         return move is not None and move.destination == peer and move.state is not MoveState.ABORTED
 
-    def _say_it_stays(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
+    def _repeat_abort(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
         """Send ABORT to a peer that missed the end of the move, because this node restarted or the link broke."""
         abort = MoveAbort(move=copied.move, reason="the agent stays where it is")
         self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
@@ -367,7 +367,7 @@ class Moves(Service):
             self._send_copy(move, work.state, now, out, final=True)
 
     def _run_copied(self, copied: RunCopied, now: Instant, out: Outbox) -> None:
-        """The runtime has made a copy; the final one once the agent has stopped."""
+        """Send the copy that the runtime has made. It is the final one once the agent has stopped."""
         copying = (Step.PREPARE, Step.CHECKPOINT)
         moves = [one for one in self._moves.values() if one.run == copied.run and one.state is MoveState.MOVING]
         move = next((one for one in moves if one.step in copying), None)
@@ -441,7 +441,7 @@ class Moves(Service):
         self._context.timers.cancel(("move", move.id))
         if isinstance(work, Run):
             self._lending.moved(work, to, now, out)
-            out.add(Instruct(order=DropRun(run=move.run)))  # it never runs here again, so its place is free
+            out.add(Instruct(order=DropRun(run=move.run)))  # it never runs here again, so the agent is free
         else:
             self._conversations.moved(work, to, now, out)
         self._hand_over(move, now, out)
@@ -454,12 +454,10 @@ class Moves(Service):
         if move.state is MoveState.MOVING and move.stopped_at is not None and now - move.stopped_at > UNSURE:
             move.cause = f"{move.to} does not answer"
             self._enter(move, MoveState.UNCERTAIN, out)
-            self._tell(move, out)
+            self._answer_waiters(move, out)
         message = MoveHandoff(move.id, handoff.root, handoff.epoch, handoff.usage, handoff.token)
         self._direct.send(move.destination, MessageType.MOVE_HANDOFF, message, now, out)
-        self._context.timers.set(
-            ("handoff", move.id), now + AGAIN, lambda then, late: self._hand_over(move, then, late)
-        )
+        self._context.timers.set(("handoff", move.id), now + AGAIN, partial(self._hand_over, move))
 
     def _on_active(self, peer: PeerId, active: MoveActive, now: Instant, out: Outbox) -> None:
         move = self._moves[active.move]
@@ -473,7 +471,7 @@ class Moves(Service):
         move.pause = 0 if move.stopped_at is None else now - move.stopped_at
         self._context.timers.cancel(("handoff", move.id))
         self._context.counters["moves_done"] += 1
-        self._over(move, now, out)
+        self._clean_up(move, now, out)
 
     def _abort(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
         """Abort the move, and resume the agent here. Allowed only before HANDOFF."""
@@ -488,15 +486,15 @@ class Moves(Service):
         move.work, move.cause = None, why
         self._enter(move, MoveState.ABORTED, out)
         self._context.counters["moves_aborted"] += 1
-        self._over(move, now, out)
+        self._clean_up(move, now, out)
 
-    def _over(self, move: Move, now: Instant, out: Outbox) -> None:
+    def _clean_up(self, move: Move, now: Instant, out: Outbox) -> None:
         self._context.timers.cancel(("move", move.id))
         for root in move.offered:
             if move.destination is not None:
                 self._files.withdraw(root, move.destination)
         move.offered.clear()
-        self._tell(move, out)
+        self._answer_waiters(move, out)
         over = [one.id for one in self._moves.values() if one.state in (MoveState.DONE, MoveState.ABORTED)]
         for id_ in over[: max(0, len(over) - KEEP)]:
             handoff = self._moves.pop(id_).handoff
@@ -569,7 +567,7 @@ class Moves(Service):
         else:
             out.reply(request_id, Success(result=self.row(started)))
 
-    def _tell(self, move: Move, out: Outbox) -> None:
+    def _answer_waiters(self, move: Move, out: Outbox) -> None:
         for request_id in move.waiters:
             out.reply(request_id, Success(result=self.row(move)))
         move.waiters.clear()
@@ -629,5 +627,5 @@ class Moves(Service):
         self._stop_forwarding(move.handoff)
         move.cause = f"{move.to} is lost; its task starts again"
         self._enter(move, MoveState.ABORTED, out)
-        self._over(move, now, out)
+        self._clean_up(move, now, out)
         out.reply(request_id, Success(result=self.row(move)))

@@ -3,7 +3,7 @@
     reserved ──the last copy is on disk──► staged ──HANDOFF──► ours, started from that copy ──► its run has ended
         └─── the link breaks, or ABORT ───────┴──► it does not come
 
-A place is reserved first. Until HANDOFF this node asks the source now and then whether the move goes on, since an
+An agent is reserved first. Until HANDOFF this node asks the source now and then whether the move goes on, since an
 ABORT may be lost with a link. It starts the agent after HANDOFF alone, and that is durable before the source may
 forget the agent. When HANDOFF comes late, the borrower may have given the agent up and begun its task anew, so it has
 to ask for the agent first.
@@ -258,9 +258,7 @@ class Arrivals(Service):
             self._answer(peer, request, "", now, out)
 
     def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Infer from a new move that its source took our earlier handoff of this agent, and aborted its earlier
-        moves.
-        """
+        """Infer from a new move that its source took our handoff of this agent, and aborted its earlier moves."""
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
             if arrival.source == peer and not arrival.ours:
@@ -329,9 +327,7 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ANSWER, answer, now, out)
 
     def _expect(self, arrival: Arrival, now: Instant) -> None:
-        """Announce the arrival to the other services. No source can reserve an agent for longer than a lease
-        lasts.
-        """
+        """Announce the arrival to the other services. A reservation lasts no longer than a lease."""
         request = arrival.request
         self._roster.arriving[request.lease.id] = Arriving(
             arrival.borrower,
@@ -375,7 +371,7 @@ class Arrivals(Service):
         self._direct.send(arrival.source, MessageType.MOVE_COPIED, MoveCopied(copy.move, copy.root, error), now, out)
 
     def _ask(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """The source answers with ABORT if the move is over."""
+        """Ask the source whether the move goes on. It answers with ABORT if not."""
         if not arrival.ours:
             copied = MoveCopied(arrival.request.move, arrival.root if arrival.stage is Stage.STAGED else NO_COPY)
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)

@@ -90,7 +90,7 @@ class ConversationList(Service):
         self._answers.reply(request_id, self._row(turns, now) | {"turns": rows[::-1]}, now, out)
 
     def _turns_with(self, beginning: str) -> list[Task]:
-        """The whole id of a conversation stays valid when its first turn is removed."""
+        """Return the turns of a conversation by any task's id. Its own full id outlives its first turn."""
         if turns := self._turns(beginning):
             return turns
         task = self._answers.find(beginning)

@@ -72,7 +72,7 @@ class AskedReviews(Service):
         return False
 
     def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """The result of a task that has not ended is still on its way, so its lender must say this again."""
+        """Acknowledge a decision that nobody needs. If the task has not ended, its lender must repeat it later."""
         with suppress(StoreError):
             if (task := self._store.get(decision.task)) is None or task.ended:
                 self._store.commit(now, out)

@@ -91,7 +91,7 @@ class Steering(Service):
         return {Attached: self._on_attached, RunMoved: lambda notice, now, out: self._tell(notice.task, now, out)}
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """A crash may have kept the end of a task, and lost the turn that was written with it."""
+        """Create the next turns that a crash lost, although it kept the end of their tasks."""
         for task in self._store.unarchived():
             if task.next_turn:
                 self._carry_over(task, now, out)
@@ -225,9 +225,7 @@ class Steering(Service):
     # to the next turn
 
     def _carry_over(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Move the undelivered remarks of an ended task to its next turn. This runs before anybody is told of the
-        end.
-        """
+        """Move the undelivered remarks of an ended task to its next turn, before anybody is told of the end."""
         self._context.timers.cancel(("steer", task.id))
         late = [remark for remark in task.remarks if remark.id not in task.heard]
         why = "" if task.state is TaskState.DONE else "the task ended first"

@@ -152,7 +152,7 @@ class Drafts(Service):
         return draft, replace(result, files=None, checkpoint=None, conversation_s=0, room=0, warning=warning)
 
     def reviewed(self, key: tuple[PeerId, str], waits: bool, comment: str, now: Instant, out: Outbox) -> None:
-        """A change begins or ceases to wait. `comment` is that of a send-back."""
+        """Record that a change begins or ceases to wait. `comment` is that of a send-back."""
         if (draft := self._drafts.get(key)) is not None:
             self._keep(replace(draft, waits=waits, comment=comment or draft.comment), now, out)
 
