@@ -89,7 +89,7 @@ def branch_owner(plan: str) -> str:
 def run(session: Session, file: PlanFile, agents: Agents, *, dry_run: bool = False) -> Plan:
     """Check a plan against the offers, and submit it. Raises UsageError with the line of each fault."""
     known = any(plan["name"] == file.name for plan in session.retry("plan/list")["plans"])
-    last_run = session.retry("plan/show", {"name": file.name})["steps"] if known else ()
+    last_run = session.retry("plan/show", {"name": file.name})["steps"] if known else []
     steps = with_merges(with_types(file, agents, last_run))
     _check_branches(file, steps)
     fields = given(

@@ -100,7 +100,8 @@ class PlanFile:
     def __init__(self, path: Path, text: str | Mapping[str, Any] | None = None) -> None:
         self.path = path
         text = read_toml_text(path, MAX_BYTES) if text is None else text
-        table, self._lines = (_parsed(path, text), _lines_of(text)) if isinstance(text, str) else (text, None)
+        table = _parsed(path, text) if isinstance(text, str) else text
+        self._lines = _lines_of(text) if isinstance(text, str) else None
         self._faults: list[tuple[int, str]] = []
         top = self._checked(table, _PLAN_FIELDS, ())
         self.name: str = top.get("name") or re.sub(r"[^\w.-]+", "-", path.stem).strip(".-")[:48] or "plan"

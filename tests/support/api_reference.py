@@ -178,6 +178,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "usage": (results.Spending,),
     **dict.fromkeys(("lent list", "lent show"), (results.LentRuns,)),
     "lent stop": (results.LentRun,),
+    "review list": (results.Reviews,),
+    **dict.fromkeys(("review show", "review accept", "review reject", "review send-back"), (results.Review,)),
     **dict.fromkeys(("memory put", "memory add", "memory discard", "memory rm"), (results.Written,)),
     "memory incr": (results.Counted,),
     "memory ls": (results.Keys,),
