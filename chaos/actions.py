@@ -114,9 +114,7 @@ class Hangup(Action, frozen=True, kw_only=True, tag="hangup"):
 
 
 class Roam(Action, frozen=True, kw_only=True, tag="roam"):
-    """Change a host's address, as a new VPN or Wi-Fi does. Its connections die silently, and the old address stops
-    working.
-    """
+    """Change a host's address, as a new VPN or Wi-Fi does. Its connections die silently."""
 
     host: str
 
@@ -281,7 +279,7 @@ class Cancel(Action, frozen=True, kw_only=True, tag="cancel"):
 
 
 class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
-    """An operator has the conversation of each coding agent at `host` go on elsewhere, in a turn or between two."""
+    """An operator moves the conversations of the coding agents at `host`, during a turn or between two."""
 
     host: str
 
@@ -303,7 +301,7 @@ class Amend(Action, frozen=True, kw_only=True, tag="amend"):
 
 
 class Verdict(StrEnum):
-    """What an owner may say to a change."""
+    """An owner's decisions on a change."""
 
     ACCEPT = "accept"
     REJECT = "reject"
@@ -325,9 +323,7 @@ class Move(Action, frozen=True, kw_only=True, tag="move"):
 
 
 class Propose(Action, frozen=True, kw_only=True, tag="propose"):
-    """An operator proposes `action`, about the swarm `other` if it needs one. `details` holds the remaining
-    fields.
-    """
+    """An operator proposes `action`, about the swarm `other` if it needs one. `details` has the other fields."""
 
     host: str
     action: str

@@ -25,7 +25,6 @@ class Agenda:
         self._order: list[int] = []  # a heap of the slots
 
     def add(self, entry: Entry) -> None:
-        """Schedule an entry."""
         if entry[0] < self._border:
             heappush(self._near, entry)
             return

@@ -1,6 +1,6 @@
 """Byzantine faults of a queen: false consensus and governance messages, signed with its own key.
 
-    liar = Deceiver(swarm, key, federation, chain, wall_ms)
+    liar = ByzantineQueen(swarm, key, federation, chain, wall_ms)
     liar.lies[ByzantineFault.TWO_BLOCKS] = 0.5        # applies to half of the affected messages
     list(liar.told(message, chance))                # the messages sent instead: none, one or several
 
@@ -83,12 +83,12 @@ class ByzantineQueen:
         """Yield what one recipient gets instead of `message`. `chance` returns the random generator for a fault."""
         said = [message]
         for lie, rate in self.lies.items():
-            said = [word for one in said for word in self._twisted(lie, rate, one, chance(lie))]
+            said = [word for one in said for word in self._altered(lie, rate, one, chance(lie))]
         if code_of(message) == MessageType.NEW_VIEW:
             self.begun.append(unpack_message(message)[1])
         yield from said
 
-    def _twisted(self, lie: ByzantineFault, rate: float, message: bytes, rng: Rng) -> Iterator[bytes]:
+    def _altered(self, lie: ByzantineFault, rate: float, message: bytes, rng: Rng) -> Iterator[bytes]:
         about, tell = LIES[lie]
         code = code_of(message)
         if code in about and rng.random() < rate:
@@ -186,12 +186,12 @@ def _no_bodies(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng
 # view changes
 
 
-def _opened(message: bytes) -> tuple[ViewChange, ViewChangeHeader]:
+def _open_change(message: bytes) -> tuple[ViewChange, ViewChangeHeader]:
     change = cbor.decode_as(unpack_message(message)[1], ViewChange, _LIMIT)
     return change, cbor.decode_as(cose.parse(change.header).payload, ViewChangeHeader)
 
 
-def _held(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, bytes] | None:
+def _block_at(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, bytes] | None:
     """Return the block at `height` (default: the last) and its certificate, or None if the node lacks it."""
     chain = liar.chain()
     if chain is None:
@@ -202,8 +202,8 @@ def _held(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, bytes
 
 def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim a lock on a block that nobody prepared, with whatever certificate is at hand."""
-    change, header = _opened(message)
-    block, certificate = _held(liar) or (None, None)
+    change, header = _open_change(message)
+    block, certificate = _block_at(liar) or (None, None)
     digest = sha256(header.committed_hash) if block is None or rng.random() < 0.5 else block_hash(block)
     false = replace(header, prepared_view=rng.randbelow(header.new_view + _FAR), prepared_hash=digest)
     proof = rng.choice(((change.certificate, change.block), (certificate, block), (None, None)))
@@ -212,15 +212,15 @@ def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rn
 
 def _denied_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim to hold no lock."""
-    yield liar.change(_free(_opened(message)[1]), None, None)
+    yield liar.change(_without_lock(_open_change(message)[1]), None, None)
 
 
 def _false_base(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
     """Claim a committed height that is too low or too high."""
-    change, header = _opened(message)
+    change, header = _open_change(message)
     off = rng.randbelow(2 * _FAR) - _FAR
     height = max(0, header.committed_height + off + (off >= 0))
-    known = _held(liar, height)
+    known = _block_at(liar, height)
     digest = sha256(header.committed_hash) if known is None else block_hash(known[0])
     yield liar.change(
         replace(header, committed_height=height, committed_hash=digest), change.certificate, change.block
@@ -259,11 +259,11 @@ def _unlocked(liar: ByzantineQueen, raw: bytes) -> bytes:
     envelope = cose.parse(raw)
     if envelope.kid != liar.key.public:
         return raw
-    free = _free(cbor.decode_as(envelope.payload, ViewChangeHeader))
+    free = _without_lock(cbor.decode_as(envelope.payload, ViewChangeHeader))
     return cose.seal(ContentType.VIEW_CHANGE, cbor.encode_struct(free), liar.key, liar.federation)
 
 
-def _free(header: ViewChangeHeader) -> ViewChangeHeader:
+def _without_lock(header: ViewChangeHeader) -> ViewChangeHeader:
     return replace(header, prepared_view=-1, prepared_hash=ZERO_DIGEST)
 
 
@@ -356,7 +356,7 @@ def _packed(kind: MessageType, body: Struct) -> bytes:
     return pack_message(kind, cbor.encode_struct(body))
 
 
-_Tell = Callable[[ByzantineQueen, MessageType, bytes, Rng], Iterator[bytes]]
+_Alter = Callable[[ByzantineQueen, MessageType, bytes, Rng], Iterator[bytes]]
 _PROPOSALS = (MessageType.PRE_PREPARE,)
 _BALLOTS = (MessageType.TX_SUBMIT,)
 _CHANGES = (MessageType.VIEW_CHANGE,)
@@ -371,7 +371,7 @@ _PROMISED = (  # the replies that deliver data that the node announced
 _DECISIONS = (MessageType.COMMIT, MessageType.CERTIFICATE, MessageType.CHAIN_BLOCKS)
 
 # For each fault: the message types that it affects, and the function that alters them.
-LIES: dict[ByzantineFault, tuple[tuple[MessageType, ...], _Tell]] = {
+LIES: dict[ByzantineFault, tuple[tuple[MessageType, ...], _Alter]] = {
     ByzantineFault.TWO_BLOCKS: (_PROPOSALS, _two_blocks),
     ByzantineFault.TWO_VOTES: (tuple(_PHASES), _two_votes),
     ByzantineFault.TWO_BALLOTS: (_BALLOTS, _two_ballots),

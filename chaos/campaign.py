@@ -38,7 +38,6 @@ class Plan:
     govern: bool | None = None  # True: the queens govern; False: the creator; None: drawn by the seed
 
     def scenario(self, seed: int) -> Scenario:
-        """The scenario of one seed."""
         return named(
             NAME, seed=seed, swarms=self.swarms, faults_s=self.faults_s, canary=self.canary, govern=self.govern
         )
@@ -56,7 +55,6 @@ class Verdict:
 
 
 def judge(plan: Plan, seed: int) -> Verdict:
-    """Run one seed."""
     report = run(plan.scenario(seed))
     return Verdict(
         seed=seed,
@@ -78,10 +76,10 @@ def campaign(
             if verdict.violation is not None or enough():
                 return
     else:
-        yield from _side_by_side(plan, iter(seeds), jobs, enough)
+        yield from _in_parallel(plan, iter(seeds), jobs, enough)
 
 
-def _side_by_side(plan: Plan, seeds: Iterator[int], jobs: int, enough: Callable[[], bool]) -> Iterator[Verdict]:
+def _in_parallel(plan: Plan, seeds: Iterator[int], jobs: int, enough: Callable[[], bool]) -> Iterator[Verdict]:
     with _pool(jobs) as pool:
         pending: set[Future[Verdict]] = {pool.submit(judge, plan, seed) for seed in islice(seeds, _AHEAD * jobs)}
         over = False
@@ -96,7 +94,7 @@ def _side_by_side(plan: Plan, seeds: Iterator[int], jobs: int, enough: Callable[
             yield from verdicts
 
 
-def _begin() -> None:
+def _init_worker() -> None:
     """Make Ctrl-C end a worker silently. The parent process reports it."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
@@ -117,4 +115,4 @@ def chase_all(names: Sequence[str], *, jobs: int = 1) -> Iterator[tuple[str, Cat
 
 
 def _pool(jobs: int) -> ProcessPoolExecutor:
-    return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_begin)
+    return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker)

@@ -83,5 +83,4 @@ class SimulatedChunks:
         return [entry for page in pages for entry in read_page(self._store.get(page))]
 
     def content(self, entry: Entry) -> bytes:
-        """Return the content of a file."""
         return self._store.get(entry.content)

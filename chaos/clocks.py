@@ -42,7 +42,6 @@ class Clocks:
         self.drift_ppm = ppm
 
     def freeze(self, now: int) -> None:
-        """Freeze the wall clock."""
         self.frozen_ms = self.wall_ms(now)
 
     def mend(self, now: int) -> None:

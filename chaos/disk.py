@@ -47,11 +47,10 @@ class Inode:
 
     @property
     def safe(self) -> bool:
-        """A power cut leaves it as the kernel sees it."""
+        """Whether a power cut would leave the file unchanged."""
         return not self.emptied and self.platter == self.data
 
     def empty(self) -> None:
-        """Truncate the file."""
         self.data, self.dirty, self.emptied = bytearray(), 0, True
 
     def settle(self) -> None:
@@ -200,7 +199,6 @@ class SimulatedDisk:
     # faults and inspection
 
     def used(self) -> int:
-        """Return the number of bytes in use."""
         return sum(len(inode.data) for inode in self.entries.values())
 
     def image(self) -> dict[str, bytes]:
@@ -223,9 +221,7 @@ class SimulatedDisk:
         return SimulatedDisk.holding(files, self.rng)
 
     def after_tear(self, rng: Rng) -> SimulatedDisk:
-        """The disk when each unsynced name change, and a part of each unsynced append, may or may not have
-        survived.
-        """
+        """The disk when each unsynced name change, and a part of each unsynced append, may have survived."""
         files = {}
         for name in sorted({**self.durable_entries, **self.entries}):
             inode = rng.choice([self.durable_entries, self.entries]).get(name)
@@ -234,7 +230,6 @@ class SimulatedDisk:
         return SimulatedDisk.holding(files, self.rng)
 
     def after(self, left: Left, rng: Rng) -> SimulatedDisk:
-        """The disk after a crash of a kind."""
         match left:
             case Left.KILL:
                 return self.after_kill()

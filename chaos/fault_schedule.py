@@ -39,9 +39,7 @@ def lies(rng: Rng, liars: list[str], faults_s: int) -> list[AnyAction]:
 
 
 def restarts(rng: Rng, hosts: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw mass restarts, as after a power cut or an upgrade. All queens, or all but one, are killed at about the
-    same time, each at a different step.
-    """
+    """Draw mass restarts: all queens, or all but one, are killed at about the same time, at different steps."""
     actions: list[AnyAction] = []
     for number in range(rng.randbelow(3)):
         at, chance = rng.randbelow(faults_s * 1_000), rng.split(f"{number}")
@@ -61,7 +59,7 @@ def backed(rng: Rng, hosts: Sequence[str]) -> tuple[str, ...]:
 
 
 def moments(rng: Rng, backups: Sequence[str], faults_s: int) -> list[tuple[str, int]]:
-    """Which of the queens with backups fail, and when."""
+    """Draw the queens with backups that fail, and the times."""
     latest = max(1, faults_s * 1_000 - 5_000)
     return [(host, rng.randbelow(latest)) for host in dict.fromkeys(backups) for _ in range(1 + rng.randbelow(2))]
 
@@ -75,8 +73,8 @@ def successions(
     for number, (host, at) in enumerate(moments):
         chance = rng.split(f"{host}/{number}")
         actions += _failure(chance, host, hosts, spares[host], at)
-        for trouble in chance.sample((_view_fails, _set_changes, _backup_fails), chance.randbelow(3)):
-            actions += trouble(chance, host, hosts, spares[host], at)
+        for draw in chance.sample((_view_fails, _set_changes, _backup_fails), chance.randbelow(3)):
+            actions += draw(chance, host, hosts, spares[host], at)
     for spare in (spare for of_one in spares.values() for spare in of_one):
         times = (rng.randbelow(faults_s * 1_000) for _ in range(WORDS))
         actions += [Write(at_ms=time, host=spare, key=f"{spare}/{word}") for word, time in enumerate(times)]

@@ -147,10 +147,10 @@ def _disk(world: World, action: Disk) -> None:
     match action.fault:
         case DiskFault.FULL:
             host.disk.capacity = host.disk.used()
-            world.later(action.for_ms * MILLISECOND, partial(_mend, world, host, action.fault))
+            world.later(action.for_ms * MILLISECOND, partial(_end_disk_fault, world, host, action.fault))
         case DiskFault.FSYNC_ERROR:
             host.disk.failing["sync"] = errno.EIO
-            world.later(action.for_ms * MILLISECOND, partial(_mend, world, host, action.fault))
+            world.later(action.for_ms * MILLISECOND, partial(_end_disk_fault, world, host, action.fault))
         case DiskFault.BIT_ROT:
             rng = world.rng.split(f"rot/{action.host}/{action.at_ms}")
             host.rotten = host.disk.rot(rng) is not None or host.rotten
@@ -164,7 +164,7 @@ def _disk(world: World, action: Disk) -> None:
             pass
 
 
-def _mend(world: World, host: Host, fault: DiskFault) -> None:
+def _end_disk_fault(world: World, host: Host, fault: DiskFault) -> None:
     """End a disk fault, on whichever disk the host has now."""
     if fault is DiskFault.FULL:
         host.disk.capacity = None
@@ -210,16 +210,11 @@ def _write(world: World, action: Write) -> None:
 def _task(world: World, action: Task) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
-        world.ask(
-            host,
-            TaskSubmit(
-                type=POOL.type,
-                input=msgspec.json.encode(action),
-                priority=action.priority,
-                swarms=action.targets,
-                budget=action.budget,
-            ),
+        given = msgspec.json.encode(action)
+        submit = TaskSubmit(
+            type=POOL.type, input=given, priority=action.priority, swarms=action.targets, budget=action.budget
         )
+        world.ask(host, submit)
 
 
 def _batch(world: World, action: Batch) -> None:

@@ -56,7 +56,6 @@ class Home:
         return peer_id_of(self.node.public)
 
     def identity(self, boot_nonce: bytes) -> Identity:
-        """Return the identity of a process that runs on this home."""
         return Identity(
             swarm=self.swarm,
             name=self.owner or self.name,
@@ -80,9 +79,7 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the verified chain if the disk has exactly these blocks. Otherwise return None: the node verifies
-        it.
-        """
+        """Return the verified chain if the disk has exactly its blocks. On None, the node verifies its own."""
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
 

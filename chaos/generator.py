@@ -71,7 +71,7 @@ MOST_CONVERSATIONS = 3
 STEERED = 0.3  # of the turns
 ASKS = 0.3  # of those
 CANCELLED = 0.3  # of the turns
-LONG = 0.2  # of the turns outlast the time after which a lender is given up
+LONG = 0.2  # the share of turns that may outlast the timeout for a lost lender
 MOST_HAND_ONS = 12
 GOVERNED = 0.95  # of the seeds have a federation that governs itself
 SCATTERED = 0.4  # of the seeds have hosts that nobody can dial, and that move
@@ -93,9 +93,7 @@ def generate(
     agents: bool | None = None,
     scattered: bool | None = None,
 ) -> Scenario:
-    """Return the scenario of a seed. The seed draws `govern`, `backups`, `agents` and `scattered` unless they are
-    given.
-    """
+    """Return the scenario of a seed. It draws `govern`, `backups`, `agents` and `scattered` if they are None."""
     rng = Rng(seed).split("scenario")
     hosts = [f"s{number}" for number in range(1, swarms + 1)]
     kinds = [kind for kind in KINDS if rng.random() < 0.5] or [rng.choice(list(KINDS))]
@@ -181,8 +179,7 @@ def generate(
 
 
 def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
-    """Draw the hosts that may be hostile, that may have corrupted disks (frail), and that may lose their disks
-    (robbed).
+    """Draw the hosts that may be hostile, have corrupted disks (frail), or lose their disks (robbed).
     They are so few that the other members keep a quorum, and forgotten votes cannot cause conflicting decisions. In a
     small federation two majorities may share only one queen, so no queen may be hostile or forget its votes.
     """
@@ -207,7 +204,6 @@ def users(rng: Rng, hosts: list[str], faults_s: int, per_s: int = WRITES_PER_S) 
 
 
 def tasks(rng: Rng, hosts: list[str], faults_s: int, per_s: float = TASKS_PER_S) -> list[AnyAction]:
-    """Work that users give to the federation's agents."""
     return [
         Task(
             at_ms=rng.randbelow(faults_s * 1_000),
@@ -234,7 +230,7 @@ def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s
 def batches(
     rng: Rng, hosts: list[str], lenders: Sequence[str], faults: Sequence[AnyAction], faults_s: int
 ) -> list[AnyAction]:
-    """A batch is soon over, so each begins just before a fault."""
+    """Draw batches of tasks. A batch ends quickly, so each begins just before a fault."""
     times = [fault.at_ms for fault in faults if fault.at_ms < faults_s * 1_000]
     return [
         Batch(
@@ -288,7 +284,7 @@ def steered(rng: Rng, actions: list[AnyAction], hostile: list[str], faults_s: in
 
 
 def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
-    """Each hostile member tries some of the tricks. False words come with conversations."""
+    """Draw some tricks for each hostile member. `steered` draws FALSE_WORDS."""
     tricks = [trick for trick in Trick if trick is not Trick.FALSE_WORDS]
     return [
         Cheat(at_ms=rng.randbelow(faults_s * 1_000), host=host, trick=trick, for_ms=rng.randbelow(30_000))
@@ -298,8 +294,7 @@ def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
 
 
 def moves(rng: Rng, lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Agents that are sent elsewhere while they work: in some seeds many, in others few; now and then to a given
-    swarm."""
+    """Draw moves of working agents: many in some seeds, few in others. Some name their destination."""
     return [
         Move(
             at_ms=rng.randbelow(faults_s * 1_000),

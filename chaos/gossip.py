@@ -58,16 +58,13 @@ class Gossip:
         self._subscribers: dict[str, _Subscriber] = {}
 
     def subscribe(self, host: Host, topic: str) -> None:
-        """Subscribe `host` to the topic."""
         subscriber = self._subscribers[host.name] = _Subscriber(host, topic)
         self._world.later(self._rng.randbelow(HEARTBEAT), lambda: self._heartbeat(subscriber))
 
     def gone(self, host: Host) -> None:
-        """Unsubscribe `host`."""
         self._subscribers.pop(host.name, None)
 
     def publish(self, host: Host, topic: str, message: bytes) -> None:
-        """Publish a message from `host`."""
         subscriber = self._subscribers.get(host.name)
         if subscriber is None:
             return
@@ -89,21 +86,21 @@ class Gossip:
                 self._pass(host, neighbour, letter)
 
     def _pass(self, source: Host, target: Host, letter: Letter) -> None:
-        world, way = self._world, self._links.conditions(source, target)
-        if way.clogs:
-            if len(way.behind) < MAX_WAITING:
-                way.behind.append(partial(self._pass, source, target, letter))
+        world, link = self._world, self._links.conditions(source, target)
+        if link.clogs:
+            if len(link.behind) < MAX_WAITING:
+                link.behind.append(partial(self._pass, source, target, letter))
             return
         for message in world.rules.spoken(source, letter.message, target.name):
-            copies = 2 if way.duplicate and self._rng.random() < way.duplicate else 1
+            copies = 2 if link.duplicate and self._rng.random() < link.duplicate else 1
             sent = (
                 letter if message is letter.message else Letter(world.number(), letter.author, letter.topic, message)
             )
             for _ in range(copies):
-                delay = self._links.delay(way, len(message))
-                if delay is None or (way.corrupt and self._rng.random() < way.corrupt):
+                delay = self._links.delay(link, len(message))
+                if delay is None or (link.corrupt and self._rng.random() < link.corrupt):
                     continue
-                if way.reorder and self._rng.random() < way.reorder:
+                if link.reorder and self._rng.random() < link.reorder:
                     delay += self._rng.randbelow(_REORDERED)
                 world.later(delay, partial(self._arrive, target, source, sent))
 

@@ -42,9 +42,7 @@ class Running(Protocol):
 
 @dataclass(eq=False, slots=True)
 class Host:
-    """A simulated machine. `process` is None while it is down. `image` is its disk at the last start, for a
-    rollback.
-    """
+    """A simulated machine. `process` is None while it is down. `image` is its disk at the last start."""
 
     name: str
     home: Home

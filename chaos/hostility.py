@@ -44,10 +44,10 @@ def _lie(world: World, action: Lie) -> None:
         host.byzantine = True
         world.rules.lies[host.name] = action.rate
 
-        def repent() -> None:
+        def stop() -> None:
             world.rules.lies.pop(action.host, None)
 
-        world.later(action.for_ms * MILLISECOND, repent)
+        world.later(action.for_ms * MILLISECOND, stop)
 
 
 def _deceive(world: World, action: Deceive) -> None:
@@ -57,17 +57,16 @@ def _deceive(world: World, action: Deceive) -> None:
     host.byzantine = True
     liar = world.rules.deceivers.get(host.name)
     if liar is None:
-        liar = world.rules.deceivers[host.name] = _deceiver(world, host)
+        liar = world.rules.deceivers[host.name] = _byzantine_queen(world, host)
     liar.lies[action.lie] = action.rate
 
-    def repent() -> None:
+    def stop() -> None:
         liar.lies.pop(action.lie, None)
 
-    world.later(action.for_ms * MILLISECOND, repent)
+    world.later(action.for_ms * MILLISECOND, stop)
 
 
-def _deceiver(world: World, host: Host) -> ByzantineQueen:
-    """Return a `ByzantineQueen` with the keys, chain and clock of `host`."""
+def _byzantine_queen(world: World, host: Host) -> ByzantineQueen:
 
     def chain() -> Chain | None:
         return None if host.process is None else host.process.node.context.chain

@@ -21,10 +21,10 @@ _Direction = tuple[Host, Host, Conditions]  # source, target, and the conditions
 
 def restore(world: World, source: Host, target: Host) -> None:
     """Permanently remove all faults from the link from `source` to `target`."""
-    way = world.links.conditions(source, target)
-    was_open = way.open
-    _set(way, Conditions())
-    way.cuts, way.clogs, way.healed = 0, 0, True
+    link = world.links.conditions(source, target)
+    was_open = link.open
+    _set(link, Conditions())
+    link.cuts, link.clogs, link.healed = 0, 0, True
     if not was_open:
         world.links.healed(source, target)
 
@@ -38,16 +38,16 @@ def _clog(world: World, action: Clog) -> None:
     _close(world, _breakable(world, action.sources, action.targets, both=False), "clogs", action.for_ms)
 
 
-def _close(world: World, ways: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
+def _close(world: World, directions: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
     """Add a cut or clog to each link for `for_ms`. A link opens again when its last cut and clog have ended."""
-    for _, _, way in ways:
-        setattr(way, what, getattr(way, what) + 1)
+    for _, _, link in directions:
+        setattr(link, what, getattr(link, what) + 1)
 
     def lift() -> None:
-        for source, target, way in ways:
-            if left := getattr(way, what):
-                setattr(way, what, left - 1)
-                if way.open:
+        for source, target, link in directions:
+            if left := getattr(link, what):
+                setattr(link, what, left - 1)
+                if link.open:
                     world.links.healed(source, target)
 
     world.later(for_ms * MILLISECOND, lift)
@@ -63,21 +63,21 @@ def _link(world: World, action: Link) -> None:
         duplicate=action.duplicate,
         reorder=action.reorder,
     )
-    ways = _breakable(world, action.sources, action.targets, both=True)
-    for _, _, way in ways:
-        _set(way, worse)
+    directions = _breakable(world, action.sources, action.targets, both=True)
+    for _, _, link in directions:
+        _set(link, worse)
 
-    def mend() -> None:
-        for _, _, way in ways:
-            _set(way, Conditions())
+    def restore_links() -> None:
+        for _, _, link in directions:
+            _set(link, Conditions())
 
-    world.later(action.for_ms * MILLISECOND, mend)
+    world.later(action.for_ms * MILLISECOND, restore_links)
 
 
-def _set(way: Conditions, to: Conditions) -> None:
+def _set(link: Conditions, to: Conditions) -> None:
     """Copy the delay, bandwidth and error rates of `to`. Cuts and clogs stay."""
-    way.delay, way.jitter, way.bytes_per_s = to.delay, to.jitter, to.bytes_per_s
-    way.loss, way.corrupt, way.duplicate, way.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
+    link.delay, link.jitter, link.bytes_per_s = to.delay, to.jitter, to.bytes_per_s
+    link.loss, link.corrupt, link.duplicate, link.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
 
 
 def _hangup(world: World, action: Hangup) -> None:
@@ -102,8 +102,8 @@ def _breakable(world: World, sources: Sequence[str], targets: Sequence[str], bot
     ]
     if both:
         pairs += [(target, source) for source, target in pairs]
-    ways = [(source, target, world.links.conditions(source, target)) for source, target in pairs]
-    return [way for way in ways if not way[2].healed]
+    directions = [(source, target, world.links.conditions(source, target)) for source, target in pairs]
+    return [link for link in directions if not link[2].healed]
 
 
 def sides(action: AnyAction) -> str:

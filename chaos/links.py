@@ -111,11 +111,10 @@ class Links:
         return found
 
     def of(self, host: Host) -> dict[PeerId, Connection]:
-        """The links that a host thinks it has."""
+        """Return the connections that `host` considers open."""
         return self._links[host.name]
 
     def trusts(self, host: Host, other: Host) -> bool:
-        """Return True if `host` accepts gossip from `other`."""
         return other.peer in self._trusted[host.name]
 
     def neighbours(self, host: Host) -> Iterator[Host]:
@@ -131,7 +130,7 @@ class Links:
         return [end for end in ends if end is not None]
 
     def gossip_passes(self, host: Host, other: Host) -> bool:
-        """`other` is one of the neighbours of `host`."""
+        """Return True if the hosts are linked and trust each other."""
         return self.linked(host, other) and self.trusts(host, other) and self.trusts(other, host)
 
     def linked(self, host: Host, other: Host) -> bool:
@@ -240,12 +239,12 @@ class Links:
         Carriers are not used if every host can be dialled, because they would bypass most cuts.
         """
         direct = [address for address in addresses if carrier_of(address) is None]
-        ways = [address for address in addresses if address not in direct] if self._world.scattered else []
+        relayed = [address for address in addresses if address not in direct] if self._world.scattered else []
         if direct and self._lacks(host, peer, direct[0]):
             self._try(host, peer, direct)
-        if ways and self._lacks(host, peer, ways[0]):
-            wait = HEAD_START if addresses[0] not in ways else 0
-            self._world.later(wait, lambda: self._try(host, peer, ways))
+        if relayed and self._lacks(host, peer, relayed[0]):
+            wait = HEAD_START if addresses[0] not in relayed else 0
+            self._world.later(wait, lambda: self._try(host, peer, relayed))
 
     def _lacks(self, host: Host, peer: PeerId, address: str) -> bool:
         """Return True if there is no link yet, or if `address` is direct and the current link is relayed."""
@@ -267,9 +266,7 @@ class Links:
         world.later(pause, lambda: self._failed(host, peer, address, cause, addresses))
 
     def _leads(self, host: Host, target: Host, carrier: PeerId | None) -> bool:
-        """Return True if `target` accepts direct connections, or if the given carrier has direct links to
-        both hosts.
-        """
+        """Return True if `target` accepts direct connections, or if `carrier` has direct links to both hosts."""
         if carrier is None:
             return target.name not in self._world.scenario.closed
         return bool(self._below(host, target, carrier))
@@ -332,7 +329,6 @@ class Links:
             self._broken(host, connection, reason)
 
     def hang_up(self, host: Host, other: Host) -> None:
-        """Break the connection between two hosts."""
         connection = self.of(host).get(other.peer)
         if connection is not None:
             self._broken(host, connection, "the connection broke")
@@ -398,7 +394,7 @@ class Links:
         if way.open and connection.whole:
             self._world.later(way.delay, lambda: self._end(target, connection, reason))
 
-    def _close_pipe(self, carrier: Host, carried: Connection, end: Host) -> None:
+    def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
         """Close a relayed connection towards `end`, after `carrier` has lost the other end."""
         way, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
         if way.open and link in carried.below and link.other(carrier) is end:
@@ -414,7 +410,7 @@ class Links:
             if host.name in carried.beyond:
                 self._broken(host, carried, "its carrier is gone")
             else:
-                self._close_pipe(host, carried, carried.beyond[lost.name])
+                self._close_relayed(host, carried, carried.beyond[lost.name])
         for peer in [peer for peer, link in links.items() if link is connection]:
             del links[peer]
             self._trusted[host.name].pop(peer, None)

@@ -55,7 +55,7 @@ class Listener:
         return True
 
     def listen(self, work: Work) -> None:
-        """Give the model the words that have come."""
+        """Add the messages that have arrived to the history."""
         unheard, self._unheard = self._unheard, []
         for words in unheard:
             self._hear(words, work)

@@ -60,7 +60,7 @@ class Minimizer:
     best: Scenario = field(init=False)
     violation: Violation | None = None
     runs: int = 0
-    _held: set[Scenario] = field(default_factory=set)
+    _passed: set[Scenario] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self.best = self.scenario
@@ -89,7 +89,7 @@ class Minimizer:
     def _breaks(self, **changes: object) -> bool:
         """Run `best` with these changes. If it fails in the same way, keep it as `best` and return True."""
         candidate = replace(self.best, digest=None, **changes)
-        if candidate == replace(self.best, digest=None) or candidate in self._held:
+        if candidate == replace(self.best, digest=None) or candidate in self._passed:
             return False
         report = self.execute(candidate)
         self.runs += 1
@@ -97,7 +97,7 @@ class Minimizer:
         if same:
             self._keep(candidate, report)
         else:
-            self._held.add(candidate)
+            self._passed.add(candidate)
         self.told(self)
         return same
 
@@ -150,9 +150,7 @@ def _checker(violation: Violation | None) -> str:
 
 
 def without(scenario: Scenario, number: int) -> dict[str, object]:
-    """Return the changes that remove swarm `number`. Later swarms are renumbered. A core that loses its majority is
-    drawn again.
-    """
+    """Return the changes that remove swarm `number` and renumber the rest. A core without a majority is redrawn."""
     gone = {f"s{number}{what}" for what in ("", "'", *SPARES)}  # itself, its twin, its backups
 
     def renamed(host: str) -> str:
@@ -165,21 +163,18 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
         changes: dict[str, object] = {name: renamed(host) for name, host in singles.items()}
         for name in GROUPS:
             if fields.get(name):
-                changes[name] = tuple(renamed(host) for host in fields[name] if host not in gone)
+                changes[name] = remaining(fields[name])
         return None if gone & set(singles.values()) or () in changes.values() else replace(action, **changes)
 
+    def remaining(hosts: Sequence[str]) -> tuple[str, ...]:
+        return tuple(renamed(host) for host in hosts if host not in gone)
+
     swarms = scenario.swarms - 1
-    core = None if scenario.core is None else tuple(renamed(host) for host in scenario.core if host not in gone)
+    core = None if scenario.core is None else remaining(scenario.core)
+    lists = ("late", "backups", "agents", "coders", "private", "owners", "costly", "closed")
     return {
         "swarms": swarms,
-        "late": tuple(renamed(host) for host in scenario.late if host not in gone),
-        "backups": tuple(renamed(host) for host in scenario.backups if host not in gone),
-        "agents": tuple(renamed(host) for host in scenario.agents if host not in gone),
-        "coders": tuple(renamed(host) for host in scenario.coders if host not in gone),
-        "private": tuple(renamed(host) for host in scenario.private if host not in gone),
-        "owners": tuple(renamed(host) for host in scenario.owners if host not in gone),
-        "costly": tuple(renamed(host) for host in scenario.costly if host not in gone),
-        "closed": tuple(renamed(host) for host in scenario.closed if host not in gone),
+        **{name: remaining(getattr(scenario, name)) for name in lists},
         "expire_s": tuple((renamed(host), seconds) for host, seconds in scenario.expire_s if host not in gone),
         "core": core if core is not None and len(core) > swarms // 2 else None,
         "actions": tuple(kept for action in scenario.actions if (kept := moved(action)) is not None),
@@ -187,6 +182,5 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
 
 
 def size(scenario: Scenario) -> str:
-    """Describe the size of a scenario."""
     hosts = {host for action in scenario.actions for host in hosts_of(action)}
     return f"{len(scenario.actions)} actions on {len(hosts)} of {scenario.swarms} swarms, {scenario.faults_s} s"

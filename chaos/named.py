@@ -67,7 +67,7 @@ def named(
     if entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
     else:
-        drawn = _told(name, seed, count, faults_s)
+        drawn = _scripted(name, seed, count, faults_s)
     return msgspec.structs.replace(drawn, canary=canary)
 
 
@@ -80,7 +80,7 @@ def again(scenario: Scenario) -> str:
     )
 
 
-def _told(name: str, seed: int, count: int, faults_s: int) -> Scenario:
+def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
     entry = NAMED[name]
     assert entry.story is not None, f"{name} has a story"
     rng = Rng(seed).split(name)

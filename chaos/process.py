@@ -224,7 +224,6 @@ class Process:
             self._ended_by(end)
 
     def stop(self) -> None:
-        """Shut down cleanly."""
         try:
             self.carry_out(self.node.stop(self.host.clocks.monotonic(self.world.now)))
             self.store.close(self.node.clean_mark())
@@ -307,14 +306,11 @@ class Process:
                     self.world.kept(self, record)
             for effect in commit.rest:
                 if self.fuse is not None:
-                    self._burn(self.fuse)
+                    if self.fuse == 0:
+                        raise Crash
+                    self.fuse -= 1
                 self.world.release(self, effect)
                 self._release(effect)
-
-    def _burn(self, fuse: int) -> None:
-        if fuse == 0:
-            raise Crash
-        self.fuse = fuse - 1
 
     def _release(self, effect: Effect) -> None:
         world, host = self.world, self.host

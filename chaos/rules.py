@@ -19,7 +19,7 @@ from wire.ids import sha256
 from wire.rng import Rng
 
 _REPLAYS = 64  # messages that a Byzantine host keeps for replay
-_SAYINGS = 1 << 16  # the most messages whose repetitions are counted
+_MOST_COUNTED = 1 << 16  # the most messages whose repetitions are counted
 _BOMB = b"\x82\x04" + b"\x5a\x00\x40\x00\x00"  # a BATCH that claims four mebibytes and ends
 
 
@@ -43,7 +43,7 @@ class Chances:
         """Return the generator for this transmission of `message`."""
         digest = sha256(f"{speaker}>{to}/".encode() + message)
         times = self._times[digest] = self._times.pop(digest, 0) + 1
-        if len(self._times) > _SAYINGS:
+        if len(self._times) > _MOST_COUNTED:
             del self._times[next(iter(self._times))]
         return self._rng.split(f"{digest.hex()}/{times}")
 
@@ -112,7 +112,6 @@ def _garbled(message: bytes, kept: Sequence[bytes], rng: Rng) -> Iterator[bytes]
 
 
 def _flipped(message: bytes, rng: Rng) -> bytes:
-    """Flip one random bit."""
     changed = bytearray(message)
     changed[rng.randbelow(len(changed))] ^= 1 << rng.randbelow(8)
     return bytes(changed)

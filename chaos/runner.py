@@ -102,9 +102,7 @@ def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
 
 @contextmanager
 def rare_collections() -> Iterator[None]:
-    """Run the garbage collector rarely. A world has millions of objects and few cycles; collecting costs a tenth of
-    its time.
-    """
+    """Run the garbage collector rarely. A world has few cycles, and collecting would cost a tenth of its time."""
     before = gc.get_threshold()
     gc.set_threshold(_NEW_OBJECTS, *before[1:])
     try:

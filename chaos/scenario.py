@@ -69,7 +69,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             raise ValueError(f"swarms: {self.swarms} is not within 1 to {MAX_SWARMS}")
         if self.faults_s < 0 or self.settle_s < 0:
             raise ValueError("faults_s and settle_s must not be negative")
-        self._check_council()
+        self._check_governance()
         known = {name for number in range(1, self.swarms + 1) for name in (f"s{number}", f"s{number}'")}
         known |= {spare for spares in spares_of(self.backups).values() for spare in spares}
         for host in (
@@ -88,10 +88,9 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 raise ValueError(f"no host is called {host!r}: there are s1 to s{self.swarms}")
 
     def cost_of(self, host: str) -> int:
-        """The price of that host's agents."""
         return COST if host in self.costly else 0
 
-    def _check_council(self) -> None:
+    def _check_governance(self) -> None:
         if not self.govern and (self.handover or self.late or self.backups):
             raise ValueError("handover, late and backups are for federations that govern themselves: govern is false")
         if self.backups and self.handover:

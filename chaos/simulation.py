@@ -43,7 +43,6 @@ class Simulation:
         return host if host is not None and host.address == address else None
 
     def count(self, what: str) -> None:
-        """Increment a counter of the summary."""
         self.counters[what] += 1
 
     # time
@@ -54,7 +53,6 @@ class Simulation:
         self._agenda.add((time if time > self.now else self.now, self._numbers, action))
 
     def later(self, delay: int, action: Callable[[], None]) -> None:
-        """Schedule `action` after `delay`."""
         self.at(self.now + delay, action)
 
     def run(self, until: int) -> None:

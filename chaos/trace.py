@@ -77,11 +77,9 @@ class Trace:
 
     @property
     def records(self) -> list[Record]:
-        """The records that were kept."""
         return [Record(*record) for record in self._records]
 
     def note(self, at: int, host: str, kind: Kind, *values: Value) -> None:
-        """Add a record."""
         record = (at, host, kind, values)
         self._records.append(record)
         self.count += 1
@@ -115,5 +113,4 @@ class Trace:
 
 
 def type_name(message: bytes) -> str:
-    """The name of a message's type."""
     return _TYPE_NAMES.get(code_of(message), "unknown")

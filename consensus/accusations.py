@@ -47,7 +47,6 @@ class Accusation(Statement, frozen=True):
 
 
 def seal_accusation(body: Accusation, key: keys.SigningKey) -> bytes:
-    """Sign an accusation and return its envelope."""
     return cose.seal(ContentType.ACCUSE, cbor.encode_struct(body), key, body.federation)
 
 

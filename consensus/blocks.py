@@ -109,8 +109,7 @@ class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class TermBumpTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Start a swarm's next term. The new queen signs the root-signed certificate and the end of the old term's
-    log."""
+    """Start a swarm's next term. The new queen signs its certificate and the end of the old term's log."""
 
     statement: Sealed
 
@@ -216,8 +215,7 @@ class RenewTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 class ExpireTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Record that the swarm's certificate with the expiry `not_after_ms` has expired. The block's time is the
-    proof."""
+    """Record that a swarm's certificate, valid until `not_after_ms`, has expired by the block's time."""
 
     swarm: Bytes16
     not_after_ms: Natural
@@ -260,7 +258,6 @@ _KINDS = {body: kind for kind, body in _BODIES.items()}
 
 
 def encode_tx(body: TxBody) -> bytes:
-    """Encode a transaction as [kind, body]."""
     return cbor.encode([_KINDS[type(body)], cbor.encode_struct(body)])
 
 
@@ -274,7 +271,6 @@ def decode_tx(raw: bytes) -> TxBody:
 
 
 def join_tx(grant: bytes | None, certificate: bytes, join: bytes | None, *, approved: bool = False) -> bytes:
-    """A transaction that admits the swarm of `certificate`."""
     return encode_tx(JoinTx(grant, certificate, join, approved))
 
 

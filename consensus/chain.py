@@ -6,9 +6,9 @@ After the block with GOVERN, the queens of the epoch's active members certify bl
 A ticket names one block of the inviter's chain, the anchor. A swarm that joined by ticket refuses a chain with
 another block at that height, and does not trust a chain until it reaches the anchor.
 
-A node that is far behind can skip blocks by state sync (a *leap* in the protocol). It knows the validators of its
-epoch, and each block names the hash of the state before it. So with a snapshot of that state it can jump to any block
-of the epoch. The last block of an epoch, appended as usual, defines the next validators. No epoch can be skipped.
+A node that is far behind can skip blocks by state sync. It knows the validators of its epoch, and each block names
+the hash of the state before it. So with a snapshot of that state it can jump to any block of the epoch. The last
+block of an epoch, appended as usual, defines the next validators. No epoch can be skipped.
 
     chain = Chain.from_genesis(raw)
     chain.append(block, certificate)         # verifies everything; RemoteError leaves the chain as it was
@@ -89,7 +89,7 @@ class Chain(Reader):
         self._context = Context(genesis=genesis, block_hash_at=self._hash_at, verify=verify)
         self.head_hash = Digest(genesis.federation_id)
         self._base = self.head_hash  # the parent hash of the first consecutive block
-        self._remembers = True  # the state has all its outcomes: it did not come from a light snapshot
+        self._has_outcomes = True  # the state has all its outcomes: it did not come from a light snapshot
 
     @classmethod
     def from_genesis(cls, raw: bytes, verify: keys.Verify = keys.verify, anchor: Anchor | None = None) -> Chain:
@@ -100,12 +100,8 @@ class Chain(Reader):
         """Return an independent copy. Blocks and states are immutable, so nothing is verified again."""
         twin = Chain(self.genesis, verify or self._verify, self._anchor)
         twin.adopt(self)
-        twin._history, twin.checkpoints, twin.replays = (
-            self._history.copy(),
-            self.checkpoints.copy(),
-            self.replays.copy(),
-        )
-        twin.growth = self.growth.copy()
+        twin._history, twin.checkpoints = self._history.copy(), self.checkpoints.copy()
+        twin.replays, twin.growth = self.replays.copy(), self.growth.copy()
         return twin
 
     def adopt(self, other: Chain) -> None:
@@ -113,7 +109,7 @@ class Chain(Reader):
         self._history, self.checkpoints, self.replays = other._history, other.checkpoints, other.replays
         self.growth = other.growth
         self._last, self.state, self.head_hash = other._last, other.state, other.head_hash
-        self._base, self._remembers = other._base, other._remembers
+        self._base, self._has_outcomes = other._base, other._has_outcomes
         self._judged.clear()
 
     # on disk
@@ -181,7 +177,7 @@ class Chain(Reader):
         The state must have its outcomes. Enough blocks must follow the last state sync for new transactions to refer
         to.
         """
-        return self._remembers and (self.first == 1 or self.height - self.first + 1 >= PROMOTE_HEIGHTS)
+        return self._has_outcomes and (self.first == 1 or self.height - self.first + 1 >= PROMOTE_HEIGHTS)
 
     @property
     def anchored(self) -> bool:
@@ -253,12 +249,12 @@ class Chain(Reader):
         if block.height <= self.height:
             return self._known(block, raw, certificate)
         if state is None:
-            self._grow(block, Record(raw, certificate), landed=False)
+            self._extend(block, Record(raw, certificate), landed=False)
         else:
             self._sync_state(block, Record(raw, certificate, state))
         return True
 
-    def _grow(self, block: Block, record: Record, *, landed: bool) -> None:
+    def _extend(self, block: Block, record: Record, *, landed: bool) -> None:
         digest = block_hash(record.block)
         self._check_place(block)
         # Check the certificate before the expensive validation, since anyone can send a block.
@@ -286,10 +282,10 @@ class Chain(Reader):
             raise ProtocolViolation("a snapshot of another state than the one that was certified", Offence.CHAIN)
         landed = self.copy()
         landed.state, landed.head_hash, landed._last = state, Digest(block.parent_hash), None
-        landed._base, landed._remembers = landed.head_hash, whole
+        landed._base, landed._has_outcomes = landed.head_hash, whole
         landed.replays.note(self.standing, state.standing, block.time_ms)
         landed._history.skip_to(block.height)
-        landed._grow(block, record, landed=whole)
+        landed._extend(block, record, landed=whole)
         self.adopt(landed)
 
     def propose(self, txs: Sequence[bytes], time_ms: int, key: keys.SigningKey) -> tuple[bytes, bytes]:

@@ -29,7 +29,6 @@ class SavedCheckpoint(Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 def encode(saved: SavedCheckpoint) -> bytes:
-    """Encode a checkpoint for its file."""
     return cbor.encode_struct(saved)
 
 

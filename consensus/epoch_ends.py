@@ -2,10 +2,9 @@
 
 An old federation has hundreds of epochs whose states differ in a few rows, so together they take little more space
 than one. Every 64th snapshot is compressed alone, so that reading any of them is fast.
-take hardly more room than one. Each 64th stands by itself, so that none takes long to read.
 
-    turns.note(height, epoch, position, snapshot)   # the block of `height` ended it; `position` is that of its record
-    turns.snapshot(turn)
+    ends.note(height, epoch, position, snapshot)
+    ends.snapshot(ends.next(height))
 """
 
 from __future__ import annotations
@@ -35,44 +34,43 @@ class EpochEnds:
     """An append-only list of epoch ends, in block order."""
 
     def __init__(self, turns: Iterable[EpochEnd] = ()) -> None:
-        self._turns = list(turns)
+        self._ends = list(turns)
         self._read = -1, b""  # the index and content of the snapshot that was read last
 
     def copy(self) -> EpochEnds:
-        """Return an independent copy."""
-        twin = EpochEnds(self._turns)
+        twin = EpochEnds(self._ends)
         twin._read = self._read
         return twin
 
     def note(self, height: int, epoch: int, position: int, snapshot: bytes) -> None:
         """Record that the block at `height` ended `epoch`. `snapshot` is the state before that block."""
-        place = len(self._turns)
+        place = len(self._ends)
         before = self._snapshot(place - 1) if place % _SPAN else b""
         packed = zstandard.ZstdCompressor(dict_data=_dictionary(before)).compress(snapshot)
-        self._turns.append(EpochEnd(height, epoch, position, packed))
+        self._ends.append(EpochEnd(height, epoch, position, packed))
         self._read = place, snapshot
 
     def between(self, after: int, until: int) -> list[EpochEnd]:
         """Return the epoch ends above the height `after`, up to and including `until`."""
-        return self._turns[self._place(after + 1) : self._place(until + 1)]
+        return self._ends[self._index(after + 1) : self._index(until + 1)]
 
     def next(self, height: int) -> EpochEnd | None:
         """Return the end of the epoch that contains `height`; None if it has not ended."""
-        place = self._place(height)
-        return self._turns[place] if place < len(self._turns) else None
+        place = self._index(height)
+        return self._ends[place] if place < len(self._ends) else None
 
     def snapshot(self, turn: EpochEnd) -> bytes:
         """Return the snapshot of the state before the epoch's last block."""
-        return self._snapshot(self._place(turn.height))
+        return self._snapshot(self._index(turn.height))
 
-    def _place(self, height: int) -> int:
-        return bisect_left(self._turns, height, key=attrgetter("height"))
+    def _index(self, height: int) -> int:
+        return bisect_left(self._ends, height, key=attrgetter("height"))
 
     def _snapshot(self, place: int) -> bytes:
         at, snapshot = self._read
         if not place - place % _SPAN <= at <= place:
             at, snapshot = place - place % _SPAN - 1, b""
-        for turn in self._turns[at + 1 : place + 1]:
+        for turn in self._ends[at + 1 : place + 1]:
             snapshot = zstandard.ZstdDecompressor(dict_data=_dictionary(snapshot)).decompress(turn.packed)
         self._read = place, snapshot
         return snapshot

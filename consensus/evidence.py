@@ -72,6 +72,5 @@ def _two_ballots(one: BallotBody, two: BallotBody) -> bool:
 
 
 def _two_batches(one: object, two: object) -> bool:
-    """Whether two batch headers conflict. Each starts with [federation, swarm, term, seq]; the rest is opaque
-    here."""
+    """Whether two batch headers conflict. Only their start is read: [federation, swarm, term, seq]."""
     return isinstance(one, list) and isinstance(two, list) and one[:4] == two[:4] and one != two

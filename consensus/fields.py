@@ -20,5 +20,4 @@ NAME_RULE = "1 to 64 of a-z 0-9 . _ -, beginning with a letter or digit"
 
 
 def is_name(text: str) -> bool:
-    """True for a swarm's or federation's name."""
     return NAME.fullmatch(text) is not None

@@ -63,7 +63,6 @@ class Growth:
         )
 
     def copy(self) -> Growth:
-        """Return an independent copy."""
         return Growth({minute: Counter(added) for minute, added in self._minutes.items()}, self._noted_ms)
 
     def note(self, txs: Iterable[bytes], time_ms: int) -> None:

@@ -57,7 +57,6 @@ class History:
         return history
 
     def copy(self) -> History:
-        """Return an independent copy."""
         twin = History()
         twin._path, twin._blocks, twin.first = list(self._path), list(self._blocks), self.first
         return twin
@@ -75,7 +74,6 @@ class History:
         self._blocks, self.first = [], height
 
     def records(self) -> list[Record]:
-        """Return all records in order."""
         return self._path + self._blocks
 
     def tail(self, from_height: int) -> list[Record]:
@@ -84,7 +82,6 @@ class History:
 
     @property
     def size(self) -> int:
-        """How many records there are."""
         return len(self._path) + len(self._blocks)
 
     def nth(self, position: int) -> Record:
@@ -119,14 +116,12 @@ class CheckpointIndex:
         self.saved: int | None = None  # the height of the checkpoint on disk
 
     def copy(self) -> CheckpointIndex:
-        """Return an independent copy."""
         twin = CheckpointIndex(self.spacing)
         twin.turns, twin._checkpoints, twin.saved = self.turns.copy(), dict(self._checkpoints), self.saved
         return twin
 
     def note(self, height: int, before: State, after: State, position: int, *, landed: bool) -> None:
-        """Index the block at `height`, whose record is at `position`. `landed` says that it follows a whole snapshot
-        from another node."""
+        """Index the block at `height`, whose record is at `position`. `landed`: it follows a whole snapshot."""
         if after.epoch != before.epoch:
             self.turns.note(height, before.epoch, position, snapshot.encode(before, whole=False))
         if landed or (height > 1 and (height - 1) % self.spacing == 0):
@@ -169,10 +164,10 @@ class CheckpointIndex:
         """
         found = [at for at in self._settled(history.height) if height <= at <= pass_not]
         if not found:  # if the blocks are missing, at least lead towards `pass_not`
-            steps = self._over_turns(history, height, pass_not) if height + 1 < history.first else []
+            steps = self._via_epoch_ends(history, height, pass_not) if height + 1 < history.first else []
             return steps if _all_fit(steps) else []
         end = max(found)
-        steps = self._over_turns(history, height, end)
+        steps = self._via_epoch_ends(history, height, end)
         landing = history.nth(self._checkpoints[end].position)
         steps.append(landing._replace(state=self.whole_snapshot(end)))
         return steps if _all_fit(steps) else []
@@ -185,31 +180,31 @@ class CheckpointIndex:
         """
         if history.first > 1:
             return history.up_to(height)
-        steps = self._over_turns(history, 0, height)
-        stands = max((turn.height for turn in self.turns.between(0, height)), default=0)
-        nearest = max((at for at in self._checkpoints if stands + _LEAST < at < height), default=None)
+        steps = self._via_epoch_ends(history, 0, height)
+        reached = max((turn.height for turn in self.turns.between(0, height)), default=0)
+        nearest = max((at for at in self._checkpoints if reached + _LEAST < at < height), default=None)
         if nearest is not None:
             state, position = self._checkpoints[nearest]
             steps.append(history.nth(position)._replace(state=snapshot.encode(state, whole=False)))
-            stands = nearest + 1
-        steps += history.tail(stands + 1)[: height - stands]
+            reached = nearest + 1
+        steps += history.tail(reached + 1)[: height - reached]
         return steps if _all_fit(steps) else history.up_to(height)
 
     def _settled(self, height: int) -> list[int]:
         return sorted(at for at in self._checkpoints if at + _LEAST < height)
 
-    def _over_turns(self, history: History, height: int, end: int) -> list[Record]:
+    def _via_epoch_ends(self, history: History, height: int, end: int) -> list[Record]:
         """Return the records from `height` to the last block up to `end` that ended an epoch."""
         steps: list[Record] = []
-        stands = height
+        reached = height
         for turn in self.turns.between(height, end):
-            if turn.height - stands <= _LEAST and stands + 1 >= history.first:
-                steps += history.tail(stands + 1)[: turn.height - stands]
-            elif turn.height == stands + 1:
+            if turn.height - reached <= _LEAST and reached + 1 >= history.first:
+                steps += history.tail(reached + 1)[: turn.height - reached]
+            elif turn.height == reached + 1:
                 steps.append(history.nth(turn.position))
             else:
                 steps.append(history.nth(turn.position)._replace(state=self.turns.snapshot(turn)))
-            stands = turn.height
+            reached = turn.height
         return steps
 
 
@@ -230,5 +225,4 @@ def bounded(records: Iterable[Record], max_bytes: int, most: int) -> list[Record
 
 
 def hash_of(record: Record | None) -> bytes | None:
-    """The hash of a block, if it is held."""
     return None if record is None else block_hash(record.block)

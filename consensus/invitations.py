@@ -24,8 +24,7 @@ _NEXT = SwarmId(bytes(16))  # a placeholder for the next joiner
 
 
 def brought_in(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
-    """Return `swarm` and everyone that it invited, directly or indirectly, including past members but not the
-    creator."""
+    """Return `swarm` and all that it invited, directly or not. Past members count; the creator does not."""
     guests: dict[SwarmId | None, list[SwarmId]] = {}
     for member in membership.everyone.values():
         guests.setdefault(member.inviter, []).append(member.swarm)

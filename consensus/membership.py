@@ -2,7 +2,7 @@
 
 `Membership` is immutable. Each change returns the next value or raises the reason why it is invalid. A change in the
 block at height h takes effect at h+1, which starts a new epoch. Names are unique among current members. Queen keys of
-past terms are kept for ever, because the batches that they signed are.
+past terms are kept for ever, since the batches that they signed must stay verifiable.
 
 Frequent lookups (members, by name, by peer) are computed once per value and cached. A block can make many changes but
 needs the weights once. So changes leave the weights alone, and `weighed` updates them.
@@ -106,7 +106,6 @@ class Membership:
         return self._sorted
 
     def member(self, swarm: SwarmId) -> Member | None:
-        """Return a current member, or None."""
         found = self.everyone.get(swarm)
         return found if found is not None and found.state not in _GONE else None
 
@@ -118,7 +117,6 @@ class Membership:
         return self._by_peer.get(peer)
 
     def by_backup(self, peer: PeerId) -> Member | None:
-        """Return the member that has `peer` as a backup."""
         return self._by_backup.get(peer)
 
     def rule(self) -> QuorumRule:
@@ -257,20 +255,17 @@ class Membership:
 
     @staticmethod
     def _late_bump(member: Member, cert: MemberCert) -> RemoteError:
-        """Return the error for a bump to a used term: Stale if it was ordered, a violation if it names another
-        queen."""
+        """Return the error for a bump to a used term: Stale if it was ordered, else a violation."""
         detail = f"{member.name} is in term {member.term} already"
         known = member.terms.get(cert.term)
         ordered = known is not None and (known.queen_key, known.peer) == (cert.queen_key, cert.peer)
         return Stale(detail) if ordered else ProtocolViolation(detail, Offence.REPLAY)
 
     def put(self, swarm: SwarmId, state: MemberState) -> Membership:
-        """Set a member's state."""
         return self._with(replace(self._require(swarm), state=state))
 
     def leave(self, swarm: SwarmId) -> Membership:
-        """Let a member leave. Raises Stale in quarantine, which it could otherwise escape by rejoining with a
-        ticket."""
+        """Let a member leave. Raises Stale in quarantine, which it could escape by rejoining with a ticket."""
         if self._require(swarm).state is MemberState.QUARANTINED:
             raise Stale("a swarm in quarantine cannot leave: the members reinstate or expel it")
         return self.put(swarm, MemberState.LEFT)

@@ -30,7 +30,6 @@ class Replays:
         return tuple(self._until_ms.items())
 
     def copy(self) -> Replays:
-        """Return an independent copy."""
         return Replays(dict(self._until_ms))
 
     def note(self, before: GovernanceState, after: GovernanceState, time_ms: int) -> None:

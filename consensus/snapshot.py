@@ -210,7 +210,6 @@ def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -
 
 
 def _state(snapshot: ChainSnapshot, genesis: Genesis, epoch: int) -> State:
-    """Build the state that a snapshot describes."""
     everyone = {SwarmId(row.swarm): _member(row) for row in snapshot.members}
     membership = Membership(
         setting=snapshot.quorum, everyone=everyone, consumed=dict.fromkeys(snapshot.tickets), peak=snapshot.peak

@@ -53,15 +53,13 @@ class State:
 
     @cached_property
     def hash(self) -> Digest:
-        """The state hash, equal on every node at the same height. Before the handover it covers only the
-        membership."""
+        """The state hash, equal on all nodes at one height. Before the handover it covers only the membership."""
         if not self.standing.governed:
             return self.membership.state_hash
         return tagged_hash("zenmesh/state", self.membership.state_hash, self.standing.hash)
 
     @cached_property
     def validators(self) -> ValidatorSet:
-        """The validator set that this state's membership defines."""
         return self.membership.validators(self.epoch)
 
     def after(self, block: Block, context: Context) -> State:
@@ -85,12 +83,12 @@ class State:
     def overdue(self, time_ms: int) -> bool:
         """Whether a block at `time_ms` would close a proposal even without transactions."""
         return any(
-            entry.proposal.body.deadline_ms <= time_ms or _judged(entry, self.validators)[1] is not Status.OPEN
+            entry.proposal.body.deadline_ms <= time_ms or _tally_of(entry, self.validators)[1] is not Status.OPEN
             for entry in self.standing.open.values()
         )
 
     def next_expiry_ms(self) -> int | None:
-        """Return the earliest deadline of an open proposal, in wall time."""
+        """Return the earliest deadline of an open proposal, in chain time."""
         return min((entry.proposal.body.deadline_ms for entry in self.standing.open.values()), default=None)
 
 
@@ -133,20 +131,21 @@ class Step:
             verify=self.context.verify,
         )
         membership, standing = transactions.apply(view, decode_tx(raw))
-        self._left(membership)
-        self._limit(membership)
+        self._check_quorum_remains(membership)
+        if not self._fits_one_block(membership):
+            raise TooManyVoterChanges("a block that changes too many voters at once", Offence.CHAIN)
         self.membership, self.standing = membership, standing
 
     def expire(self) -> None:
         """Expire the proposals whose deadline has passed. A ballot in this block is too late for them."""
         for entry in self.standing.in_order():
             if entry.proposal.body.deadline_ms <= self.time_ms:
-                self._close(entry, Status.EXPIRED, _judged(entry, self.before.validators)[0])
+                self._close(entry, Status.EXPIRED, _tally_of(entry, self.before.validators)[0])
 
     def tally(self) -> None:
         """Close the proposals that their ballots decide, and apply the approved ones."""
         for entry in self.standing.in_order():
-            tally, status = _judged(entry, self.before.validators)
+            tally, status = _tally_of(entry, self.before.validators)
             if status is Status.APPROVED:
                 self._effect(entry, tally)
             elif status is Status.REJECTED:
@@ -172,8 +171,8 @@ class Step:
         void = ""
         try:
             membership, standing = ACTIONS[body.action].effect(context, details)
-            self._left(membership)
-            if not self._within(membership):
+            self._check_quorum_remains(membership)
+            if not self._fits_one_block(membership):
                 return  # it stays open, and the next block tallies it again
             self.membership, self.standing = membership, standing
             if goes_on(replace(context, membership=membership), details):
@@ -195,11 +194,7 @@ class Step:
         self.standing = self.standing.closed(outcome)
         self.decided += 1
 
-    def _limit(self, membership: Membership) -> None:
-        if not self._within(membership):
-            raise TooManyVoterChanges("a block that changes too many voters at once", Offence.CHAIN)
-
-    def _left(self, membership: Membership) -> None:
+    def _check_quorum_remains(self, membership: Membership) -> None:
         """Check that the remaining voters form a quorum. Otherwise nothing could be decided again, not even a fix."""
         if membership is self.membership or not self.before.standing.governed:
             return
@@ -211,7 +206,7 @@ class Step:
                 "the remaining voters would have no quorum: first reinstate or expel suspended and expired members"
             )
 
-    def _within(self, membership: Membership) -> bool:
+    def _fits_one_block(self, membership: Membership) -> bool:
         """Whether the change of voters fits in one block. New voters and changed weights count as changes."""
         if membership is self.membership or not self.before.standing.governed:
             return True
@@ -229,7 +224,7 @@ def _voters(membership: Membership) -> dict[SwarmId, tuple[bytes, int]]:
     return {m.swarm: (m.queen_key, m.certified_weight) for m in voting}
 
 
-def _judged(entry: OpenProposal, voters: ValidatorSet) -> tuple[Tally, Status]:
+def _tally_of(entry: OpenProposal, voters: ValidatorSet) -> tuple[Tally, Status]:
     body = entry.proposal.body
     tally = count(entry.ballots, voters, left_out(body))
     return tally, judge(tally, body.subject, voters)

@@ -47,8 +47,7 @@ from wire.types import ContentType
 
 
 def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[ValidatorSet, ContentType]:
-    """Return the validators that certify the next `block`, and the content type that they sign. Raises
-    RemoteError."""
+    """Return the validators of the next `block`, and the content type that they sign. Raises RemoteError."""
     if chain.governed:
         return _of_queens(chain, block, verify)
     txs = [decode_tx(tx) for tx in block.txs]

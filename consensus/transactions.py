@@ -230,7 +230,7 @@ def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[
 
 
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
-    """Raises Stale if a queen of an earlier term signed. It may not know yet that it was replaced."""
+    """Raises Stale if a queen of an earlier term signed. That queen may not know yet that it was replaced."""
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):
         raise Stale(f"{what} by a queen of the term before: another one speaks for the swarm since")

@@ -73,7 +73,6 @@ class ValidatorSet:
         return None if position is None else self.validators[position]
 
     def by_key(self, key: PublicKey) -> Validator | None:
-        """Return the validator with this queen key, if any."""
         return next((validator for validator in self.validators if validator.key == key), None)
 
     def leader(self, view: int, height: int) -> Validator:
@@ -85,7 +84,6 @@ class ValidatorSet:
         return sum(map(self._weights.get, dict.fromkeys(swarms), repeat(0)))
 
     def is_quorum(self, swarms: Iterable[SwarmId]) -> bool:
-        """Whether `swarms` form a quorum."""
         return self.rule.reached(self.weight(swarms), self.total)
 
     def is_weak(self, swarms: Iterable[SwarmId]) -> bool:
@@ -93,7 +91,6 @@ class ValidatorSet:
         return reaches_weak_quorum(self.weight(swarms), self.total)
 
     def is_majority(self, swarms: Iterable[SwarmId]) -> bool:
-        """Whether `swarms` hold more than half of the weight."""
         return reaches_majority(self.weight(swarms), self.total)
 
     # fault tolerance
@@ -106,8 +103,7 @@ class ValidatorSet:
 
     @property
     def liars_tolerated(self) -> int:
-        """The number of validators that can be Byzantine, in the worst case, while the rest still decide and
-        agree."""
+        """The number of validators that can be Byzantine, at worst, while the rest still decide and agree."""
         if self.rule.name is QuorumName.MAJORITY:
             return 0
         lying, count = 0, 0

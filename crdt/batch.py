@@ -90,7 +90,6 @@ def build(header: Header, ops: bytes, key: keys.SigningKey) -> bytes:
 
 
 def encode_ops(ops: Sequence[bytes]) -> bytes:
-    """The ops part of a batch."""
     return cbor.encode(list(ops))
 
 

@@ -62,7 +62,6 @@ class Count:
         return replace(self, added=added, removed=False, ids=(self.ids + id_)[-MAX_IDS * _ID :])
 
     def encode(self) -> bytes:
-        """The value of the entry."""
         return cbor.encode([self.added.encode(), self.taken.encode(), self.removed, self.ids])
 
     @staticmethod

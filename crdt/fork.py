@@ -37,7 +37,6 @@ class ForkProof:
 
 
 def build(one: bytes, other: bytes) -> bytes:
-    """The proof made of two sealed headers."""
     return cbor.encode(sorted((one, other)))
 
 

@@ -147,12 +147,10 @@ def path_of(op: Op) -> bytes:
 
 
 def key_path(collection: str, key: str) -> bytes:
-    """The path of a register."""
     return sha256(cbor2.dumps([collection, key])).digest()
 
 
 def element_path(collection: str, key: str, element: bytes | None) -> bytes:
-    """The path of a set element."""
     return sha256(cbor2.dumps([collection, key, element])).digest()
 
 
@@ -168,12 +166,10 @@ def _number(value: int) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _bytes_head(length: int) -> bytes:
-    """Return the CBOR head of a byte string of this length."""
     return cbor2.dumps(bytes(length)).removesuffix(bytes(length))
 
 
 def entry_digest(entry: bytes) -> bytes:
-    """The leaf digest of an entry."""
     digest = _ENTRY_HASH.copy()
     digest.update(entry)
     return digest.digest()

@@ -97,7 +97,7 @@ class Replica(Namespace):
         self.shared = Shared()
         self.proofs: dict[Author, bytes] = {}
         self._root: Digest | None = None
-        self._kept: dict[Author, tuple[Row, bytes]] = {}  # every row with its part of the root, ascending
+        self._rows: dict[Author, tuple[Row, bytes]] = {}  # every row with its part of the root, ascending
         self._stale: dict[Author, None] = {}  # authors whose row must be rebuilt
 
     # writing
@@ -249,11 +249,9 @@ class Replica(Namespace):
     heads = rows
 
     def row(self, author: Author) -> Row | None:
-        """The row of one author, if it has one."""
         return self._vector().get(author, (None, b""))[0]
 
     def head(self, author: Author) -> Head | None:
-        """The head of one log; None when nothing of it is held."""
         log = self.logs.get(author)
         return log.head if log else None
 
@@ -312,19 +310,19 @@ class Replica(Namespace):
 
     def _vector(self) -> dict[Author, tuple[Row, bytes]]:
         """Return all rows, ascending. Only those of changed logs are rebuilt."""
-        news = False
+        added = False
         for author in self._stale:
             log = self.logs[author]
             if log.head is None and log.flag is Flag.CLOSED:  # closed before its first batch: the same as unknown
-                self._kept.pop(author, None)
+                self._rows.pop(author, None)
                 continue
             row = Row(author.swarm, author.term, log.seq, log.head_hash, log.trie.root, log.flag)
-            news = news or author not in self._kept
-            self._kept[author] = row, _part(row)
-        if news:
-            self._kept = dict(sorted(self._kept.items()))
+            added = added or author not in self._rows
+            self._rows[author] = row, _part(row)
+        if added:
+            self._rows = dict(sorted(self._rows.items()))
         self._stale.clear()
-        return self._kept
+        return self._rows
 
     def _changed(self, author: Author) -> None:
         self._root = None

@@ -42,7 +42,7 @@ from wire.ids import SwarmId
 VALUES, SETS, COUNTS = "shared", "shared-set", "shared-count"
 
 _COLLECTIONS = (VALUES, SETS, COUNTS)
-_BEGINNING = VALUES.encode()  # the prefix of these collection names; it starts at byte 2 of an op
+_PREFIX = VALUES.encode()  # the prefix of these collection names; it starts at byte 2 of an op
 _EVER = 1 << 64  # no stamp is larger
 
 
@@ -80,11 +80,11 @@ class Shared:
 
     def __init__(self) -> None:
         self._keys: dict[str, dict[Slot, Words]] = {}
-        self._news: dict[str, dict[tuple[Slot, Author], bytes]] = {}  # entries that are not decoded yet
+        self._undecoded: dict[str, dict[tuple[Slot, Author], bytes]] = {}  # entries that are not decoded yet
         self._authors: dict[Author, None] = {}  # the authors with entries in the index
         self._corrections: dict[Author, ClockCorrections] = {}
         self._redated: dict[Author, OwnerLog] = {}  # logs with a new clock correction, reindexed before the next read
-        self._sorted = SortedKeys()  # of `_keys` and `_news`
+        self._sorted = SortedKeys()  # of `_keys` and `_undecoded`
         self._limits: Mapping[SwarmId, tuple[int, int]] = {}
 
     # following the logs
@@ -92,7 +92,7 @@ class Shared:
     def follow(self, log: OwnerLog, ops: Iterable[bytes]) -> None:
         """Index the `ops` that were just applied to `log`."""
         for raw in ops:
-            if raw.startswith(_BEGINNING, 2):
+            if raw.startswith(_PREFIX, 2):
                 op = decode_op(raw)
                 if op.collection == CLOCK:  # a correction changes the time of every entry in this log
                     self._redated[log.author] = log
@@ -112,11 +112,11 @@ class Shared:
         if log.author in self._authors:
             del self._authors[log.author]
             places = [(key, slot) for key, slots in self._keys.items() for slot in slots]
-            places += [(key, slot) for key, news in self._news.items() for slot, _ in news]
+            places += [(key, slot) for key, undecoded in self._undecoded.items() for slot, _ in undecoded]
             for key, slot in places:
                 self._drop(log.author, key, slot)
         for entry in log.entries.values():
-            if _BEGINNING in entry[:64]:
+            if _PREFIX in entry[:64]:
                 self._note(log.author, decode_op(op_of(entry)), entry)
 
     def _note(self, author: Author, op: Op, entry: bytes | None) -> None:
@@ -129,33 +129,33 @@ class Shared:
         if entry is None:
             self._drop(author, op.key, slot)
         else:
-            self._news.setdefault(op.key, {})[slot, author] = entry
+            self._undecoded.setdefault(op.key, {})[slot, author] = entry
             self._authors[author] = None
             self._sorted.set(op.key, True)
 
     def _drop(self, author: Author, key: str, slot: Slot) -> None:
-        news, slots = self._news.get(key, {}), self._keys.get(key, {})
-        if news.pop((slot, author), None) is not None and not news:
-            del self._news[key]
-        words = slots.get(slot, {})
-        if words.pop(author, None) is not None and not words:
+        undecoded, slots = self._undecoded.get(key, {}), self._keys.get(key, {})
+        if undecoded.pop((slot, author), None) is not None and not undecoded:
+            del self._undecoded[key]
+        entries = slots.get(slot, {})
+        if entries.pop(author, None) is not None and not entries:
             del slots[slot]
             if not slots:
                 del self._keys[key]
-        if key not in self._keys and key not in self._news:
+        if key not in self._keys and key not in self._undecoded:
             self._sorted.set(key, False)
 
     def _slots(self, key: str) -> dict[Slot, Words]:
         """Return all entries for `key`. They are decoded lazily here, since most are never read."""
         for log in list(self._redated.values()):
             self.relist(log)
-        for (slot, author), raw in self._news.pop(key, {}).items():
+        for (slot, author), raw in self._undecoded.pop(key, {}).items():
             self._drop(author, key, slot)
             entry = decode_entry(raw, author.term)
             if entry.dot[:2] > self._limits.get(author.swarm, (_EVER, 0)):
                 continue
             try:
-                value = _meaning(entry.op, author)
+                value = _decode_value(entry.op, author)
             except DecodeError:
                 continue  # ignore a malformed entry: a member may write anything to its own log
             stamp = Stamp(made_at(entry.hlc, self.corrections(author)), author.swarm, *entry.dot)
@@ -172,14 +172,14 @@ class Shared:
     # reading
 
     def keys(self, prefix: str = "", latest: int = _EVER, after: str | None = None) -> Iterator[tuple[str, Kind]]:
-        """The keys that begin with `prefix`, sort after `after` and show something, ascending."""
+        """Yield the keys with a visible value that begin with `prefix` and sort after `after`, ascending."""
         for key in self._sorted.matching(prefix, after):
             if (kind := self.kind(key, latest)) is not None:
                 yield key, kind
 
     def kind(self, key: str, latest: int = _EVER) -> Kind | None:
         """Return the type of the value at `key`; None if there is none."""
-        if _shows_count(self._words(key, (COUNTS, None))):
+        if _shows_count(self._entries_at(key, (COUNTS, None))):
             return Kind.COUNT
         if any(True for _ in self._elements(key, latest)):
             return Kind.SET
@@ -187,7 +187,7 @@ class Shared:
 
     def value(self, key: str, latest: int = _EVER) -> bytes | None:
         """The value that was written last."""
-        newest = _newest(self._words(key, (VALUES, None)), latest)
+        newest = _newest(self._entries_at(key, (VALUES, None)), latest)
         return None if newest is None else newest.value
 
     def elements(self, key: str, latest: int = _EVER) -> list[bytes]:
@@ -195,24 +195,23 @@ class Shared:
         return sorted(self._elements(key, latest))
 
     def count(self, key: str) -> int:
-        """The sum of all that was counted."""
         return total_of(self._counts(key).values())
 
-    def _words(self, key: str, slot: Slot) -> Words:
+    def _entries_at(self, key: str, slot: Slot) -> Words:
         return self._slots(key).get(slot, {})
 
     def _counts(self, key: str) -> dict[Author, Count]:
-        return {author: word.value for author, word in self._words(key, (COUNTS, None)).items()}
+        return {author: one.value for author, one in self._entries_at(key, (COUNTS, None)).items()}
 
     def _elements(self, key: str, latest: int) -> Iterator[bytes]:
         clears = self._clears(key, latest)
-        for (collection, element), words in self._slots(key).items():
-            if collection == SETS and element is not None and _inside(words, clears, latest):
+        for (collection, element), entries in self._slots(key).items():
+            if collection == SETS and element is not None and _is_member(entries, clears, latest):
                 yield element
 
     def _clears(self, key: str, latest: int) -> list[SlotEntry]:
         """The removals of the whole set."""
-        return [word for word in self._words(key, (SETS, None)).values() if word.stamp.hlc <= latest]
+        return [one for one in self._entries_at(key, (SETS, None)).values() if one.stamp.hlc <= latest]
 
     # writing
 
@@ -225,33 +224,35 @@ class Shared:
         if op.kind in ELEMENTS:
             found = [slots.get((SETS, op.value), {}), slots.get((SETS, None), {})]
         else:  # for a set, this op removes all its elements
-            found = [words for (collection, _), words in slots.items() if collection == op.collection]
-        newest = [_newest(words, latest) for words in found]
-        return max((word.stamp.hlc for word in newest if word is not None), default=0)
+            found = [entries for (collection, _), entries in slots.items() if collection == op.collection]
+        newest = [_newest(entries, latest) for entries in found]
+        return max((one.stamp.hlc for one in newest if one is not None), default=0)
 
     def discard(self, author: Author, key: str, element: bytes) -> Op:
-        """The op of `author` that takes `element` out of the set."""
+        """Return the op by which `author` removes `element` from the set."""
         observed = self._others(author, key, (SETS, element))
         return Op(collection=SETS, key=key, kind=OpKind.RM, value=element, observed=observed)
 
     def delete(self, author: Author, key: str) -> Op:
-        """The op of `author` that removes the value."""
+        """Return the op by which `author` removes the value."""
         observed = self._others(author, key, (VALUES, None))
         return Op(collection=VALUES, key=key, kind=OpKind.DEL, value=None, observed=observed)
 
     def _others(self, author: Author, key: str, slot: Slot) -> tuple[tuple[int, int, int], ...]:
         """Return the dots that other logs hold in a slot. A tombstone must stay while there are any."""
-        words = [word for other, word in self._words(key, slot).items() if other != author and word.value is not None]
-        newest = sorted(words, key=_by_stamp, reverse=True)[:MAX_OBSERVED]
-        return tuple((word.stamp.term, word.stamp.seq, word.stamp.place) for word in newest)
+        entries = [
+            one for other, one in self._entries_at(key, slot).items() if other != author and one.value is not None
+        ]
+        newest = sorted(entries, key=_by_stamp, reverse=True)[:MAX_OBSERVED]
+        return tuple((one.stamp.term, one.stamp.seq, one.stamp.place) for one in newest)
 
     def clear(self, key: str) -> bytes:
         """Return the value that removes a whole set: the last observed position of each log in it."""
         seen: dict[Author, tuple[int, int]] = {}
-        for (collection, element), words in self._slots(key).items():
+        for (collection, element), entries in self._slots(key).items():
             if collection == SETS and element is not None:
-                for author, word in words.items():
-                    seen[author] = max(seen.get(author, (0, 0)), (word.stamp.seq, word.stamp.place))
+                for author, one in entries.items():
+                    seen[author] = max(seen.get(author, (0, 0)), (one.stamp.seq, one.stamp.place))
         return cbor.encode([[*author, *last] for author, last in sorted(seen.items())])
 
     def add(
@@ -283,31 +284,31 @@ class Shared:
 
     def waste(self, author: Author, latest: int) -> Iterator[Op]:
         """Yield ops that delete `author`'s entries that neither show nor hide anything."""
-        for key in dict.fromkeys([*self._keys, *self._news]):
-            for (collection, element), words in self._slots(key).items():
-                if author in words and self._idle(author, key, (collection, element), latest):
+        for key in dict.fromkeys([*self._keys, *self._undecoded]):
+            for (collection, element), entries in self._slots(key).items():
+                if author in entries and self._redundant(author, key, (collection, element), latest):
                     kind = OpKind.DEL if element is None else OpKind.RM
                     yield Op(collection=collection, key=key, kind=kind, value=element, observed=())
 
-    def _idle(self, author: Author, key: str, slot: Slot, latest: int) -> bool:
+    def _redundant(self, author: Author, key: str, slot: Slot, latest: int) -> bool:
         """Whether the visible value is the same without `author`'s entry in this slot."""
-        words = self._words(key, slot)
-        mine = words[author]
+        entries = self._entries_at(key, slot)
+        mine = entries[author]
         if slot == (COUNTS, None):
-            return not _shows_count(words) and not _shows_count({a: w for a, w in words.items() if a != author})
+            return not _shows_count(entries) and not _shows_count({a: w for a, w in entries.items() if a != author})
         if slot == (SETS, None):
-            elements = [words for (collection, inner), words in self._slots(key).items() if inner is not None]
-            added = [word.stamp for words in elements for word in words.values() if word.value is not None]
+            elements = [entries for (collection, inner), entries in self._slots(key).items() if inner is not None]
+            added = [one.stamp for entries in elements for one in entries.values() if one.value is not None]
             return not any(_cleared(stamp, [mine]) for stamp in added)
         if mine.value is None:
-            return all(word.value is None for word in words.values())
+            return all(one.value is None for one in entries.values())
         if slot == (VALUES, None):
-            return _newest(words, latest) != mine
+            return _newest(entries, latest) != mine
         clears = self._clears(key, latest)
-        return _cleared(mine.stamp, clears) or not _inside(words, clears, latest)
+        return _cleared(mine.stamp, clears) or not _is_member(entries, clears, latest)
 
 
-def _meaning(op: Op, author: Author) -> Any:
+def _decode_value(op: Op, author: Author) -> Any:
     """Decode an entry's value; None for a removal. Raises DecodeError if it does not fit its collection."""
     place = op.collection, op.kind
     if place in ((SETS, OpKind.RM), (VALUES, OpKind.DEL)):
@@ -322,17 +323,17 @@ def _meaning(op: Op, author: Author) -> Any:
     return {(swarm, term): (seq, place) for swarm, term, seq, place in rows}
 
 
-def _newest(words: Words, latest: int) -> SlotEntry | None:
-    return max((word for word in words.values() if word.stamp.hlc <= latest), key=_by_stamp, default=None)
+def _newest(entries: Words, latest: int) -> SlotEntry | None:
+    return max((one for one in entries.values() if one.stamp.hlc <= latest), key=_by_stamp, default=None)
 
 
-def _by_stamp(word: SlotEntry) -> Stamp:
-    return word.stamp
+def _by_stamp(one: SlotEntry) -> Stamp:
+    return one.stamp
 
 
-def _inside(words: Words, clears: Sequence[SlotEntry], latest: int) -> bool:
+def _is_member(entries: Words, clears: Sequence[SlotEntry], latest: int) -> bool:
     """Whether an element is in its set. An ADD that a removal of the whole set observed no longer counts."""
-    standing = {a: w for a, w in words.items() if w.value is None or not _cleared(w.stamp, clears)}
+    standing = {a: w for a, w in entries.items() if w.value is None or not _cleared(w.stamp, clears)}
     newest = _newest(standing, latest)
     return newest is not None and newest.value is not None
 
@@ -345,7 +346,7 @@ def _cleared(stamp: Stamp, clears: Iterable[SlotEntry]) -> bool:
     )
 
 
-def _shows_count(words: Words) -> bool:
+def _shows_count(entries: Words) -> bool:
     """Whether a counter exists: it was not removed, or it has additions that the removal did not observe."""
-    newest = _newest(words, _EVER)
-    return newest is not None and (not newest.value.removed or total_of(w.value for w in words.values()) != 0)
+    newest = _newest(entries, _EVER)
+    return newest is not None and (not newest.value.removed or total_of(w.value for w in entries.values()) != 0)

@@ -13,7 +13,6 @@ class SortedKeys:
         self._keys = sorted(keys)
 
     def set(self, key: str, present: bool) -> None:
-        """Add `key`, or remove it."""
         self._keys[bisect_left(self._keys, key) : bisect_right(self._keys, key)] = [key] if present else []
 
     def matching(self, prefix: str, after: str | None = None) -> Iterator[str]:

@@ -108,7 +108,6 @@ class Trie:
         return next((digest for at, digest in _items(node) if at == path), None)
 
     def put(self, path: bytes, digest: bytes) -> None:
-        """Set the digest at `path`."""
         self.update({path: digest})
 
     def remove(self, path: bytes) -> None:
@@ -142,11 +141,10 @@ class Trie:
         yield from _walk(self._root, 0, after)
 
     def copy(self) -> Trie:
-        """An independent trie with the same entries."""
         return Trie(self.walk())
 
     def _descend(self, prefix: Prefix) -> tuple[_Node, int]:
-        """The node at `prefix`, or the bucket that ends the way there, and its depth."""
+        """Return the node at `prefix`, or the bucket above it that covers it, and its depth."""
         node = self._root
         for depth, step in enumerate(prefix):
             if not isinstance(node, _Branch):
@@ -184,7 +182,7 @@ def _built(records: list[bytes], depth: int) -> _Node:
     if len(records) <= SPLIT or depth == MAX_DEPTH:
         return b"".join(records)
     children: list[_Node] = [b""] * FANOUT
-    for step, part in _parted(records, depth).items():
+    for step, part in _by_nibble(records, depth).items():
         children[step] = _built(part, depth + 1)
     return _Branch(children, len(records) * _RECORD)
 
@@ -194,7 +192,7 @@ def _changed(node: _Node, changes: list[bytes], depth: int) -> _Node:
     if not isinstance(node, _Branch):
         return _built(_merged(node, changes), depth)
     children, hashes = node.children, node.hashes
-    for step, part in _parted(changes, depth).items():
+    for step, part in _by_nibble(changes, depth).items():
         before = len(children[step])
         after = children[step] = _changed(children[step], part, depth + 1)
         node.size += len(after) - before
@@ -212,7 +210,7 @@ def _merged(bucket: bytes, changes: list[bytes]) -> list[bytes]:
     return sorted([record for record in latest.values() if len(record) == _RECORD])
 
 
-def _parted(records: list[bytes], depth: int) -> dict[int, list[bytes]]:
+def _by_nibble(records: list[bytes], depth: int) -> dict[int, list[bytes]]:
     """`records` by their nibble at `depth`."""
     parts: dict[int, list[bytes]] = {}
     at, shift = depth >> 1, 0 if depth & 1 else 4
@@ -233,7 +231,6 @@ def _hash(node: _Node) -> bytes:
 
 
 def _hashes(branch: _Branch) -> list[bytes]:
-    """The hashes of a node's children."""
     hashes = branch.hashes
     for step, child in enumerate(branch.children):
         if not hashes[step]:

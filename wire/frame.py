@@ -36,11 +36,11 @@ _VALUE_SIZES = {25: 2, 26: 4}  # the bytes that follow a CBOR head, by its low b
 
 def pack_message(code: int, payload: bytes) -> bytes:
     """A message of type `code` (see `wire.types`)."""
-    return _beginning(code, len(payload)) + payload
+    return _prefix(code, len(payload)) + payload
 
 
 @lru_cache(maxsize=4096)
-def _beginning(code: int, size: int) -> bytes:
+def _prefix(code: int, size: int) -> bytes:
     """Return the prefix for a payload of `size` bytes. It is cached: most messages are small and of few types."""
     return _PAIR + cbor.head(0, code) + cbor.head(2, size)
 
@@ -55,7 +55,7 @@ def unpack_message(message: bytes, limit: int = MAX_BODY) -> tuple[int, bytes]:
     except IndexError as error:
         raise DecodeError("not a [type code, payload] message") from error
     # The prefix must be the canonical encoding of this code and size.
-    if code >= MAX_CODE or message[:at] != _beginning(code, size) or len(message) - at != size:
+    if code >= MAX_CODE or message[:at] != _prefix(code, size) or len(message) - at != size:
         raise DecodeError("not a [type code, payload] message")
     return code, message[at:]
 

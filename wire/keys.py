@@ -22,7 +22,6 @@ class SigningKey:
     __slots__ = ("_key", "public")
 
     def __init__(self, seed: bytes) -> None:
-        """From a 32-byte seed."""
         self._key = nacl.signing.SigningKey(seed)
         self.public = PublicKey(bytes(self._key.verify_key))
 

@@ -45,7 +45,6 @@ class Rng:
         return drawn
 
     def bytes(self, count: int) -> bytes:
-        """`count` random bytes."""
         return self._random.randbytes(count)
 
     def choice(self, items: Sequence[T]) -> T:
@@ -57,5 +56,4 @@ class Rng:
         return self._random.sample(items, min(count, len(items)))
 
     def shuffled(self, items: Sequence[T]) -> list[T]:
-        """All of `items` in random order."""
         return self.sample(items, len(items))

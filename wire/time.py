@@ -26,7 +26,6 @@ def seconds(value: float) -> int:
 
 
 def hlc_of(wall_ms: int, counter: int = 0) -> Hlc:
-    """The stamp of `wall_ms` with `counter`."""
     assert 0 <= counter <= _COUNTER_MAX, "HLC counter is 16 bits"
     return Hlc(wall_ms << _COUNTER_BITS | counter)
 

@@ -145,7 +145,7 @@ class Canary:
     core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
     agents: bool | None = None  # whether swarms lend agents; None: drawn by the seed
     coders: tuple[str, ...] = ()  # the hosts with coding agents; empty: drawn by the seed
-    owners: tuple[str, ...] = ()  # the hosts that review; likewise
+    owners: tuple[str, ...] = ()  # the hosts that review changes; empty: drawn by the seed
     scattered: bool = False  # some hosts cannot be dialled, and addresses change
     plain: bool = False  # all are members from the start, nobody has a backup, and every queen approves
 

@@ -21,7 +21,7 @@ from wire.ids import PeerId, SwarmId
 from wire.types import Channel, MessageType
 
 
-def _direct(
+def _send_direct_only(
     driver: ReplicaDriver, swarms: Iterable[SwarmId], channel: Channel, kind: MessageType, body: bytes, out: Outbox
 ) -> None:
     """Send only over direct links."""
@@ -34,7 +34,7 @@ class DirectVotesOnly(Rules):
     """Consensus messages are not sent over relayed links."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.services.find(ReplicaDriver)._send, _direct)
+        plant(process.node.services.find(ReplicaDriver)._send, _send_direct_only)
 
 
 class KeepsDeadLink(Rules):
@@ -49,7 +49,7 @@ class ProbesBehindData(Rules):
     overtaking = False
 
 
-def _single(
+def _add_to_one_area(
     staging: Staging, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None
 ) -> None:
     """Use one staging area per log, for all sessions."""
@@ -67,11 +67,11 @@ class OneStagingArea(Rules):
     """Entries that several peers send for one log are staged as if they came from one peer."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.services.find(AntiEntropy)._staging.add, _single)
+        plant(process.node.services.find(AntiEntropy)._staging.add, _add_to_one_area)
         plant(process.node.services.find(AntiEntropy)._shares.free, _unshared)
 
 
-def _loyal(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
+def _last_carrier_only(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
     """Always dial through the last carrier, even if it is gone."""
     return (through(contact.carrier),) if contact.carrier else Dialer._ways(dialer, peer, contact)
 
@@ -80,4 +80,4 @@ class CarrierNeverReplaced(Rules):
     """A relayed link never changes its carrier."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.context.dialer._ways, _loyal)
+        plant(process.node.context.dialer._ways, _last_carrier_only)

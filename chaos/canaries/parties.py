@@ -1,4 +1,4 @@
-"""Planted bugs in who may speak about a task, and in what its borrower demanded."""
+"""Canaries that skip a check of who may send a message about a task, or of what its borrower demanded."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from wire.types import MessageType
 
 
 class AnySender(Rules):
-    """A borrower takes every member for the lender of a run."""
+    """A borrower treats every member as the lender of a run."""
 
     def booted(self, process: Running) -> None:
         reports: Any = process.node.services.find(Reports)
@@ -25,7 +25,7 @@ class AnySender(Rules):
 
 
 class AnySteerer(Rules):
-    """A lender takes every member for the borrower of a run that it steers."""
+    """A lender accepts steering messages from any member, not only from the borrower."""
 
     def booted(self, process: Running) -> None:
         services: Any = process.node.services

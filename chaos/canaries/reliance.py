@@ -14,7 +14,7 @@ from wire.errors import ProtocolViolation
 from wire.time import Instant
 
 
-def _meek(check: OwnLogCheck, now: Instant) -> None:
+def _never_forget(check: OwnLogCheck, now: Instant) -> None:
     """Never forget an unproven claim."""
 
 
@@ -22,10 +22,10 @@ class ClaimsBindForever(Rules):
     """An unproven claim about a queen's log keeps that queen from signing until it restarts."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.services.find(OwnLogCheck)._forget_claims, _meek)
+        plant(process.node.services.find(OwnLogCheck)._forget_claims, _never_forget)
 
 
-def _sure(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
+def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
     """Assume that an id has only the one proposal that this node has seen."""
     body = decode_tx(tx)
     ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
@@ -39,4 +39,4 @@ class BlamesUnknownBallot(Rules):
     """A node blames the voter for a ballot on a proposal that the node has not seen."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.services.find(ReplicaDriver).on_transaction, _sure)
+        plant(process.node.services.find(ReplicaDriver).on_transaction, _blame_unknown_ballot)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class SentBackCounts(Rules):
-    """A step that waits for a change starts at the owner's first word, even if she sends the change back."""
+    """A step that waits for a change starts at the owner's first decision, even if the change is sent back."""
 
     def booted(self, process: Running) -> None:
         def outcomes(dependencies: Dependencies, task: Task) -> list[Task]:

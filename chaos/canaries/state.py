@@ -14,7 +14,7 @@ from crdt.replica import Receipt, ReceiptStatus
 from crdt.scan import effect_of
 
 
-def _hoard(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:
+def _skip_removals(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:
     """Apply a batch without its removals."""
     return OwnerLog._change(log, [op for op in ops if effect_of(op)[1]], seq, hlc)
 
@@ -26,14 +26,14 @@ class MergeForgetsRemove(Rules):
         replica = process.node.context.replica
         room_for = replica.room_for
 
-        def hoard(_: object, author: Author) -> OwnerLog:
+        def planted_log(_: object, author: Author) -> OwnerLog:
             log = room_for(author)
-            plant(log._change, _hoard)
+            plant(log._change, _skip_removals)
             return log
 
-        plant(replica.room_for, hoard)
+        plant(replica.room_for, planted_log)
         for log in replica.logs.values():
-            plant(log._change, _hoard)
+            plant(log._change, _skip_removals)
 
 
 class DedupeMissing(Rules):
@@ -43,9 +43,9 @@ class DedupeMissing(Rules):
         replica = process.node.context.replica
         receive = replica.receive
 
-        def gullible(_: object, raw: bytes) -> Receipt:
+        def receive_as_new(_: object, raw: bytes) -> Receipt:
             receipt = receive(raw)
             known = receipt.status is ReceiptStatus.DUPLICATE
             return replace(receipt, status=ReceiptStatus.APPLIED) if known else receipt
 
-        plant(replica.receive, gullible)
+        plant(replica.receive, receive_as_new)

@@ -43,17 +43,19 @@ class ClockFromTheFuture(Rules):
         plant(replica.receive, adopting)
 
 
-def _numb_hello(session: SyncSession, hello: Hello) -> None:
-    SyncSession._on_hello(session, structs.replace(hello, rows=tuple(_taken(session, row) for row in hello.rows)))
+def _hello_without_hashes(session: SyncSession, hello: Hello) -> None:
+    SyncSession._on_hello(
+        session, structs.replace(hello, rows=tuple(_with_local_hash(session, row) for row in hello.rows))
+    )
 
 
-def _numb_message(session: SyncSession, message: _Heard) -> list[SyncEvent]:
+def _message_without_hashes(session: SyncSession, message: _Heard) -> list[SyncEvent]:
     if isinstance(message, Wants):
-        message = structs.replace(message, wants=tuple(_taken(session, want) for want in message.wants))
+        message = structs.replace(message, wants=tuple(_with_local_hash(session, want) for want in message.wants))
     return SyncSession._on_message(session, message)
 
 
-def _taken(session: SyncSession, said: Said) -> Said:
+def _with_local_hash(session: SyncSession, said: Said) -> Said:
     """Replace the hash in a peer's claim with the local hash at that sequence number."""
     log = session._replica.logs.get(said.author)
     mine = log.head_at(said.seq) if log is not None else None
@@ -67,10 +69,10 @@ class VectorIgnoresHash(Rules):
         syncing = process.node.services.find(AntiEntropy)
         prepared = syncing._prepared
 
-        def numb(_: object, peer: PeerId, now: Instant) -> _Active:
+        def planted_session(_: object, peer: PeerId, now: Instant) -> _Active:
             active = prepared(peer, now)
-            plant(active.session._on_hello, _numb_hello)
-            plant(active.session._on_message, _numb_message)
+            plant(active.session._on_hello, _hello_without_hashes)
+            plant(active.session._on_message, _message_without_hashes)
             return active
 
-        plant(syncing._prepared, numb)
+        plant(syncing._prepared, planted_session)

@@ -42,15 +42,15 @@ class VoteBeforeFsync(Rules):
             yield Commit(compact=None, records=late, rest=())
 
 
-def _careless(elections: ViewChangeRules, changes: Iterable[Change]) -> Plan:
+def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> Plan:
     """Plan a view without its forced block."""
     return replace(ViewChangeRules.plan(elections, changes), forced=None)
 
 
-def _heedless(views: Views) -> None:
+def _begin_epoch(views: Views) -> None:
     """Plant the bug again in each new epoch."""
     Views.begin_epoch(views)
-    plant(views._elections.plan, _careless)
+    plant(views._change_rules.plan, _plan_without_lock)
 
 
 class NewViewIgnoresPrepared(Rules):
@@ -58,16 +58,16 @@ class NewViewIgnoresPrepared(Rules):
 
     def booted(self, process: Running) -> None:
         views = process.node.services.find(ReplicaDriver).replica._views
-        plant(views.begin_epoch, _heedless)
-        plant(views._elections.plan, _careless)
+        plant(views.begin_epoch, _begin_epoch)
+        plant(views._change_rules.plan, _plan_without_lock)
 
 
-def _lax(rules: SafetyRules, phase: Phase, core: Core) -> bool:
+def _allow_left_views(rules: SafetyRules, phase: Phase, core: Core) -> bool:
     """Allow votes in views that the replica has left."""
     return core.epoch == rules.epoch and rules.voted(phase, core.view, core.height) in (None, core.block_hash)
 
 
-def _stubborn(normal_case: NormalCase, now: Instant) -> None:
+def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
     """Send COMMIT for a prepare quorum in a view that the replica has left."""
     state = normal_case._state
     for view in state.votes.views(Phase.PREPARE, state.height):
@@ -84,11 +84,11 @@ class CommitAfterLeaving(Rules):
 
     def booted(self, process: Running) -> None:
         replica = process.node.services.find(ReplicaDriver).replica
-        plant(replica._normal_case.count, _stubborn)
-        plant(replica._state.rules.allows, _lax)
+        plant(replica._normal_case.count, _commit_in_left_views)
+        plant(replica._state.rules.allows, _allow_left_views)
 
 
-def _tired(pacemaker: Pacemaker, took: int | None) -> None:
+def _keep_failed_count(pacemaker: Pacemaker, took: int | None) -> None:
     """Keep the count of failed views after a decision."""
     failed = pacemaker.failed
     Pacemaker.decided(pacemaker, took)
@@ -99,7 +99,7 @@ class TimerNeverResets(Rules):
     """The view timeout is never reset after a decision."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.services.find(ReplicaDriver).replica._state.pacemaker.decided, _tired)
+        plant(process.node.services.find(ReplicaDriver).replica._state.pacemaker.decided, _keep_failed_count)
 
 
 # quorums
@@ -112,7 +112,7 @@ class _OneLess(QuorumRule):
         return weight > 0 and super().reached(weight + 1, total)
 
 
-def _lenient(chain: Chain) -> ValidatorSet:
+def _smaller_quorum(chain: Chain) -> ValidatorSet:
     """Return the validators with a quorum that is too small by one."""
     found = Chain.validators(chain)
     return replace(found, rule=_OneLess(found.rule.setting, found.rule.members))
@@ -122,11 +122,11 @@ class QuorumLessOne(Rules):
     """One weight less than a quorum decides."""
 
     def booted(self, process: Running) -> None:
-        _count_by(process, _lenient)
+        _count_by(process, _smaller_quorum)
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Near(ValidatorSet):
+class _ReachableOnly(ValidatorSet):
     """Leaves unreachable voters out of the total weight."""
 
     reachable: Callable[[], set[SwarmId]]
@@ -150,7 +150,9 @@ class QuorumOfTheReachable(Rules):
         def near(chain: Chain) -> ValidatorSet:
             found = Chain.validators(chain)
             return (
-                _Near(found.epoch, found.validators, found.rule, 0, reachable=reachable) if chain.governed else found
+                _ReachableOnly(found.epoch, found.validators, found.rule, 0, reachable=reachable)
+                if chain.governed
+                else found
             )
 
         _count_by(process, near)
@@ -188,4 +190,4 @@ def _count_by(process: Running, validators: Callable[[Chain], ValidatorSet]) -> 
     plant(process.node.context.chain.validators, validators)
     replica: Replica = process.node.services.find(ReplicaDriver).replica
     state = replica._state
-    state.validators = state.votes.validators = replica._views._elections._validators = state.chain.validators()
+    state.validators = state.votes.validators = replica._views._change_rules._validators = state.chain.validators()

@@ -24,15 +24,9 @@ _SAMPLES = attrgetter("clock_offsets_ms")
 CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = {
     "inbox": (lambda process: len(process.inbox), lambda config: MAX_INBOX),
     "links": (lambda process: len(process.node.context.links), lambda config: config.max_links),
-    "strangers": (
-        lambda process: len(process.node.context.links.strangers()),
-        lambda config: config.max_strangers,
-    ),
+    "strangers": (lambda process: len(process.node.context.links.strangers()), lambda config: config.max_strangers),
     "contacts": (lambda process: len(process.node.context.dialer.contacts()), lambda config: config.max_book),
-    "logs": (
-        lambda process: len(process.node.context.replica.logs),
-        lambda config: 4096,
-    ),
+    "logs": (lambda process: len(process.node.context.replica.logs), lambda config: 4096),
     "samples of one link's clock": (
         lambda process: max(map(len, map(_SAMPLES, process.node.context.links.all())), default=0),
         lambda config: CLOCK_SAMPLES,
@@ -45,14 +39,8 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = 
         lambda process: process.node.services.find(Announcing).held,
         lambda config: MAX_HELD,
     ),
-    "writes that wait": (
-        lambda process: process.node.services.find(Writer).pending,
-        lambda config: config.max_pending_ops,
-    ),
-    "foreign peers": (
-        lambda process: len(process.node.services.find(Handshake).foreign),
-        lambda config: config.max_book,
-    ),
+    "writes that wait": (lambda process: process.node.services.find(Writer).pending, attrgetter("max_pending_ops")),
+    "foreign peers": (lambda process: len(process.node.services.find(Handshake).foreign), attrgetter("max_book")),
 }
 
 

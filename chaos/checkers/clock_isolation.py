@@ -37,9 +37,9 @@ class ClockIsolation(Checker):
         if signed.author.swarm != context.me.swarm:
             return
         stamp_ms = hlc_wall_ms(signed.header.hlc)
-        leap, self._last_ms[signed.author] = stamp_ms - self._last_ms.get(signed.author, 0), stamp_ms
+        jump, self._last_ms[signed.author] = stamp_ms - self._last_ms.get(signed.author, 0), stamp_ms
         ahead = stamp_ms - _clock_ms(world, process)
-        if min(ahead, leap) <= MOST_MS:  # the usual case
+        if min(ahead, jump) <= MOST_MS:  # the usual case
             return
         clocks = sorted(_clock_ms(world, host.process) for host in world.hosts.values() if host.process is not None)
         ahead = min(ahead, stamp_ms - clocks[(len(clocks) - 1) // 2])

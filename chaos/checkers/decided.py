@@ -37,6 +37,6 @@ class Decided(Checker):
                 yield f"it holds another block at height {seen[0]} than others"
         if world.ledger.fault:
             yield world.ledger.fault
-        leaped = 1 < chain.first <= chain.height <= world.ledger.height
-        if leaped and chain.state != world.ledger.state(chain.height):
-            yield f"it leaped to another state at height {chain.height} than the blocks lead to"
+        synced = 1 < chain.first <= chain.height <= world.ledger.height
+        if synced and chain.state != world.ledger.state(chain.height):
+            yield f"it synced to another state at height {chain.height} than the blocks lead to"

@@ -1,5 +1,4 @@
-"""S12: a closed term is fenced. Nodes that know the next term accept nothing more from it, and the old queen
-acknowledges no write once the new queen has acknowledged one.
+"""S12: a closed term is fenced.
 
 A node that has the block that closes a log holds no batch beyond the close. Two queens of a swarm never acknowledge
 writes at the same time: after the first acknowledgement in a term, none follows in an earlier term. This holds in

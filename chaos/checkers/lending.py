@@ -84,7 +84,7 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
 
 
 def _waits_for_absent(lender: Host, core: Sequence[Host]) -> bool:
-    """All its agents wait for borrowers outside the core. They may do so until the time limit of their tasks."""
+    """Return True if all its agents wait for borrowers outside the core, as they may until their tasks time out."""
     peers, runs = {host.peer for host in core}, lender.process.workers.asking() if lender.process else []
     return sum(run.partition("@")[2] not in peers for run in runs) == POOL.count
 
@@ -108,14 +108,12 @@ def _awaits_others(store: TaskStore, task: Task) -> bool:
 
 
 def _may_run(world: World, task: Task, borrower: Host, lender: Host) -> bool:
-    """Return True if `lender` may run the task. A turn made from steering has no action, and inherits its swarms from
-    the previous turn.
-    """
+    """Return True if `lender` may run the task. A turn made from steering inherits the previous turn's swarms."""
     return task.admits(lender.home.swarm) if task.raw else allowed(world, task.input, borrower, lender)
 
 
 def _trusted(world: World, task: Task) -> bool:
-    """No hostile lender ever had it. Such a lender can return any result, or spoil a checkpoint."""
+    """Return True if no hostile lender had the task. Such a lender can return any result, or spoil a checkpoint."""
     return not any(host.byzantine for attempt in task.attempts for host in world.instances(PeerId(attempt.lender)))
 
 

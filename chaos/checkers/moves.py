@@ -24,7 +24,7 @@ from wire.types import MessageType
 
 
 class Moved(Checker):
-    """Remembers who gave which run to whom."""
+    """Records each handoff of a run."""
 
     name = "moved"
     judges = (Subscribe, Send, Instruct)  # Subscribe marks the start of a process

@@ -46,9 +46,7 @@ class NoFalseBlame(Checker):
 
 
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
-    """Return True if the node has no room, or if a timeout is explained by a network fault, a pause, or the node
-    having left the federation.
-    """
+    """Return True if the node has no room, or if a network fault, a pause or its own departure explains a timeout."""
     if effect.reason.startswith(_SILENCE):
         disturbed = world.links.disturbed(process.host, effect.peer)
         longest = process.node.context.links.stretched(_LONGEST)  # slow round trips extend it in a large federation

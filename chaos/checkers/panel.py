@@ -29,7 +29,7 @@ class Broken(Exception):
 
 
 @dataclass(slots=True)
-class _Look:
+class _LastSeen:
     """The state of a process at its last check."""
 
     steps: int = 0
@@ -51,21 +51,21 @@ class Panel:
 
     def __init__(self, checkers: Sequence[Checker]) -> None:
         self.checkers = tuple(checkers)
-        steppers = self._who_overrides("stepped")
+        steppers = self._overriding("stepped")
         self._stepped = {True: steppers, False: tuple(c for c in steppers if not c.councils)}
-        self._changed = self._who_overrides("changed")
-        self._persisted = self._who_overrides("persisted")
-        self._grew = self._who_overrides("grew")
+        self._changed = self._overriding("changed")
+        self._persisted = self._overriding("persisted")
+        self._grew = self._overriding("grew")
         self._judges = {kind: tuple(c for c in checkers if kind in c.judges) for kind in get_args(Effect)}
         senders = self._judges[Send]
         self._of_any = tuple(c for c in senders if c.words is None)
-        self._of_word = {
+        self._by_message_type = {
             code.value: tuple(c for c in senders if c.words is None or code in c.words) for code in MessageType
         }
-        self._looks: PerProcess[_Look] = PerProcess(_Look)
+        self._last_seen: PerProcess[_LastSeen] = PerProcess(_LastSeen)
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
-        context, look = process.node.context, self._looks.of(process)
+        context, look = process.node.context, self._last_seen.of(process)
         for checker in self._stepped[world.scenario.govern]:
             if look.steps % checker.every == 0:
                 for what in checker.stepped(world, process, event):
@@ -92,8 +92,8 @@ class Panel:
                 self._broken(world, process.host.name, checker.name, what)
 
     def releasing(self, world: World, process: Running, effect: Effect) -> None:
-        if isinstance(effect, Send):  # most are probes, of which no checker has to know
-            judges = self._of_word.get(code_of(effect.message), self._of_any)
+        if isinstance(effect, Send):  # most are probes, which no checker needs
+            judges = self._by_message_type.get(code_of(effect.message), self._of_any)
         else:
             judges = self._judges[type(effect)]
         for checker in judges:
@@ -104,11 +104,10 @@ class Panel:
         self._broken(world, process.host.name, OWN_INVARIANTS, invariant)
 
     def ended(self, world: World, core: Sequence[Host]) -> None:
-        """Judge the end of a run."""
         for checker in self.checkers:
             self._judge(world, "", checker, checker.ended(world, core))
 
-    def _who_overrides(self, method: str) -> tuple[Checker, ...]:
+    def _overriding(self, method: str) -> tuple[Checker, ...]:
         """Return the checkers that override `method`. Skipping the others saves time on every step."""
         return tuple(c for c in self.checkers if getattr(type(c), method) is not getattr(Checker, method))
 

@@ -27,7 +27,7 @@ class Patience:
         self._failed: dict[str, int] = {}
 
     def kept(self, process: Running, record: Persist) -> None:
-        """A record of `process` is durable."""
+        """Count a durable VIEW_CHANGE as a failed view. A durable block resets the count."""
         name = process.host.name
         if record.kind is RecordKind.BLOCK:
             self._failed[name] = 0

@@ -27,21 +27,18 @@ _SLACK = 20 * SECOND  # allows for reconnecting, and for clocks that were wrong 
 
 def calm(world: World, core: Sequence[Host]) -> bool:
     """Return True if no host in the core waits for a decision, or if the core has no quorum."""
-    return not world.quorate(core) or not any(_left(host) for host in expected(world, core))
+    return not world.quorate(core) or not any(_awaited_by(host) for host in expected(world, core))
 
 
-def _left(host: Host) -> list[str]:
-    """What a host still waits for."""
+def _awaited_by(host: Host) -> list[str]:
+    """Describe the proposals and transactions that a host still waits for."""
     if host.process is None:
         return []
     node = host.process.node
     open_ = node.context.chain.standing.open.values()
     left = [f"proposal {entry.proposal.id.hex()[:8]} ({entry.proposal.body.action})" for entry in open_]
-    return (
-        [*left, f"{node.services.find(ReplicaDriver).submitted} transactions of its own"]
-        if node.services.find(ReplicaDriver).submitted
-        else left
-    )
+    submitted = node.services.find(ReplicaDriver).submitted
+    return [*left, f"{submitted} transactions of its own"] if submitted else left
 
 
 class Progress(Checker):
@@ -56,7 +53,7 @@ class Progress(Checker):
         self._patience = Patience()
         self._deadline = 0  # the latest deadline of any proposal
         self._limit: int | None = None  # everything must be decided by this time
-        self._restless = 0
+        self._last_waiting = 0
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, Propose):
@@ -74,10 +71,8 @@ class Progress(Checker):
         if fields["step"] != NoteKind.VIEW_LEFT or process.host.byzantine:
             return
         given, failed = int(str(fields["detail"]).split()[0]), self._patience.failed(process.host)
-        most = min(
-            TimeoutBounds().cap,
-            process.node.services.find(ReplicaDriver).replica.patience << min(failed, MOST_DOUBLINGS),
-        )
+        base = process.node.services.find(ReplicaDriver).replica.patience
+        most = min(TimeoutBounds().cap, base << min(failed, MOST_DOUBLINGS))
         if given > most:
             yield f"it gives the next view {given / SECOND:.0f} s, though {failed} failed since the last decision"
 
@@ -86,14 +81,14 @@ class Progress(Checker):
             if self._limit is None:
                 self._limit = max(world.now, self._deadline) + self._patience.longest(world, world.core) + _SLACK
             if not calm(world, world.core):
-                self._restless = world.now
+                self._last_waiting = world.now
         return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         if not calm(world, core):
             for host in expected(world, core):
-                for what in _left(host):
+                for what in _awaited_by(host):
                     yield f"{host.name} waits for {what}, though a quorum is connected"
-        elif self._limit is not None and self._restless > self._limit and world.quorate(core):
-            late = (self._restless - self._limit) / SECOND
+        elif self._limit is not None and self._last_waiting > self._limit and world.quorate(core):
+            late = (self._last_waiting - self._limit) / SECOND
             yield f"the last decision came {late:.1f} s later than views may take"

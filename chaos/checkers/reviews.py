@@ -142,5 +142,5 @@ def _outcome(task: Task) -> tuple[object, ...]:
 
 
 def _is_honest(world: World, task: Task) -> bool:
-    """Return True if the task's lender is."""
+    """Return True if the task's lender is honest."""
     return all(map(honest, world.instances(PeerId(task.lender))))

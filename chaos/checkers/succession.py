@@ -72,7 +72,7 @@ def _heir(host: Host, backups: Sequence[Backup]) -> bool:
 
 
 class Succession(Checker):
-    """Remembers since when each swarm waits for a queen, and how much more than usual that may take."""
+    """Records when each swarm began to wait for a queen, and the extra time that failed views allow it."""
 
     name = "succession"
     councils = True

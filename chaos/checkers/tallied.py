@@ -34,7 +34,7 @@ class _Open:
     ballots: dict[bytes, Choice] = field(default_factory=dict)
 
     def tally(self, voters: ValidatorSet) -> tuple[Status, Tally]:
-        """What the ballots so far decide, and their weights."""
+        """Return the status that the ballots so far give, and their weights."""
         target = cbor.decode(self.body.details) if self.body.action == "expel" else {}
         without = bytes.fromhex(target["swarm"]) if isinstance(target, dict) and "swarm" in target else None
         weights = {voter.swarm: voter.weight for voter in voters.validators if voter.swarm != without}

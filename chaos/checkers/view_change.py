@@ -28,7 +28,7 @@ from wire.types import MessageType
 _LIMIT = 4 * 1024 * 1024
 
 
-class _Beginning(NamedTuple):
+class _ViewStart(NamedTuple):
     """The base height and the forced block that follow from a NEW_VIEW."""
 
     base: int
@@ -46,7 +46,7 @@ class ViewChangeSafety(Checker):
     words = frozenset((MessageType.NEW_VIEW,))
 
     def __init__(self) -> None:
-        self._begun: dict[tuple[int, int], list[_Beginning]] = {}
+        self._begun: dict[tuple[int, int], list[_ViewStart]] = {}
         self._read: dict[bytes, None] = {}
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
@@ -79,7 +79,7 @@ class ViewChangeSafety(Checker):
         base = max(change.committed_height for change in changes.values())
         locked = [c for c in changes.values() if c.committed_height == base and c.prepared_view >= 0]
         forced = max(locked, key=lambda change: change.prepared_view).prepared_hash if locked else None
-        self._begun.setdefault((epoch, view), []).append(_Beginning(base, forced))
+        self._begun.setdefault((epoch, view), []).append(_ViewStart(base, forced))
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         kept = kept_in(record)
@@ -97,5 +97,5 @@ class ViewChangeSafety(Checker):
         what = f"it votes in view {said.view} of epoch {said.epoch}"
         if not begun:
             yield f"{what}, which nobody began"
-        elif not any(beginning.allows(said.height, said.block) for beginning in begun):
+        elif not any(start.allows(said.height, said.block) for start in begun):
             yield f"{what} for another block at height {said.height} than the view is bound to"

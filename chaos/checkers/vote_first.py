@@ -112,7 +112,7 @@ class VoteFirst(Checker):
                     yield f"it votes on height {said.height}, but its durable data ends with {kept.height}"
 
     def _finds(self, process: Running) -> None:
-        """What the process read from its disk."""
+        """Record the height, ballots and votes that a starting process read from its disk."""
         kept, node = self._kept.of(process), process.node
         kept.height = node.context.chain.height
         kept.ballots.update(dict.fromkeys(ballot for _, ballot in node.services.find(Voting).records()))

@@ -12,9 +12,7 @@ from enum import IntEnum
 
 from chaos.trace import Kind, Record
 
-Arrow = tuple[
-    int, int, int, int, int, int, int
-]  # from, to (times), source, target (lanes), fate, two records (or -1)
+Arrow = tuple[int, int, int, int, int, int, int]  # two times, source and target lanes, fate, two records (or -1)
 
 
 class Fate(IntEnum):

@@ -8,9 +8,9 @@ Two honest instances with one key produce every Byzantine behaviour that needs n
 amnesia and silence (Bano et al., "Twins: BFT Systems Made Robust", OPODIS 2021). The exploration runs the real
 replicas of `consensus.bft`, with real signatures:
 
-    council           the five processes
+    queens            the five processes
     explored_states   the cached states and transitions of each process
-    ways              the delivery patterns
+    patterns          the delivery patterns
     exploring         the breadth-first search
     judging           the invariants of each step
 

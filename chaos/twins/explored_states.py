@@ -1,7 +1,7 @@
 """Caches every state that a replica reaches. Each state (a `ProcessState`) is stored once and has a number.
 
-    minds = ExploredStates(council)
-    mind, letters = minds.react(process, mind, inputs, now)
+    states = ExploredStates(queens)
+    number, letters = states.react(states.begin(process), inputs, now)
 
 A replica is deterministic: its next state and its output follow from its state and its input. So each transition is
 computed once, on a copy of the replica, and then cached. A global state is five numbers and the messages in flight.
@@ -139,19 +139,17 @@ class ExploredStates:
         key = mind, inputs, now
         known = self._memo.get(key)
         if known is None:
-            known = self._memo[key] = self._work_out(self.known[mind], inputs, now)
+            known = self._memo[key] = self._compute(self.known[mind], inputs, now)
         return known
 
-    def _work_out(
-        self, mind: ProcessState, inputs: tuple[Input, ...], now: Instant
-    ) -> tuple[int, tuple[Letter, ...]]:
+    def _compute(self, mind: ProcessState, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
         self.reactions += 1
         chain = self.council.copy_of(mind.chain)
         replica = self._load(mind, chain)
         said = dict(mind.said)
         letters: dict[Letter, None] = {}
         for source, number in inputs:
-            for content, to in self._hear(mind.process, replica, chain, source, self._contents[number], now, said):
+            for content, to in self._deliver(mind.process, replica, chain, source, self._contents[number], now, said):
                 for target in self.council.processes_of(to):
                     if target != mind.process:
                         letters[mind.process, target, self.content(content)] = None
@@ -159,7 +157,7 @@ class ExploredStates:
 
     # one replica
 
-    def _hear(
+    def _deliver(
         self,
         process: int,
         replica: Replica,
@@ -224,13 +222,11 @@ class ExploredStates:
 
     def _load(self, mind: ProcessState, chain: Chain) -> Replica:
         replica, _ = _Loader(mind.raw, self._shared(mind.process, chain)).load()
-        assert isinstance(replica, Replica), "a mind is a replica, and what it said"
+        assert isinstance(replica, Replica), "a pickled state holds a replica and its messages"
         return replica
 
     def _shared(self, process: int, chain: Chain) -> dict[str, object]:
-        """Return the objects that are left out of a pickled state, because the process and the chain
-        determine them.
-        """
+        """Return the objects that are left out of a pickled state: the process and the chain determine them."""
         return {
             "chain": chain,
             "genesis": chain.genesis,

@@ -79,7 +79,7 @@ class Plan:
         steps: list[Step] = []
         for view in range(self.views):
             for number, (exchanges, ways) in enumerate(self.grain.steps(_EXCHANGES + (view > 0))):
-                chosen = tuple(way for way in ways if way in self.among)
+                chosen = tuple(pattern for pattern in ways if pattern in self.among)
                 steps.append(Step(view > 0 and number == 0, exchanges, chosen))
         return steps
 
@@ -99,11 +99,11 @@ class Found:
 
 @dataclass(slots=True)
 class _Trail:
-    """The number of schedules that reach a state. One of them comes from `parent` by `way`."""
+    """The number of schedules that reach a state. One of them comes from `parent` by `pattern`."""
 
     count: int
     parent: State | None
-    way: DeliveryPattern
+    pattern: DeliveryPattern
 
 
 class _Exploration:
@@ -143,22 +143,22 @@ class _Exploration:
         """Submit a transaction at every process."""
         states: State = tuple(map(self._states.begin, range(PROCESSES))), ()
         wishes = [self._states.content(Submit(self._queens.wish(process))) for process in range(PROCESSES)]
-        self._layers = [{self._all_told(states, wishes): _Trail(1, None, OPEN)}]
+        self._layers = [{self._local_inputs(states, wishes): _Trail(1, None, OPEN)}]
 
     def _step(self, step: Step) -> None:
         """Compute the next layer of states."""
         began = self._now + (_A_VIEW if step.up else 0)
         following: dict[State, _Trail] = {}
         for state, trail in self._layers[-1].items():
-            for way in step.ways:
+            for pattern in step.ways:
                 self._now = began
                 try:
-                    reached = self._go(self._up(state) if step.up else state, way, step.exchanges)
+                    reached = self._go(self._expire_timers(state) if step.up else state, pattern, step.exchanges)
                 except Broken as broken:
-                    raise _BrokenAt(broken, state, way) from broken
+                    raise _BrokenAt(broken, state, pattern) from broken
                 known = following.get(reached)
                 if known is None:
-                    following[reached] = _Trail(trail.count, state, way)
+                    following[reached] = _Trail(trail.count, state, pattern)
                 else:
                     known.count += trail.count
         self._layers.append(following)
@@ -166,7 +166,7 @@ class _Exploration:
     def _end(self) -> None:
         """Check liveness: reconnect all processes in each final state, and run views until they decide."""
         meet = self._states.content(Meet())
-        states = {self._all_told(state, [meet] * PROCESSES): state for state in self._layers[-1]}
+        states = {self._local_inputs(state, [meet] * PROCESSES): state for state in self._layers[-1]}
         for _ in range(_MOST_VIEWS):
             following: dict[State, State] = {}
             began = self._now
@@ -176,7 +176,7 @@ class _Exploration:
                     reached = self._go(state, OPEN, _MOST_EXCHANGES)
                     self._now = began + _A_VIEW
                     if not self._all_decided(reached):
-                        following.setdefault(self._up(reached), origin)
+                        following.setdefault(self._expire_timers(reached), origin)
                 except Broken as broken:
                     raise _BrokenAt(broken, origin, OPEN) from broken
             states, self._now = following, began + _A_VIEW
@@ -186,38 +186,38 @@ class _Exploration:
 
     # one state
 
-    def _go(self, state: State, way: DeliveryPattern, exchanges: int) -> State:
+    def _go(self, state: State, pattern: DeliveryPattern, exchanges: int) -> State:
         for _ in range(exchanges):
-            state = self._exchange(state, way)
+            state = self._exchange(state, pattern)
         return state
 
-    def _exchange(self, state: State, way: DeliveryPattern) -> State:
-        """Deliver the messages in flight that `way` allows. The replies are then in flight."""
+    def _exchange(self, state: State, pattern: DeliveryPattern) -> State:
+        """Deliver the messages in flight that `pattern` allows. The replies are then in flight."""
         states, letters = state
         self._now += MILLISECOND
         heard: list[list[Input]] = [[] for _ in states]
         missed: list[Letter] = []
         for letter in letters:
             source, target, content = letter
-            if way[target] >> source & 1:
+            if pattern[target] >> source & 1:
                 heard[target].append((source, content))
             elif self._plan.late:
                 missed.append(letter)
         return self._react(states, heard, missed)
 
-    def _up(self, state: State) -> State:
+    def _expire_timers(self, state: State) -> State:
         """Expire the timers of all processes."""
-        return self._all_told(state, [self._states.content(Tick())] * PROCESSES)
+        return self._local_inputs(state, [self._states.content(Tick())] * PROCESSES)
 
-    def _all_told(self, state: State, contents: list[int]) -> State:
+    def _local_inputs(self, state: State, contents: list[int]) -> State:
         """Give each process a local input: a transaction, a tick or a reconnect."""
         states, letters = state
         return self._react(states, [[(process, content)] for process, content in enumerate(contents)], [*letters])
 
     def _react(self, states: tuple[int, ...], heard: list[list[Input]], under_way: list[Letter]) -> State:
         after: list[int] = []
-        for mind, inputs in zip(states, heard, strict=True):
-            became, letters = self._states.react(mind, tuple(inputs), self._now) if inputs else (mind, ())
+        for before, inputs in zip(states, heard, strict=True):
+            became, letters = self._states.react(before, tuple(inputs), self._now) if inputs else (before, ())
             after.append(became)
             under_way += letters
         self._states.judge.agree(self._states.known[after[process]].chain for process in self._honest)
@@ -229,12 +229,12 @@ class _Exploration:
 
     def _path(self, at: _BrokenAt) -> tuple[str, ...]:
         """Return the patterns that led to the violation, including that of the failing step."""
-        path = [at.way]
+        path = [at.pattern]
         state: State | None = at.state
         for layer in reversed(self._layers):
             if state is not None and state in layer:
                 trail = layer[state]
-                path.append(trail.way)
+                path.append(trail.pattern)
                 state = trail.parent
         return tuple(map(spelled, path[-2::-1]))
 
@@ -242,11 +242,11 @@ class _Exploration:
 class _BrokenAt(Exception):
     """An invariant broke in the step from this state."""
 
-    def __init__(self, broken: Broken, state: State, way: DeliveryPattern) -> None:
+    def __init__(self, broken: Broken, state: State, pattern: DeliveryPattern) -> None:
         super().__init__(str(broken))
         self.broken = broken
         self.state = state
-        self.way = way
+        self.pattern = pattern
 
 
 def explore(

@@ -172,7 +172,9 @@ class NormalCase:
         state = self._state
         if not self._may_propose():
             return
-        block = self._begun() or (self._bound() if state.forced() is not None else self._drafted(now, wall_ms))
+        block = self._proposed_before() or (
+            self._forced_block() if state.forced() is not None else self._draft(now, wall_ms)
+        )
         if block is None:
             return
         core = state.chain.core(block_hash(block), state.view)
@@ -198,19 +200,19 @@ class NormalCase:
         mine = state.voting and state.entered and state.leader().swarm == state.me
         return mine and state.rules.voted(Phase.PREPARE, state.view, state.height) is None
 
-    def _begun(self) -> bytes | None:
+    def _proposed_before(self) -> bytes | None:
         """Return the block that this replica proposed in this slot before a restart. It may propose no other."""
         state = self._state
         digest = state.rules.voted(Phase.PRE_PREPARE, state.view, state.height)
         return None if digest is None else state.rules.bodies()[digest]
 
-    def _bound(self) -> bytes:
+    def _forced_block(self) -> bytes:
         opened = self._state.opened
         assert opened is not None, "a forced block comes with the view that forces it"
         assert opened.block is not None, "a forced block comes whole"
         return opened.block
 
-    def _drafted(self, now: Instant, wall_ms: int) -> bytes | None:
+    def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
         """Draft the next block if one is due. A block that closes a proposal or needs no ballots is due at once."""
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)

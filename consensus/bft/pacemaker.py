@@ -80,5 +80,4 @@ class Pacemaker:
         self.deadline = now + self.timeout()
 
     def due(self, now: Instant) -> bool:
-        """Whether the current view has timed out."""
         return self.deadline is not None and now >= self.deadline

@@ -50,7 +50,7 @@ class Pool:
         # chain growth that the pending transactions would cause, per member
         self._added: Counter[SwarmId] = Counter()
         self._waiting: dict[Digest, Waiting] = {}
-        self._aside: dict[Digest, ParkedBallot] = {}
+        self._parked: dict[Digest, ParkedBallot] = {}
         self._next = chain.next_step(0)
 
     def __len__(self) -> int:
@@ -67,7 +67,7 @@ class Pool:
             Overloaded: the pool is full, or its member has reached the hourly growth limit.
         """
         digest = sha256(tx)
-        if digest in self._waiting or digest in self._aside:
+        if digest in self._waiting or digest in self._parked:
             return
         if len(self) >= self._most or self._bytes + len(tx) > self._most_bytes:
             raise Overloaded("too many transactions wait to be decided: try again later")
@@ -76,14 +76,14 @@ class Pool:
             raise ProtocolViolation("a restore is decided by one member, not by consensus")
         if max(wall_ms, self._chain.time_ms + 1) < self._next.time_ms:  # the clock was ahead and has been corrected
             self.renew(wall_ms)
-        awaited = self._judge(tx, body, wall_ms)
+        awaited = self._validate(tx, body, wall_ms)
         if awaited is not None:
-            self._put_aside(digest, ParkedBallot(awaited, Waiting(tx, now)))
+            self._park(digest, ParkedBallot(awaited, Waiting(tx, now)))
             return
         self._waiting[digest] = Waiting(tx, now)
         self._count(tx, body, 1)
         if isinstance(body, ProposalTx):
-            self._take_back(wall_ms)
+            self._unpark(wall_ms)
 
     def renew(self, wall_ms: int) -> None:
         """Validate all transactions again, after a new block or at a later time. Drop the invalid ones."""
@@ -95,7 +95,7 @@ class Pool:
                 continue
             except RemoteError:
                 self.remove(waiting.tx)
-        self._take_back(wall_ms)
+        self._unpark(wall_ms)
 
     def remove(self, tx: bytes) -> None:
         """Drop a transaction that was ordered or can never be ordered."""
@@ -111,10 +111,9 @@ class Pool:
         return [waiting.tx for waiting in self._waiting.values() if waiting.since <= since]
 
     def oldest(self) -> Instant | None:
-        """Return the arrival time of the oldest transaction."""
         return next((waiting.since for waiting in self._waiting.values()), None)
 
-    def _judge(self, tx: bytes, body: TxBody, wall_ms: int) -> ProposalId | None:
+    def _validate(self, tx: bytes, body: TxBody, wall_ms: int) -> ProposalId | None:
         """Validate `tx`, or raise RemoteError. For a ballot on an unknown proposal, return that proposal's id."""
         self._next.time_ms = max(self._next.time_ms, wall_ms)
         if self._chain.replays.within([tx]):
@@ -151,16 +150,16 @@ class Pool:
         standing = self._next.standing
         return proposal in standing.open or proposal in standing.outcomes
 
-    def _put_aside(self, digest: Digest, ballot: ParkedBallot) -> None:
-        if len(self._aside) >= MAX_ASIDE:
-            del self._aside[next(iter(self._aside))]
-        self._aside[digest] = ballot
+    def _park(self, digest: Digest, ballot: ParkedBallot) -> None:
+        if len(self._parked) >= MAX_ASIDE:
+            del self._parked[next(iter(self._parked))]
+        self._parked[digest] = ballot
 
-    def _take_back(self, wall_ms: int) -> None:
+    def _unpark(self, wall_ms: int) -> None:
         """Add the ballots that were set aside and whose proposal is known now."""
-        for digest, ballot in list(self._aside.items()):
+        for digest, ballot in list(self._parked.items()):
             if self._known(ballot.proposal):
-                del self._aside[digest]
+                del self._parked[digest]
                 try:
                     self.add(ballot.waiting.tx, ballot.waiting.since, wall_ms)
                 except (RemoteError, Overloaded):

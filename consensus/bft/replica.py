@@ -22,16 +22,7 @@ from __future__ import annotations
 import msgspec
 
 from consensus.bft.effects import Blame, Effect, Submit
-from consensus.bft.messages import (
-    MAX_HEARD,
-    CertificateNews,
-    NewView,
-    Phase,
-    PrePrepare,
-    ViewChange,
-    Vote,
-    open_core,
-)
+from consensus.bft.messages import MAX_HEARD, CertificateNews, NewView, Phase, PrePrepare, ViewChange, Vote, open_core
 from consensus.bft.normal_case import NormalCase
 from consensus.bft.replica_state import ReplicaConfig, ReplicaState, Round
 from consensus.bft.safety import SafetyRules, Signed
@@ -69,10 +60,10 @@ class Replica:
         self._views = Views(self._state)
         self._height = chain.height
         self._repeat_at: Instant | None = None
-        self._judged_at: tuple[int, int, bool] | None = None  # where what is held was judged last
+        self._judged_at: tuple[int, int, bool] | None = (
+            None  # the position at which the held messages were last processed
+        )
         self._resume()
-
-    # queries
 
     @property
     def view(self) -> int:
@@ -158,7 +149,7 @@ class Replica:
             Overloaded: the pool is full, or its member has reached the hourly growth limit.
         """
         self._state.pool.add(tx, now, self._state.chain.clock(now, wall_ms))
-        return self._done(now, wall_ms)
+        return self._finish_event(now, wall_ms)
 
     def receive(self, sender: SwarmId, message: MessageType, body: bytes, now: Instant, wall_ms: int) -> list[Effect]:
         """Handle a message from `sender`. A message that no honest replica sends yields a `Blame` effect."""
@@ -168,7 +159,7 @@ class Replica:
                 self._dispatch(sender, message, body, now, wall_ms)
             except RemoteError as error:
                 self._state.add(Blame(sender, error))
-        return self._done(now, wall_ms)
+        return self._finish_event(now, wall_ms)
 
     def met(self, peer: SwarmId) -> list[Effect]:
         """Handle a new connection to a validator: resend the messages that it may still need."""
@@ -181,7 +172,7 @@ class Replica:
 
     def chain_grew(self, now: Instant, wall_ms: int) -> list[Effect]:
         """Catch up with blocks that were appended from outside this replica."""
-        return self._done(now, wall_ms)
+        return self._finish_event(now, wall_ms)
 
     def tick(self, now: Instant, wall_ms: int) -> list[Effect]:
         """Run the view timeout and the retransmissions that are due at `now`."""
@@ -196,7 +187,7 @@ class Replica:
             if self._repeat_at is not None and now >= self._repeat_at:
                 self._repeat_at = None
                 self._repeat(now)
-        return self._done(now, wall_ms)
+        return self._finish_event(now, wall_ms)
 
     def next_deadline(self, now: Instant, wall_ms: int) -> Instant | None:
         """Return the time at which `tick` must be called next."""
@@ -209,10 +200,8 @@ class Replica:
             due.append(now + (expiry_ms - time_ms) * 1_000)
         return min((at for at in due if at is not None), default=None)
 
-    # helpers
-
     @property
-    def _place(self) -> tuple[int, int, bool]:
+    def _position(self) -> tuple[int, int, bool]:
         """The replica's position. It alone decides which held messages can be processed."""
         return self._state.chain.height, self._state.view, self._state.entered
 
@@ -228,19 +217,19 @@ class Replica:
             case ViewChange() as message:
                 self._views.on_view_change(sender, message, now)
             case message:
-                assert isinstance(message, NewView), "each kind of message is handed to who knows it"
+                assert isinstance(message, NewView), "BODIES has no other type"
                 self._views.on_new_view(sender, message, body, now)
 
-    def _done(self, now: Instant, wall_ms: int) -> list[Effect]:
+    def _finish_event(self, now: Instant, wall_ms: int) -> list[Effect]:
         """Finish an event: make all possible progress, set the timers and return the effects."""
         state = self._state
         place = None
-        while place != (place := self._place):
+        while place != (place := self._position):
             self._follow(now, wall_ms)
             if self.voting:
                 self._views.elect(now)
                 self._normal_case.propose(now, wall_ms)
-                self._release(now, wall_ms)
+                self._process_held(now, wall_ms)
                 self._normal_case.count(now)
         pending = self.voting and state.busy(state.chain.clock(now, wall_ms))
         state.pacemaker.work(pending, now)
@@ -266,14 +255,14 @@ class Replica:
         state.pacemaker.decided(None)
         state.pool.renew(state.chain.clock(now, wall_ms))
 
-    def _release(self, now: Instant, wall_ms: int) -> None:
+    def _process_held(self, now: Instant, wall_ms: int) -> None:
         """Process the held messages again if the position has changed.
 
         An invalid one is dropped without blame, because it was not sent for the current position.
         """
-        if self._judged_at == self._place:
+        if self._judged_at == self._position:
             return
-        self._judged_at = self._place
+        self._judged_at = self._position
         for sender, kind, body in self._state.held.take():
             try:
                 self._dispatch(sender, kind, body, now, wall_ms)

@@ -175,7 +175,6 @@ class ReplicaState:
         self.send(signed.message, signed.body, to)
 
     def send(self, message: MessageType, body: bytes, to: SwarmId | None = None) -> None:
-        """Send a message to one validator or to all."""
         if to != self.me:
             self._out.append(Say(message, body, to))
 
@@ -190,11 +189,9 @@ class ReplicaState:
         return len(self.validators) <= self.config.all_to_all
 
     def fetch(self, swarm: SwarmId) -> None:
-        """Request blocks from a swarm that is ahead."""
         self.add_once(Fetch(swarm))
 
     def serve(self, swarm: SwarmId, from_height: int) -> None:
-        """Send blocks to a swarm that is behind."""
         self.add_once(Serve(swarm, max(from_height, 1)))
 
     def note(self, kind: NoteKind, view: int, height: int, detail: str = "") -> None:

@@ -91,11 +91,8 @@ class SafetyRules:
         self._records: dict[tuple[object, ...], bytes] = {}  # the records that the journal must hold, by slot
         self._decided = 0  # the last decided height; votes up to it are forgotten
 
-    # position
-
     @property
     def public(self) -> PublicKey:
-        """The public key that verifies this replica's signatures."""
         return self._key.public
 
     def begin_epoch(self, epoch: int) -> None:
@@ -108,7 +105,7 @@ class SafetyRules:
         """Forget the lock and the votes up to the decided `height`, and refuse to sign any more of them."""
         self._decided = max(self._decided, height)
         self._votes = {slot: vote for slot, vote in self._votes.items() if slot[2] > height}
-        self._records = {slot: record for slot, record in self._records.items() if not self._settled(slot, height)}
+        self._records = {slot: record for slot, record in self._records.items() if not self._obsolete(slot, height)}
         self.lock = None
 
     def records(self) -> list[bytes]:
@@ -147,14 +144,12 @@ class SafetyRules:
     # signing
 
     def pre_prepare(self, core: Core, block: bytes) -> Signed:
-        """Sign a PRE_PREPARE that proposes `block`."""
         assert block_hash(block) == core.block_hash, "a proposal carries the block that it names"
         signature = sign_core(core, self._key, CONTENT[Phase.PRE_PREPARE])
         body = cbor.encode_struct(PrePrepare(cbor.encode_struct(core), signature, block))
         return self._vote(Phase.PRE_PREPARE, core, body)
 
     def prepare(self, core: Core, block: bytes) -> Signed:
-        """Sign a PREPARE for the leader's block."""
         assert block_hash(block) == core.block_hash, "a PREPARE is recorded with its block"
         return self._vote(Phase.PREPARE, core, self._vote_body(Phase.PREPARE, core), block=block)
 
@@ -170,7 +165,7 @@ class SafetyRules:
     def view_change(self, new_view: int, height: int, head: Digest) -> Signed:
         """Sign a VIEW_CHANGE, leaving all views below `new_view`. `height` and `head` name the last decided block."""
         if new_view in self._changes:
-            return _again(self._changes[new_view])
+            return _without_record(self._changes[new_view])
         assert new_view > self.view, "a view that was left is not entered again"
         lock = self.lock
         header = ViewChangeHeader(
@@ -194,7 +189,7 @@ class SafetyRules:
     ) -> Signed:
         """Sign the NEW_VIEW that starts `view`, as its leader."""
         if view in self._new_views:
-            return _again(self._new_views[view])
+            return _without_record(self._new_views[view])
         assert view == self.view, "a leader begins the view that it changed to"
         header = NewViewHeader(self._federation, self.epoch, view, hash_of_changes(changes))
         sealed = cose.seal(ContentType.NEW_VIEW, cbor.encode_struct(header), self._key, self._federation)
@@ -269,8 +264,6 @@ class SafetyRules:
             self._new_views[begun.view] = signed
             self._records["new", begun.view] = raw
 
-    # helpers
-
     def _vote_body(self, phase: Phase, core: Core) -> bytes:
         return cbor.encode_struct(
             Vote(cbor.encode_struct(core), self._me, sign_core(core, self._key, CONTENT[phase]))
@@ -282,7 +275,7 @@ class SafetyRules:
         slot = (phase, core.view, core.height)
         known = self._votes.get(slot)
         if known is not None and known[0] == core.block_hash:
-            return _again(known[1])
+            return _without_record(known[1])
         assert self.allows(phase, core), f"{phase.name} would contradict what was signed before"
         signed = self._keep(slot, _MESSAGES[phase], body, block, certificate)
         self._votes[slot] = (Digest(core.block_hash), signed)
@@ -313,13 +306,12 @@ class SafetyRules:
         self._new_views.clear()
         self._records.clear()
 
-    def _settled(self, slot: tuple[object, ...], height: int) -> bool:
-        """Whether a record is obsolete: a decided vote, the NEW_VIEW of a view that was left, an older
-        VIEW_CHANGE."""
+    def _obsolete(self, slot: tuple[object, ...], height: int) -> bool:
+        """Whether a record is obsolete: a decided vote, an older VIEW_CHANGE, or the NEW_VIEW of a past view."""
         if isinstance(slot[0], Phase):
             return isinstance(slot[2], int) and slot[2] <= height
         return slot[1] not in self._changes if slot[0] == "change" else slot[1] != self.view
 
 
-def _again(signed: Signed) -> Signed:
+def _without_record(signed: Signed) -> Signed:
     return Signed(signed.message, signed.body, None)

@@ -84,11 +84,7 @@ class ViewChangeRules:
         header, key = open_view_change(message.header, self._federation, self._verify)
         voter = self._voter(key)
         return Change(
-            swarm=voter.swarm,
-            raw=message.header,
-            header=header,
-            certificate=message.certificate,
-            block=message.block,
+            swarm=voter.swarm, raw=message.header, header=header, certificate=message.certificate, block=message.block
         )
 
     def check_lock(self, change: Change) -> None:

@@ -29,9 +29,8 @@ class Views:
         self.begin_epoch()
 
     def begin_epoch(self) -> None:
-        """Start in view 0 with a new validator set."""
         state = self._state
-        self._elections = ViewChangeRules(state.validators, state.federation, state.verify)
+        self._change_rules = ViewChangeRules(state.validators, state.federation, state.verify)
         self._changes: dict[SwarmId, Change] = {}
         self.opening: bytes | None = None  # the current view's NEW_VIEW, for replicas that missed it
         self._answered: dict[SwarmId, Instant] = {}  # the earliest time at which each peer gets it again
@@ -40,9 +39,9 @@ class Views:
         """Restore this replica's own VIEW_CHANGE and NEW_VIEW after a restart."""
         for signed in self._state.rules.said(self._state.height):
             if signed.message is MessageType.VIEW_CHANGE:
-                self._changes[self._state.me] = self._elections.read(cbor.decode_as(signed.body, ViewChange))
+                self._changes[self._state.me] = self._change_rules.read(cbor.decode_as(signed.body, ViewChange))
             elif signed.message is MessageType.NEW_VIEW:
-                opened = self._elections.open(cbor.decode_as(signed.body, NewView))
+                opened = self._change_rules.open(cbor.decode_as(signed.body, NewView))
                 if opened.base <= self._state.chain.height:
                     self._enter(opened, signed.body, None)
 
@@ -55,7 +54,7 @@ class Views:
         replica would run far ahead of the others and be of no use to them for a long time.
         """
         state = self._state
-        if state.entered or self._voted_here() or self._followed():
+        if state.entered or self._voted_here() or self._quorum_followed():
             self.leave_for(state.view + 1, now)
         else:
             state.pacemaker.deadline = now + state.pacemaker.timeout()
@@ -68,7 +67,7 @@ class Views:
         """
         return self._state.me not in self._changes
 
-    def _followed(self) -> bool:
+    def _quorum_followed(self) -> bool:
         """Whether a quorum, counting this replica, has left every view below the current one."""
         state = self._state
         return state.validators.is_quorum(s for s, c in self._changes.items() if c.header.new_view >= state.view)
@@ -84,34 +83,34 @@ class Views:
         # the detail is the next view's timeout
         state.note(NoteKind.VIEW_LEFT, left, state.height, f"{state.pacemaker.timeout()} us")
         state.say(signed)
-        self._changes[state.me] = self._elections.read(cbor.decode_as(signed.body, ViewChange))
+        self._changes[state.me] = self._change_rules.read(cbor.decode_as(signed.body, ViewChange))
 
     def on_view_change(self, sender: SwarmId, message: ViewChange, now: Instant) -> None:
         """Handle a VIEW_CHANGE. Raises RemoteError if no honest replica would send it."""
         state = self._state
-        claimed = self._elections.claim(message)
+        claimed = self._change_rules.claim(message)
         if claimed.epoch != state.validators.epoch:  # not an offence: the signer may be a validator of that epoch
             state.place(sender, claimed.epoch, claimed.committed_height + 1)
             return
-        change = self._elections.read(message)
+        change = self._change_rules.read(message)
         header = change.header
-        self._check_standing(sender, change)
+        self._check_lock_and_height(sender, change)
         if header.new_view <= state.view and state.entered:
             self._answer(sender, now)
             return
-        known, alone = self._changes.get(change.swarm), not self._followed()
+        known, alone = self._changes.get(change.swarm), not self._quorum_followed()
         if change.swarm != state.me and (known is None or known.header.new_view <= header.new_view):
             self._changes[change.swarm] = change
-        if alone and not state.entered and self._followed():
+        if alone and not state.entered and self._quorum_followed():
             state.pacemaker.deadline = now + state.pacemaker.timeout()  # the next leader gets a full timeout
         joined = weakest(list(self._changes.values()), state.view, state.validators)
         if joined is not None:
             self.leave_for(joined, now)
 
-    def _check_standing(self, sender: SwarmId, change: Change) -> None:
+    def _check_lock_and_height(self, sender: SwarmId, change: Change) -> None:
         """Verify the lock of a view change at any height. Then serve or fetch blocks if the heights differ."""
         state, header = self._state, change.header
-        self._elections.check_lock(change)
+        self._change_rules.check_lock(change)
         if header.committed_height < state.chain.height:
             state.serve(sender, header.committed_height + 1)
         elif header.committed_height > state.chain.height:
@@ -126,19 +125,19 @@ class Views:
         state = self._state
         if state.entered:
             return
-        backed = [change for _, change in sorted(self._changes.items()) if self._backed(change)]
+        backed = [change for _, change in sorted(self._changes.items()) if self._usable(change)]
         if not state.validators.is_quorum(change.swarm for change in backed):
             return
-        plan = self._elections.plan(backed)
+        plan = self._change_rules.plan(backed)
         if state.validators.leader(state.view, plan.base + 1).swarm != state.me:
             return
         forced = plan.forced
         certificate, block = (forced.certificate, forced.block) if forced else (None, None)
         signed = state.rules.new_view(state.view, tuple(change.raw for change in backed), certificate, block)
         state.say(signed)
-        self._enter(self._elections.open(cbor.decode_as(signed.body, NewView)), signed.body, now)
+        self._enter(self._change_rules.open(cbor.decode_as(signed.body, NewView)), signed.body, now)
 
-    def _backed(self, change: Change) -> bool:
+    def _usable(self, change: Change) -> bool:
         """Whether a view change is for the current view, and this replica has every block that it reports."""
         height = change.header.committed_height
         return change.header.new_view == self._state.view and height <= self._state.chain.height
@@ -146,13 +145,13 @@ class Views:
     def on_new_view(self, sender: SwarmId, message: NewView, body: bytes, now: Instant) -> None:
         """Handle a NEW_VIEW. Raises RemoteError if it is invalid."""
         state = self._state
-        claimed = self._elections.peek(message)
+        claimed = self._change_rules.peek(message)
         if claimed.epoch != state.validators.epoch:
             state.place(sender, claimed.epoch, state.height)
             return
         if claimed.view < state.view or (claimed.view == state.view and state.entered):
             return
-        opened = self._elections.open(message)
+        opened = self._change_rules.open(message)
         if opened.base > state.chain.height:
             state.fetch(sender)
             state.held.add(sender, MessageType.NEW_VIEW, body)

@@ -30,7 +30,7 @@ class Contradiction:
 
 
 @dataclass(slots=True)
-class _Ballots:
+class _SlotVotes:
     """The first vote of each voter in one slot."""
 
     cores: dict[SwarmId, tuple[Core, bytes]] = field(default_factory=dict)  # swarm: (core, signature)
@@ -42,7 +42,7 @@ class VoteBook:
 
     def __init__(self, validators: ValidatorSet) -> None:
         self.validators = validators
-        self._slots: dict[Slot, _Ballots] = {}
+        self._slots: dict[Slot, _SlotVotes] = {}
 
     def wanted(self, core: Core, view: int, height: int) -> bool:
         """Whether a vote on `core` is worth keeping for a replica in `view` that has decided `height`."""
@@ -50,30 +50,29 @@ class VoteBook:
         return core.epoch == self.validators.epoch and core.height > height and not far
 
     def known(self, phase: Phase, core: Core, voter: SwarmId) -> bool:
-        """Whether this exact vote is recorded already."""
-        ballots = self._slots.get((phase, core.view, core.height))
-        return ballots is not None and voter in ballots.by_digest.get(Digest(core.block_hash), {})
+        slot_votes = self._slots.get((phase, core.view, core.height))
+        return slot_votes is not None and voter in slot_votes.by_digest.get(Digest(core.block_hash), {})
 
     def add(self, phase: Phase, core: Core, voter: SwarmId, signature: bytes) -> Contradiction | None:
         """Record a validator's verified vote. If it conflicts with an earlier one, keep that and return both."""
-        ballots = self._slots.setdefault((phase, core.view, core.height), _Ballots())
-        if voter in ballots.cores:
-            before = ballots.cores[voter]
+        slot_votes = self._slots.setdefault((phase, core.view, core.height), _SlotVotes())
+        if voter in slot_votes.cores:
+            before = slot_votes.cores[voter]
             return None if before[0] == core else self._contradiction(phase, voter, before, (core, signature))
-        ballots.cores[voter] = (core, signature)
-        ballots.by_digest.setdefault(Digest(core.block_hash), {})[voter] = signature
+        slot_votes.cores[voter] = (core, signature)
+        slot_votes.by_digest.setdefault(Digest(core.block_hash), {})[voter] = signature
         return None
 
     def of(self, voter: SwarmId) -> list[bytes]:
         """Return a voter's votes as verifiable envelopes, highest height and view first."""
-        voted = [slot for slot, ballots in self._slots.items() if voter in ballots.cores]
+        voted = [slot for slot, slot_votes in self._slots.items() if voter in slot_votes.cores]
         voted.sort(key=lambda slot: (slot[2], slot[1], slot[0]), reverse=True)
         return [self._envelope(slot[0], voter, *self._slots[slot].cores[voter]) for slot in voted]
 
     def agreed(self, phase: Phase, view: int, height: int) -> tuple[Digest, Mapping[SwarmId, bytes]] | None:
         """Return (block hash, signatures) if a quorum agrees in the slot."""
-        ballots = self._slots.get((phase, view, height))
-        for digest, signatures in ballots.by_digest.items() if ballots else ():
+        slot_votes = self._slots.get((phase, view, height))
+        for digest, signatures in slot_votes.by_digest.items() if slot_votes else ():
             if self.validators.is_quorum(signatures):
                 return digest, signatures
         return None
@@ -83,8 +82,7 @@ class VoteBook:
         return sorted(slot[1] for slot in self._slots if (slot[0], slot[2]) == (phase, height))
 
     def decided(self, height: int) -> None:
-        """Drop the votes at `height` and below."""
-        self._slots = {slot: ballots for slot, ballots in self._slots.items() if slot[2] > height}
+        self._slots = {slot: slot_votes for slot, slot_votes in self._slots.items() if slot[2] > height}
 
     def _contradiction(
         self, phase: Phase, voter: SwarmId, first: tuple[Core, bytes], second: tuple[Core, bytes]

@@ -293,25 +293,29 @@ def check_details(subject: Subject, action: str, details: Mapping[str, object]) 
         raise UsageError(f"{action} is decided as {row.subject.value}, not as {subject.value}")
     unknown = sorted(set(details) - {field.name for field in fields(row.layout)})
     if unknown:
-        raise UsageError(f"the details of {action} have no field {unknown[0]!r}: they are {_fields_of(row.layout)}")
+        raise UsageError(
+            f"the details of {action} have no field {unknown[0]!r}: they are {_describe_fields(row.layout)}"
+        )
     try:
         typed: Details = msgspec.convert(dict(details), row.layout)
     except msgspec.ValidationError as error:
-        raise UsageError(f"the details of {action} do not fit: {error}; they are {_fields_of(row.layout)}") from error
+        raise UsageError(
+            f"the details of {action} do not fit: {error}; they are {_describe_fields(row.layout)}"
+        ) from error
     if isinstance(typed, SetParameter):
         parameter_changed(Params(), typed)
     return typed
 
 
-def _fields_of(layout: type[Details]) -> str:
+def _describe_fields(layout: type[Details]) -> str:
     """List a layout's fields for the user, with their allowed values. Optional fields are in brackets."""
     hints = get_type_hints(layout)
-    told = {field.name: field.name + _words_of(hints[field.name]) for field in fields(layout)}
+    told = {field.name: field.name + _allowed_values(hints[field.name]) for field in fields(layout)}
     optional = {field.name for field in fields(layout) if field.default is not MISSING}
     return ", ".join(f"[{text}]" if name in optional else text for name, text in told.items())
 
 
-def _words_of(hint: Any) -> str:
+def _allowed_values(hint: Any) -> str:
     """Return ` (low, normal, high)` for a field with a fixed set of values, else an empty string."""
     words = list(hint) if isinstance(hint, type) and issubclass(hint, StrEnum) else []
     words = list(get_args(hint)) if get_origin(hint) is Literal else words
@@ -365,7 +369,7 @@ def check_rules(body: ProposalBody, version: int) -> None:
 
 
 def parameter_changed(params: Params, change: SetParameter) -> Params:
-    """`params` with one changed; raises UsageError that names the parameter and its rule."""
+    """Return `params` with one changed. Raises UsageError, which names the parameter and its rule."""
     names = [name for name in Params.__struct_fields__ if name != "profile"]
     if change.name not in names:
         raise UsageError(
@@ -375,7 +379,7 @@ def parameter_changed(params: Params, change: SetParameter) -> Params:
     try:
         return msgspec.convert(list(values.values()), Params)
     except msgspec.ValidationError as error:
-        what, rule = str(error).partition(" - at ")[0], _words_of(get_type_hints(Params)[change.name])
+        what, rule = str(error).partition(" - at ")[0], _allowed_values(get_type_hints(Params)[change.name])
         raise UsageError(f"{change.name} = {change.value!r} does not fit: {what}{rule}") from error
 
 

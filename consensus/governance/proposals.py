@@ -101,7 +101,6 @@ class Proposal:
 
 
 def seal_proposal(body: ProposalBody, key: keys.SigningKey) -> bytes:
-    """A proposal sealed by its proposer's queen."""
     return cose.seal(ContentType.PROPOSAL, cbor.encode_struct(body), key, body.federation)
 
 
@@ -122,7 +121,6 @@ def peek_ballot(raw: bytes) -> BallotBody:
 
 
 def seal_ballot(body: BallotBody, key: keys.SigningKey) -> bytes:
-    """A ballot sealed by its voter's queen."""
     return cose.seal(ContentType.BALLOT, cbor.encode_struct(body), key, body.federation)
 
 

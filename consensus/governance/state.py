@@ -86,7 +86,6 @@ class Directive:
 
 
 def open_table(entries: Iterable[OpenProposal] = ()) -> Table[ProposalId, OpenProposal]:
-    """Open proposals, by id."""
     return Table(_open_row, ((entry.proposal.id, entry) for entry in entries))
 
 
@@ -142,7 +141,6 @@ class GovernanceState:
         return self.protocol_version >= BOUND_INVITATIONS
 
     def open_of(self, proposer: SwarmId) -> int:
-        """How many proposals of one swarm are open."""
         return sum(1 for entry in self.open.values() if entry.proposal.proposer == proposer)
 
     def in_order(self) -> list[OpenProposal]:

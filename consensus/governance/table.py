@@ -54,7 +54,6 @@ class Table(dict[K, V], Generic[K, V]):
         return changed
 
     def least(self) -> K:
-        """The key that sorts first."""
         return self._keys[0] if self._rows else min(self)
 
     def since(self, earlier: Mapping[K, V]) -> list[K]:

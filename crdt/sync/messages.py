@@ -208,18 +208,17 @@ _CODES: dict[type[Struct], MessageType] = {struct: code for code, struct in STRU
 
 
 def pack(message: Struct) -> bytes:
-    """A message ready to send."""
     return pack_message(_CODES[type(message)], cbor.encode_struct(message))
 
 
 def pack_hello(beginning: Hello, rows: Iterable[Row]) -> bytes:
     """Encode a HELLO from `beginning`, which has no rows, and `rows`."""
-    spelled = [_spelled(row) for row in rows]
+    encoded = [_encoded_row(row) for row in rows]
     start = cbor.encode_struct(beginning)[:-1]  # without its empty array
-    return pack_message(MessageType.SYNC_HELLO, start + cbor.head(4, len(spelled)) + b"".join(spelled))
+    return pack_message(MessageType.SYNC_HELLO, start + cbor.head(4, len(encoded)) + b"".join(encoded))
 
 
 @lru_cache(maxsize=512)
-def _spelled(row: Row) -> bytes:
+def _encoded_row(row: Row) -> bytes:
     """Encode a row. It is cached, since each row is sent to many peers before it changes."""
     return cbor.encode_struct(VectorRow(*row))

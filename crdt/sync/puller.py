@@ -91,7 +91,7 @@ class _Stream:
     size: int = 0
 
     def take(self, entries: Sequence[bytes], limits: Limits) -> dict[bytes, bytes]:
-        """The next entries by path; raises ProtocolViolation when they do not ascend, or are over the quota."""
+        """Return the next entries by path. Raises ProtocolViolation if they do not ascend or exceed the quota."""
         taken: dict[bytes, bytes] = {}
         for entry in entries:
             path = place_of(entry)
@@ -123,7 +123,7 @@ class Puller:
         self._retargets = 0
         self._search: ForkSearch | None = None
         self._searched: HeaderRequest | None = None
-        self._parted: deque[SignedHeader] = deque()
+        self._conflicts: deque[SignedHeader] = deque()
         self._settled: dict[Author, None] = {}  # logs that are finished; a further head without entries is ignored
         self._shown: dict[Author, None] = {}  # logs for which the peer sent a conflicting header
         self.failure: RemoteError | None = None  # an invalid batch that followed accepted ones
@@ -136,7 +136,7 @@ class Puller:
     @property
     def _idle(self) -> bool:
         """Everything that was asked for is answered."""
-        searching = self._search is not None or self._parted
+        searching = self._search is not None or self._conflicts
         return not (self._unanswered or self._stream or self._repairs or searching)
 
     @property
@@ -145,7 +145,6 @@ class Puller:
         return bool(self._wanted or self.left)
 
     def next_message(self) -> bytes | None:
-        """The next message for the peer."""
         if self._ahead and self._idle and not self._outgoing:
             self._ask()
         return self._outgoing.popleft() if self._outgoing else None
@@ -203,8 +202,8 @@ class Puller:
         anew = False
         if log is not None and log.cut is not None:
             anew = log.stranded and row.seq <= log.cut
-            parted = row.seq == held and row.hash != log.head_hash  # a fork deeper than the one that is proven
-            if not anew and not parted and (held >= log.cut or row.seq <= held):
+            conflicting = row.seq == held and row.hash != log.head_hash  # a fork deeper than the one that is proven
+            if not anew and not conflicting and (held >= log.cut or row.seq <= held):
                 return None
         elif row.seq < held:
             return None
@@ -269,7 +268,7 @@ class Puller:
         return self._repair(signed, ({} if log is None else log.entries) | staged, trie)
 
     def on_entries(self, message: Entries) -> list[SyncEvent]:
-        """Entries of a stream, or those that a repair asked for."""
+        """Handle entries of a stream, or those that a repair requested."""
         repair = self._repairs.get(message.author)
         if repair is not None:
             self._staging.add(message.author, repair.on_entries(message), self._replica.limits)
@@ -287,7 +286,7 @@ class Puller:
         return self._finish_stream(stream)
 
     def on_tree(self, message: Tree) -> list[SyncEvent]:
-        """Trie nodes that a repair asked for."""
+        """Handle the trie nodes that a repair requested."""
         repair = self._repairs.get(message.author)
         if repair is None:
             raise ProtocolViolation("trie nodes that were not asked for")
@@ -306,13 +305,13 @@ class Puller:
                     raise ProtocolViolation("a header of a log that this node does not hold")
                 if signed.author in self._wanted and signed.author not in self._shown:
                     self._shown[signed.author] = None
-                    self._parted.append(signed)
+                    self._conflicts.append(signed)
         elif self._search is not None and _names(self._searched, message):
             self._search.on_header(message.seq, signed)
             self._searched = None
         else:
             raise ProtocolViolation("a header that was not asked for")
-        return self._search_on()
+        return self._continue_search()
 
     # finishing
 
@@ -358,12 +357,12 @@ class Puller:
         blob = encode_snapshot(self._replica, author)
         return [SnapshotInstalled(author=author, seq=self._log(author).seq, blob=blob)]
 
-    def _search_on(self) -> list[SyncEvent]:
+    def _continue_search(self) -> list[SyncEvent]:
         events: list[SyncEvent] = []
-        while self._searched is None and (self._search is not None or self._parted):
+        while self._searched is None and (self._search is not None or self._conflicts):
             if self._search is None:
-                parted = self._parted.popleft()
-                self._search = ForkSearch(self._log(parted.author), parted)
+                conflicting = self._conflicts.popleft()
+                self._search = ForkSearch(self._log(conflicting.author), conflicting)
             author = self._search.author
             seq = self._search.next_seq()
             if seq is not None:

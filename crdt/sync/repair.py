@@ -45,7 +45,7 @@ class Repair:
         self._unseen = {} if root == self._trie.root else {(): root}
 
     def retarget(self, target: SignedHeader) -> None:
-        """The peer's log has moved on; entries that were fetched already are kept."""
+        """Switch to a newer head of the peer's log. Entries that were fetched already are kept."""
         self.target = target
         self._start()
 
@@ -85,7 +85,7 @@ class Repair:
     # answers
 
     def on_tree(self, tree: Tree) -> None:
-        """The nodes that were asked for; raises ProtocolViolation when they are others, or not the promised ones."""
+        """Handle the requested nodes. Raises ProtocolViolation if they are others, or have the wrong hashes."""
         prefixes, paths = self._asked
         if [node.prefix for node in tree.nodes] != [bytes(prefix) for prefix in prefixes]:
             raise ProtocolViolation("a tree answer that does not match the request")
@@ -96,7 +96,7 @@ class Repair:
             raise ProtocolViolation("a tree with more entries than its owner may keep", Offence.QUOTA)
 
     def on_entries(self, message: Entries) -> dict[bytes, bytes]:
-        """Entries that were asked for, by path; raises ProtocolViolation when the tree did not promise them."""
+        """Return the received entries by path. Raises ProtocolViolation unless the tree named them."""
         prefixes, paths = self._asked
         taken: dict[bytes, bytes] = {}
         for entry in message.entries:

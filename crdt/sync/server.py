@@ -104,14 +104,14 @@ class Server:
         self._credit = min(self._credit + credit.messages, CREDIT)
 
     def next_message(self) -> bytes | None:
-        """The next message for the peer; None when there is nothing to say or no credit left."""
+        """Return the next message for the peer; None if there is none, or no credit is left."""
         while not self._ready:
             if self._credit == 0 or not self._work():
                 return None
         return self._ready.popleft()
 
     def _work(self) -> bool:
-        """Make the next messages; False when nothing is asked."""
+        """Queue the next answer. Return False if no request or want is waiting."""
         if self._stream is not None:
             self._stream_entries(self._stream)
         elif self._requests:
@@ -129,7 +129,7 @@ class Server:
     # wants
 
     def _answer_wants(self) -> None:
-        """One message of batches for as many wants as fit, or the answer to one want that needs another kind."""
+        """Send one message of batches for as many wants as fit. A want that batches cannot answer goes alone."""
         batches: list[bytes] = []
         size, answered, self._again = 0, self._again, 0
         while self._wants and size < DATA_BYTES:
@@ -249,7 +249,7 @@ def _take(log: OwnerLog, first: int, room: int) -> tuple[list[bytes], bool]:
 
 
 def _from(want: Want, seq: int, log: OwnerLog | None) -> Want:
-    """What is left of `want` after the batches up to `seq`."""
+    """Return the rest of `want` after the batches up to `seq`."""
     held = log.head_at(seq) if log is not None else None
     assert held is not None, "the batch was just sent"
     return Want(

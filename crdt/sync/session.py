@@ -82,7 +82,7 @@ class SyncSession:
         self._server = Server(self._replica)
         self._puller = Puller(self._replica, self._staging, self._shares)
         self._granted = CREDIT
-        self._digested = 0
+        self._processed = 0
         self._asked = False
         self._bye_sent = False
         self._bye_received = False
@@ -117,13 +117,13 @@ class SyncSession:
         self._puller.end()
 
     def generate_message(self) -> bytes | None:
-        """The next message for the peer; None when it is the peer's turn, or nothing is left to say."""
+        """Return the next message for the peer; None if there is nothing to send now."""
         if self._hello_due:
             self._hello_due = False
             return self._hello()
-        if self._digested >= CREDIT_STEP:
-            self._granted += self._digested
-            credit, self._digested = self._digested, 0
+        if self._processed >= CREDIT_STEP:
+            self._granted += self._processed
+            credit, self._processed = self._processed, 0
             return pack(Credit(messages=credit))
         message = self._puller.next_message() or self._server.next_message()
         if message is None and self._peer_nonce and self._puller.done and not self._bye_sent:
@@ -195,7 +195,7 @@ class SyncSession:
         self._granted -= 1
         if self._granted < 0:
             raise ProtocolViolation("more data than credit was given for", Offence.FLOOD)
-        self._digested += 1
+        self._processed += 1
         match message:
             case Batches():
                 return self._puller.on_batches(message)

@@ -40,7 +40,7 @@ class Shares:
     """The logs that are being fetched, and the session that fetches each."""
 
     def __init__(self) -> None:
-        self._bringers: dict[Author, object] = {}
+        self._claims: dict[Author, object] = {}
         self._goals: dict[Author, _Goal] = {}
         self._shown = (0, 1)  # the progress that was reported last
 
@@ -48,15 +48,15 @@ class Shares:
 
     def free(self, author: Author, session: object = None) -> bool:
         """Whether no session other than `session` has claimed this log."""
-        return self._bringers.get(author, session) is session
+        return self._claims.get(author, session) is session
 
     def take(self, authors: Iterable[Author], session: object) -> None:
         """Claim these logs for `session`."""
-        self._bringers |= dict.fromkeys(authors, session)
+        self._claims |= dict.fromkeys(authors, session)
 
     def release(self, session: object) -> None:
         """Release all claims of `session`."""
-        self._bringers = {author: who for author, who in self._bringers.items() if who is not session}
+        self._claims = {author: who for author, who in self._claims.items() if who is not session}
 
     # progress
 

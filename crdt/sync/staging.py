@@ -42,7 +42,6 @@ class Staging:
         return staged.last_path or None if staged else None
 
     def entries(self, author: Author) -> dict[bytes, bytes]:
-        """Return the staged entries of a log."""
         staged = self._staged.get(author)
         return staged.entries if staged else {}
 
@@ -71,7 +70,6 @@ class Staging:
             self._keep(author, staged)
 
     def drop(self, author: Author) -> None:
-        """Discard the staged entries of a log."""
         self._staged.pop(author, None)
 
     def _keep(self, author: Author, staged: _Staged) -> None:

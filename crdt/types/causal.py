@@ -66,7 +66,6 @@ class CausalContext:
         return context
 
     def encode(self) -> bytes:
-        """Return the canonical encoding."""
         return seal(Kind.CAUSAL_CONTEXT, *self.parts())
 
     @staticmethod
@@ -76,8 +75,7 @@ class CausalContext:
 
 
 def _compact(vector: VersionVector, dots: Iterable[ActorDot]) -> CausalContext:
-    """Return the compact context of `vector` and `dots`. Contiguous dots join the vector; covered ones are
-    dropped."""
+    """Return the compact context of `vector` and `dots`: dots without a gap before them join the vector."""
     counters, cloud = dict(vector.counters), []
     for dot in sorted(dots):  # ascending, so that a run of dots behind a closing gap follows in the same pass
         seen = counters.get(dot.actor, 0)

@@ -47,11 +47,9 @@ class GCounter:
         return GCounter(VersionVector({total.actor: total.counter}))
 
     def join(self, other: GCounter) -> GCounter:
-        """The least counter that includes both."""
         return GCounter(self.totals.join(other.totals))
 
     def encode(self) -> bytes:
-        """Return the canonical encoding."""
         return seal(Kind.G_COUNTER, self.totals.rows())
 
     @staticmethod
@@ -79,11 +77,9 @@ class PNCounter:
         return PNCounter(up=self.up.add(actor, amount))
 
     def join(self, other: PNCounter) -> PNCounter:
-        """The least counter that includes both."""
         return PNCounter(self.up.join(other.up), self.down.join(other.down))
 
     def encode(self) -> bytes:
-        """Return the canonical encoding."""
         return seal(Kind.PN_COUNTER, self.up.totals.rows(), self.down.totals.rows())
 
     @staticmethod

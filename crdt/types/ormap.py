@@ -76,7 +76,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         return ORMap(DotMap(inner), delta.context)
 
     def remove(self, key: bytes, type_: type[Causal[Any]]) -> ORMap:
-        """Delta: all that is observed at `key` is gone. What others write there meanwhile stays."""
+        """Delta: remove all that is observed at `key`. Concurrent writes stay."""
         return self.update(key, type_, lambda value: value.reset())
 
     def plain_store(self) -> list[Any]:

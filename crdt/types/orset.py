@@ -32,24 +32,23 @@ class ORSet(Causal[DotMap[bytes, DotSet]]):
         return element in self.store.entries
 
     def elements(self) -> list[bytes]:
-        """The elements, ascending."""
         return sorted(self.store.entries)
 
     def add(self, actor: Actor, element: bytes) -> ORSet:
-        """Delta: `element` is in, under a new dot that replaces those observed."""
+        """Delta: add `element` under a new dot, which replaces the observed ones."""
         fit(element, Value)
         dot = self.context.next_dot(actor)
         return self._delta(DotMap({element: DotSet(frozenset({dot}))}), [dot, *self._observed(element).dots()])
 
     def remove(self, element: bytes) -> ORSet:
-        """Delta: every addition of `element` that is observed here is undone; of an absent element, nothing."""
+        """Delta: remove the observed additions of `element`, if there are any."""
         return self._delta(DotMap(), self._observed(element).dots())
 
     def _observed(self, element: bytes) -> DotSet:
         return self.store.entries.get(element, DotSet())
 
     def plain_store(self) -> list[Any]:
-        return [(element, dots.rows()) for element, dots in sorted(self.store.entries.items(), key=_element)]
+        return [(element, dots.rows()) for element, dots in sorted(self.store.entries.items())]
 
     @classmethod
     def parse_store(cls, plain: Any) -> DotMap[bytes, DotSet]:
@@ -59,7 +58,3 @@ class ORSet(Causal[DotMap[bytes, DotSet]]):
         if not all(entries.values()):
             raise DecodeError("an element without a dot")
         return DotMap(entries)
-
-
-def _element(item: tuple[bytes, DotSet]) -> bytes:
-    return item[0]

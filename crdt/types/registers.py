@@ -76,7 +76,7 @@ class MVRegister(Causal[DotFun[bytes]]):
         return sorted(dict.fromkeys(self.store.values.values()))
 
     def write(self, actor: Actor, value: bytes) -> MVRegister:
-        """Delta: `value` in place of everything that is seen here."""
+        """Delta: replace all observed values by `value`."""
         fit(value, Value)
         dot = self.context.next_dot(actor)
         return self._delta(DotFun({dot: value}), [dot, *self.store.dots()])

@@ -31,7 +31,7 @@ from wire.errors import DecodeError
 
 
 class DotStore(ABC):
-    """Live dots in some arrangement. Its dots are all in the context that it is used with."""
+    """A container of live dots. All of them are in the context that it is used with."""
 
     __slots__ = ()
 
@@ -61,7 +61,7 @@ S = TypeVar("S", bound=DotStore)
 
 @dataclass(frozen=True, slots=True)
 class DotSet(DotStore):
-    """Dots and nothing else."""
+    """A set of dots."""
 
     members: frozenset[ActorDot] = frozenset()
 
@@ -127,7 +127,7 @@ class DotFun(DotStore, Generic[V]):
 
 @dataclass(frozen=True, slots=True)
 class DotMap(DotStore, Generic[K, S]):
-    """A store under every key; none is empty, so that a key is there iff something lives under it."""
+    """A store under each key. No store is empty, so a key exists only while it has a live dot."""
 
     entries: Mapping[K, S] = field(default_factory=dict)
 

@@ -41,7 +41,6 @@ class VersionVector:
     counters: Mapping[Actor, int] = field(default_factory=dict)
 
     def __getitem__(self, actor: Actor) -> int:
-        """How many changes of `actor` were seen."""
         return self.counters.get(actor, 0)
 
     def __contains__(self, dot: ActorDot) -> bool:
@@ -74,7 +73,6 @@ class VersionVector:
         return VersionVector({dot.actor: dot.counter for dot in dots})
 
     def encode(self) -> bytes:
-        """Return the canonical encoding."""
         return seal(Kind.VERSION_VECTOR, self.rows())
 
     @staticmethod

@@ -259,7 +259,7 @@ def test_what_is_left_out_moves_nothing_else() -> None:
 
 
 def test_it_is_not_remembered_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("chaos.rules._SAYINGS", 2)
+    monkeypatch.setattr("chaos.rules._MOST_COUNTED", 2)
     chances = Chances(Rng(1))
     first = drawn(chances, ("s1", "s2", b"a"))
     drawn(chances, ("s1", "s2", b"b"), ("s1", "s2", b"c"))
