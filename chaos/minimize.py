@@ -166,8 +166,8 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
                 changes[name] = remaining(fields[name])
         return None if gone & set(singles.values()) or () in changes.values() else replace(action, **changes)
 
-    def remaining(hosts: Sequence[str]) -> tuple[str, ...]:
-        return tuple(renamed(host) for host in hosts if host not in gone)
+    def remaining(listed: Sequence[str]) -> tuple[str, ...]:
+        return tuple(renamed(host) for host in listed if host not in gone)
 
     swarms = scenario.swarms - 1
     core = None if scenario.core is None else remaining(scenario.core)

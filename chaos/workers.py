@@ -63,7 +63,7 @@ ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # the share of runs that crash
 _BATCH = b'{"do":"batch"'  # begins the input of a task of a batch
 _QUICK = 0.98  # the share of those runs that are short; the others delay the queued tasks
-_MEND = SECOND
+_RESTART = SECOND
 _DISK = 2_000  # the duration of a disk operation
 _COPY = SECOND // 50
 _GIT = SECOND // 4  # before a branch exists, and again before the node hears of it
@@ -249,7 +249,6 @@ class Workers:
         return any(not run.frozen for run in self._of(name))
 
     def busy(self, agent: str) -> bool:
-        """Whether the agent has a run."""
         return agent in self._runs
 
     def asking(self) -> list[str]:
@@ -273,7 +272,7 @@ class Workers:
         if run.breaks:
             ended = RunEnded(run=name, error="it ended with exit status 1", lost=True)
             gone = AgentGone(agent=run.order.agent, reason="it ended")
-            self._after(half, run, lambda: self._end(run, ended, gone, pause=_MEND))
+            self._after(half, run, lambda: self._end(run, ended, gone, pause=_RESTART))
             return
         if run.done < half:
             self._after(half - run.done, run, lambda: tell(RunProgress(run=name, permille=500, note="half")))

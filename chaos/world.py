@@ -251,7 +251,7 @@ class World(Simulation):
             observer.persisted(self, process, record)
 
     def release(self, process: Running, effect: Effect) -> None:
-        """Tell the observers of an effect."""
+        """Tell the observers of an effect that is about to leave."""
         if type(effect) is Send and code_of(effect.message) == _TASK:
             self.recent_tasks.append((process.host, effect))
         for observer in self.observers:

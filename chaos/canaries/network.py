@@ -73,11 +73,11 @@ class OneStagingArea(Rules):
 
 def _last_carrier_only(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
     """Always dial through the last carrier, even if it is gone."""
-    return (through(contact.carrier),) if contact.carrier else Dialer._ways(dialer, peer, contact)
+    return (through(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
 
 
 class CarrierNeverReplaced(Rules):
     """A relayed link never changes its carrier."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.context.dialer._ways, _last_carrier_only)
+        plant(process.node.context.dialer._relay_routes, _last_carrier_only)

@@ -16,7 +16,7 @@ from wire.manifest import CHUNK, HASH_SIZE, hashes_of
 from zenmesh.files.node import GET, MISSING, PUT
 
 OPERATIONS = (MISSING, PUT, GET)
-MAX_NAMES = CHUNK // HASH_SIZE  # in one question
+MAX_NAMES = CHUNK // HASH_SIZE  # in one request
 
 
 class Refused(Exception):

@@ -16,14 +16,7 @@ from dataclasses import MISSING, dataclass, fields, is_dataclass
 
 import msgspec
 
-from mesh.protocol.commands import (
-    SERVICE_OPERATIONS,
-    Failure,
-    FailureKind,
-    Operation,
-    Outcome,
-    Success,
-)
+from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Operation, Outcome, Success
 from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
 
 PREFIX = "/v1/"
@@ -115,12 +108,7 @@ def answer(outcome: Outcome) -> tuple[int, dict[str, object]]:
         case Success(result=result):
             return 200, {"ok": True, "result": dict(result)}
         case Failure(kind=kind, message=message, retry_after_s=retry_after_s):
-            error = {
-                "kind": kind.name.lower(),
-                "code": int(kind),
-                "message": message,
-                "retry_after_s": retry_after_s,
-            }
+            error = {"kind": kind.name.lower(), "code": int(kind), "message": message, "retry_after_s": retry_after_s}
             return STATUS_CODES[kind], {"ok": False, "error": error}
 
 

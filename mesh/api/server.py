@@ -123,7 +123,7 @@ async def serve_metrics(read: Callable[[], Metrics], address: str, task_status: 
         if path not in (_METRICS, _HEALTH):
             return refusal(404, f"nothing is served at {path}: see {_METRICS}, {_HEALTH}")
         if method not in _TO_READ:
-            return _not_by(method, path, _TO_READ)
+            return _wrong_method(method, path, _TO_READ)
         if path == _HEALTH:
             return _encoded(200, {"ok": True})
         return Answer(200, metrics.render(read()).encode(), metrics.CONTENT_TYPE)
@@ -147,7 +147,7 @@ async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes]
         if not path.startswith(routes.PREFIX):
             return refusal(404, f"nothing is served at {path}: operations are below {routes.PREFIX}")
         if method != "POST":
-            return _not_by(method, path, ("POST",))
+            return _wrong_method(method, path, ("POST",))
         return _encoded(*routes.answer(await call(path.removeprefix(routes.PREFIX), body)))
 
     await _accept(listener, _Listener(answer, Limits(connections=_TASK_CONNECTIONS)))
@@ -165,7 +165,6 @@ class _ControlSocket:
         self._open()
 
     async def accept(self, listener: _Listener, look_s: float) -> None:
-        """Admit clients for ever."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_accept, self._opened[-1], listener)
             while True:
@@ -181,7 +180,6 @@ class _ControlSocket:
                 nursery.start_soon(_accept, self._opened[-1], listener)
 
     def close(self) -> None:
-        """Close the socket, and remove its file."""
         for listener in self._opened:
             listener.socket.close()
         if self._is_there():
@@ -211,11 +209,10 @@ class Api:
         self._chunks = chunks
 
     async def answer(self, method: str, target: str, body: bytes) -> Answer:
-        """The response to `method target`."""
         path = target.partition("?")[0]
         if path in (_METRICS, _HEALTH):
             if method not in _TO_READ:
-                return _not_by(method, path, _TO_READ)
+                return _wrong_method(method, path, _TO_READ)
             return await self._health() if path == _HEALTH else self._metrics()
         if self._operations and path.startswith(routes.PREFIX):
             return await self._operation(method, path.removeprefix(routes.PREFIX), body)
@@ -229,7 +226,7 @@ class Api:
             return refusal(404, f"no operation {name!r}; there are: {', '.join(routes.OPERATIONS)}")
         methods = ("GET", "POST") if routes.by_get(name) else ("POST",)
         if method not in methods:
-            return _not_by(method, name, methods)
+            return _wrong_method(method, name, methods)
         try:
             operation = routes.parse(name, body)
         except routes.BadRequest as error:
@@ -238,7 +235,7 @@ class Api:
 
     async def _files(self, chunks: ChunkStore, method: str, name: str, body: bytes) -> Answer:
         if method != "POST":
-            return _not_by(method, name, ("POST",))
+            return _wrong_method(method, name, ("POST",))
         try:
             return Answer(200, await trio.to_thread.run_sync(partial(files.carry_out, chunks, name, body)), _BYTES)
         except files.Refused as error:
@@ -278,7 +275,7 @@ def _full() -> Answer:
     return replace(_encoded(*routes.answer(failure)), unread=True)
 
 
-def _not_by(method: str, what: str, methods: Sequence[str]) -> Answer:
+def _wrong_method(method: str, what: str, methods: Sequence[str]) -> Answer:
     given = " with a JSON object" if "POST" in methods else ""
     return replace(
         refusal(405, f"{what} is asked for by {' or '.join(methods)}{given}, not {method}"), allow=", ".join(methods)
@@ -286,9 +283,7 @@ def _not_by(method: str, what: str, methods: Sequence[str]) -> Answer:
 
 
 def _encoded(status: int, body: dict[str, object]) -> Answer:
-    """Encode `body` as JSON. Stored values may hold what the fast encoder rejects: a lone surrogate, a huge
-    number.
-    """
+    """Encode `body` as JSON. Stored values may hold what msgspec rejects: a lone surrogate, a huge number."""
     try:
         text = msgspec.json.encode(body)
     except (ValueError, OverflowError):
@@ -319,23 +314,23 @@ class _Listener:
 
     async def admit(self, stream: trio.SocketStream) -> None:
         """Serve one client until either side closes. No client input can make this raise."""
-        visit = _Client(idle_since=trio.current_time())
-        self._inside[visit] = None
+        client = _Client(idle_since=trio.current_time())
+        self._inside[client] = None
         try:
-            with visit.scope:
+            with client.scope:
                 async with stream:
-                    if len(self._inside) > self._limits.connections and not self._make_room(visit):
+                    if len(self._inside) > self._limits.connections and not self._make_room(client):
                         await self._send(stream, h11.Connection(h11.SERVER), _full())
-                    elif self._welcome(stream):
-                        await self._converse(stream, visit)
+                    elif self._is_allowed(stream):
+                        await self._converse(stream, client)
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
             return  # the client is gone, or broke the protocol beyond an answer
         finally:
-            self._inside.pop(visit, None)
+            self._inside.pop(client, None)
 
     def _make_room(self, newcomer: _Client) -> bool:
         """Close the connection that has been idle longest. Return False if there is none, or eviction is off."""
-        idle = [(visit.idle_since, visit) for visit in self._inside if visit.idle_since is not None]
+        idle = [(client.idle_since, client) for client in self._inside if client.idle_since is not None]
         oldest = min(idle, key=lambda row: row[0], default=(0.0, newcomer))[1]
         if not self._crowd or oldest is newcomer:
             return False
@@ -343,16 +338,16 @@ class _Listener:
         del self._inside[oldest]
         return True
 
-    def _welcome(self, stream: trio.SocketStream) -> bool:
+    def _is_allowed(self, stream: trio.SocketStream) -> bool:
         if stream.socket.family != trio.socket.AF_UNIX:
             return True
         return sockets.peer_uid(stream.socket) in (os.geteuid(), 0)  # type: ignore[arg-type]
 
-    async def _converse(self, stream: trio.SocketStream, visit: _Client) -> None:
+    async def _converse(self, stream: trio.SocketStream, client: _Client) -> None:
         connection = h11.Connection(h11.SERVER, max_incomplete_event_size=self._limits.header_bytes)
         while True:
-            visit.idle_since = trio.current_time()
-            answer = await self._next_answer(stream, connection, visit)
+            client.idle_since = trio.current_time()
+            answer = await self._next_answer(stream, connection, client)
             if answer is None:
                 return
             await self._send(stream, connection, answer)
@@ -363,7 +358,7 @@ class _Listener:
             connection.start_next_cycle()
 
     async def _next_answer(
-        self, stream: trio.SocketStream, connection: h11.Connection, visit: _Client
+        self, stream: trio.SocketStream, connection: h11.Connection, client: _Client
     ) -> Answer | None:
         """Read one request and answer it; None when the client leaves or falls silent between requests."""
         request: h11.Request | None = None
@@ -388,7 +383,7 @@ class _Listener:
         if patience.cancelled_caught:
             return None if request is None else refusal(408, f"the request took over {self._limits.idle_s:.0f} s")
         assert request is not None, "h11 gives the request before its end"
-        visit.idle_since = None
+        client.idle_since = None
         return await self._answered(request.method.decode("ascii"), request.target.decode("ascii"), bytes(body))
 
     async def _answered(self, method: str, target: str, body: bytes) -> Answer:

@@ -46,7 +46,6 @@ def listen(path: Path) -> socket.socket:
 
 
 def remove(path: Path) -> None:
-    """Remove a listener's socket file."""
     path.unlink(missing_ok=True)
 
 

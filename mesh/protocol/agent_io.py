@@ -125,7 +125,7 @@ class Pool:
 
 
 class Ability(StrEnum):
-    """A feature that a coding agent offers its borrower. One that cannot `steer` gets words as its next prompt."""
+    """A feature that a coding agent offers. One that cannot `steer` gets the borrower's words as its next prompt."""
 
     STEER = "steer"  # words reach the model in the running turn
     QUESTIONS = "questions"
@@ -267,9 +267,7 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
-    """Repeat `AgentReady` for each free agent, and `AgentGone` for each broken one. The node sends this at its
-    start.
-    """
+    """Repeat `AgentReady` for each free agent, and `AgentGone` for each broken one. Sent when the node starts."""
 
 
 class RunTask(msgspec.Struct, frozen=True, kw_only=True):

@@ -19,7 +19,7 @@ class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
-    """The missing chunks; more may follow. None: the directory is complete. `error`: it can never be complete."""
+    """Some of the missing chunks. Empty `names`: the directory is complete. `error`: it can never be complete."""
 
     root: bytes
     names: tuple[bytes, ...] = ()

@@ -29,12 +29,10 @@ def rule(message: str, **constraints: Any) -> Meta:
 
 
 def one_of(*words: str) -> Meta:
-    """Return the rule for a text that is one of `words`."""
     return rule(f"{{name}} is {{value!r}}, it must be one of {', '.join(words)}", pattern=rf"^({'|'.join(words)})\Z")
 
 
 def at_most(characters: int) -> Meta:
-    """Return the rule for a long text."""
     return rule(f"{{name}} has {{length}} characters, and the limit is {characters}", max_length=characters)
 
 
@@ -90,8 +88,7 @@ def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) ->
 
 
 class ServiceOperation:
-    """An operation that a service of the node answers (`mesh.protocol.core.service`). A frozen dataclass of this base
-    gets its place in the control API by `@operation`, which checks each request against its fields."""
+    """An operation that a service answers. `@operation` adds a frozen dataclass of this base to the control API."""
 
     __slots__ = ()
 
@@ -275,9 +272,7 @@ class DraftTakeover(ServiceOperation):
 @operation("takeover/submit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TakeOver(ServiceOperation):
-    """Submit the takeover block and its signatures, in hex. Each signature is a swarm's id, then its root key's
-    signature.
-    """
+    """Submit the takeover block and its signatures, in hex. Each is a swarm's id, then its root key's signature."""
 
     block: Annotated[str, at_most(MAX_BLOCK_DIGITS)]
     signatures: tuple[str, ...]

@@ -98,8 +98,9 @@ ROUTINE = ("allocate_agents", "preempt_lease", "set_priority")  # changes of mem
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VotingPolicy:
-    """A queen's automatic votes: by action, else by `default`; None leaves the vote to the operator. With `routine`,
-    proposals about agents and priorities are instead approved if they are within the federation's policies.
+    """A queen's automatic votes: by action, else by `default`. None leaves the vote to the operator.
+
+    With `routine`, proposals about agents and priorities are approved if they are within the federation's policies.
     """
 
     rules: Mapping[str, Choice | None] = field(default_factory=dict)
@@ -121,7 +122,7 @@ class NodeConfig:
 
     profile: Profile = PROFILES[ProfileName.LAN]
     capabilities: Capabilities = field(default_factory=Capabilities)
-    agents: tuple[Pool, ...] = ()  # that work on this machine
+    agents: tuple[Pool, ...] = ()  # the pools on this machine
 
     flush_interval: int = seconds(0.01)  # own writes closer together than this share a batch,
     flush_longest: int = seconds(0.1)  # or up to this while others write, too

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 
 class Lifecycle(StrEnum):
-    """States of a node, as users asked for them."""
+    """The states of a node that `status` shows."""
 
     INIT = "INIT"
     DISCOVERING = "DISCOVERING"
@@ -50,7 +50,6 @@ class LifecycleInputs(NamedTuple):
 
 
 def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
-    """Return the lifecycle state for these inputs."""
     if seen.gone:
         return Lifecycle.INIT
     if seen.fenced:

@@ -158,8 +158,7 @@ class ChainRequest(Struct, frozen=True, array_like=True):
 
 
 class BlockRecord(Struct, frozen=True, array_like=True):
-    """A block and the COMMIT_CERT that decided it; with the snapshot of the state before it, where blocks before it
-    are left out. Also the body of a BLOCK record on disk."""
+    """A block, its COMMIT_CERT and, after a gap, the state before it. Also the body of a BLOCK record on disk."""
 
     block: bytes
     certificate: bytes

@@ -38,7 +38,6 @@ class Outbox:
         self.effects.append(effect)
 
     def extend(self, other: Outbox) -> None:
-        """Append everything that `other` collected."""
         self.effects += other.effects
         self.blamed += other.blamed
         self.notices += other.notices

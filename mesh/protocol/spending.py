@@ -93,7 +93,6 @@ class Quota(Struct, frozen=True, array_like=True):
 
 
 def micro_usd(usd: float) -> int:
-    """Dollars in millionths."""
     return round(usd * USD)
 
 

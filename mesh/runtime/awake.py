@@ -20,7 +20,7 @@ class AwakeClock(trio.abc.Clock):
         self._goes_on = time.monotonic()  # when the process last woke, or is due to wake
 
     def start_clock(self) -> None:
-        """Trio begins."""
+        pass
 
     def current_time(self) -> float:
         real = time.monotonic()

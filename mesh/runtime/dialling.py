@@ -32,16 +32,16 @@ from mesh.runtime.names import Hosts
 from wire.ids import PeerId
 
 STAGGER_S = 0.25  # between two attempts: what RFC 8305 recommends
-TURN_S = 2.0  # that one connection waits while another one shakes hands
+TURN_S = 2.0  # the longest wait for another attempt's handshake
 PAUSE_S, LONGEST_PAUSE_S = 0.005, 2.0  # between the dials of two peers
-WAKE_UPS = 16  # that a handshake takes, about
+WAKE_UPS = 16  # about this many task switches make one handshake
 MAX_PLACES = 8  # of one name
 _LINK_LOCAL = "/ip6/fe80:"
 _IPV4_ONLY = "ipv4only.arpa"
-_ITS_ADDRESSES = (
+_WELL_KNOWN_ADDRESSES = (
     b"\xc0\x00\x00\xaa",
     b"\xc0\x00\x00\xab",
-)  # behind the prefix of the gateway, if there is one
+)  # the A records of that name; NAT64 adds its prefix
 _ANSWERING = re.compile(r"remote_peer_id_from_pubkey=(\w+)")  # in the library's words
 
 _turn: ContextVar[trio.Lock | None] = ContextVar("turn", default=None)  # of the attempts that belong together
@@ -125,7 +125,7 @@ async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
         known = [IPv6Address(ip).packed for ip in await hosts.addresses(_IPV4_ONLY, socket.AF_INET6)]
     except OSError:
         return []
-    prefixes = dict.fromkeys(ip[:12] for ip in known if ip[12:] in _ITS_ADDRESSES)
+    prefixes = dict.fromkeys(ip[:12] for ip in known if ip[12:] in _WELL_KNOWN_ADDRESSES)
     return [
         f"/ip6/{IPv6Address(prefix + IPv4Address(host).packed)}/tcp/{port}"
         for _, _, host, _, port, *_ in far

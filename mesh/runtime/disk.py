@@ -51,17 +51,13 @@ class Disk:
         return self._clock() - began
 
     async def compact(self, snapshots: Mapping[str, bytes]) -> None:
-        """See `Store.compact`."""
         await trio.to_thread.run_sync(self._store.compact, snapshots)
 
     async def save_file(self, name: str, data: bytes, durable: bool) -> None:
-        """See `Store.save_file`."""
         await trio.to_thread.run_sync(self._store.save_file, name, data, durable)
 
     async def settle(self) -> None:
-        """See `Store.settle`."""
         await trio.to_thread.run_sync(self._store.settle)
 
     def close(self, mark: bytes) -> None:
-        """See `Store.close`."""
         self._store.close(mark)

@@ -8,7 +8,7 @@ Its answer goes into the node as an ordinary `Vote`, and again while no quorum i
 node never waits for it. The queue, the number of programs, their time and their output are limited, and exceeding a
 limit is a failure. A failure leaves the proposal to the operator, is counted, and logged without anything that the
 program was given, said, or was called with. Each proposal is asked about once in the life of the process; a program
-that others decided without is ended, and is no failure.
+is ended, without a failure, once its proposal is decided.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Hook:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hook.run)
         hook.ask(proposal)                  # at any time; never waits, never raises
-        hook.conclude(proposal_id)          # the same; it is decided, so that nobody needs to be asked
+        hook.conclude(proposal_id)          # the same; the proposal is decided, so its program ends
     """
 
     def __init__(self, config: HookConfig, execute: Execute) -> None:
@@ -78,7 +78,6 @@ class Hook:
         self.last_failure = ""
 
     def ask(self, proposal: Proposal) -> None:
-        """Queue `proposal` for the program."""
         try:
             self._send.send_nowait(proposal)
         except trio.WouldBlock:
@@ -100,10 +99,10 @@ class Hook:
     async def _work(self) -> None:
         async for proposal in self._receive.clone():
             self.stats["questions"] += 1
-            name, came_to, why = str(proposal["proposal"]), "", ""
+            name, result, why = str(proposal["proposal"]), "", ""
             with self._asked[name] as work:
                 try:
-                    came_to = await self._ask_and_vote(proposal)
+                    result = await self._ask_and_vote(proposal)
                 except HookFailed as error:
                     why = str(error)
             del self._asked[name]
@@ -112,7 +111,7 @@ class Hook:
             elif why:
                 self._failed(proposal, why)
             else:
-                self.stats[came_to] += 1
+                self.stats[result] += 1
 
     async def _ask_and_vote(self, proposal: Proposal) -> str:
         """Vote as the program says, and retry until the deadline while the node cannot vote. Raises HookFailed."""

@@ -48,7 +48,6 @@ class Inbox:
         return self._size
 
     def full(self, source: str) -> bool:
-        """Return True if the source has reached its limit."""
         box = self._boxes.get(source)
         if box is None:
             return False

@@ -42,7 +42,7 @@ class InterfaceAddress:
     version: int
     address: str
     prefix: int
-    bridge: bool = False  # which as a rule leads to containers of this machine
+    bridge: bool = False  # a bridge usually leads to this machine's containers
 
     @property
     def ip(self) -> IPv4Address | IPv6Address:
@@ -58,7 +58,6 @@ class InterfaceAddress:
 
 
 def scope_of(ip: IPv4Address | IPv6Address) -> Scope:
-    """Return the scope of `ip`."""
     if ip.is_loopback:
         return Scope.LOOPBACK
     return Scope.LINK_LOCAL if ip.is_link_local else Scope.GLOBAL
@@ -125,7 +124,6 @@ class InterfaceWatch:
         return self._addresses
 
     def close(self) -> None:
-        """Close the netlink socket."""
         if self._notices is not None:
             self._notices.close()
             self._notices = None

@@ -1,10 +1,9 @@
 """Outbound lanes: one ordered, bounded queue and one persistent stream per peer and channel.
 
-The sender opens the stream on first use and keeps it, except on JOIN, where the other side has few to give; it is
-one-way. What gathers while a write is under way leaves
-as one frame (up to 50 messages), so an idle lane adds no delay and a busy one shares frames and compression. A full
-queue drops the oldest on MESH (anti-entropy repairs that) and on PRIORITY (a probe is worth nothing late); on SYNC,
-BULK and JOIN, where nothing may be missing, the lane breaks and the link with it.
+A stream is one-way. The sender opens it on first use and keeps it, except on JOIN, where the receiver allows few
+streams. Messages that are queued during a write leave as one frame (up to 50), so an idle lane adds no delay and a
+busy one shares frames and compression. A full queue drops its oldest message on MESH (anti-entropy repairs that) and
+on PRIORITY (a late probe is useless). On SYNC, BULK and JOIN nothing may be lost, so a full queue breaks the link.
 
 Messages of PRIORITY that carry a block have a queue and a stream of their own (`has_block`): votes and probes do not
 wait behind them, and are not dropped for them.
@@ -72,7 +71,7 @@ class Lane:
         self._size = 0
         self._writing = False
         self._news = trio.Event()
-        self._calm = trio.Event()
+        self._idle = trio.Event()
 
     def put(self, message: bytes) -> bool:
         """Queue a message; False when the lane may lose nothing and is full."""
@@ -91,15 +90,15 @@ class Lane:
     async def drained(self) -> None:
         """Wait until everything queued so far was written."""
         while self._queue or self._writing:
-            self._calm = trio.Event()
-            await self._calm.wait()
+            self._idle = trio.Event()
+            await self._idle.wait()
 
     async def run(self, open_stream: Callable[[], Awaitable[Any]]) -> None:
         """Write until cancelled, which must go with closing the connection; raises what the stream raises."""
         stream: Any = None
         while True:
             while not self._queue:
-                self._calm.set()
+                self._idle.set()
                 self._news = trio.Event()
                 await self._news.wait()
             if stream is None:

@@ -6,7 +6,7 @@ a single fsync before any later effect of the round is released: group commit, a
 a slow disk works, the other tasks go on (`mesh.runtime.disk`).
 
 After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines are over at once, and what came in
-time lies unread. So the loop reads for a while before it lets the machine check its timeouts.
+time is still unread. So the loop reads for a while before it lets the machine check its timeouts.
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(loop.run)
@@ -131,7 +131,7 @@ class NodeLoop:
         self._relays: Notice | None = None
         self._links: dict[PeerId, PeerUp] = {}
         self._last_round = clock.now()
-        self._judges_from = self._last_round
+        self._timers_from = self._last_round
 
     # inputs
 
@@ -224,8 +224,8 @@ class NodeLoop:
             effects += self.machine.handle(event, clock.now())
         self._drained.set()
         now = clock.now()
-        if now - self._last_round > PAUSE and self._judges_from <= self._last_round:  # never twice in a row
-            self._judges_from = now + READ_UP
+        if now - self._last_round > PAUSE and self._timers_from <= self._last_round:  # never twice in a row
+            self._timers_from = now + READ_UP
         self._last_round = now
         deadline = self._deadline()
         if deadline is not None and deadline <= now:
@@ -237,7 +237,7 @@ class NodeLoop:
 
     def _deadline(self) -> Instant | None:
         deadline = self.machine.next_deadline()
-        return None if deadline is None else max(deadline, self._judges_from)
+        return None if deadline is None else max(deadline, self._timers_from)
 
     async def _carry_out(self, effects: list[Effect]) -> None:
         """Release effects in order, each after the records that stand before it are durable."""
@@ -308,8 +308,8 @@ class NodeLoop:
             return  # several members said yes within one round
         self._has_joined = True
         self.machine, effects = self._upgrade(joined)
-        standing: list[InEvent | None] = [self._addresses, self._relays, *self._links.values()]
-        for event in (one for one in standing if one is not None):
+        known: list[InEvent | None] = [self._addresses, self._relays, *self._links.values()]
+        for event in (one for one in known if one is not None):
             effects += self.machine.handle(event, clock.now())
         await self._carry_out(effects)
 

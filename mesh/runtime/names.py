@@ -87,9 +87,7 @@ class Unresolved(Exception):
 
 
 async def resolve_dnsaddr(host: str) -> list[str]:
-    """Return the multiaddrs of `/dnsaddr/host`. Raises Unresolved for no such name, no answer, or no usable
-    record.
-    """
+    """Return the multiaddrs of `/dnsaddr/host`. Raises Unresolved if no usable record is found."""
     return await trio.to_thread.run_sync(_query, host, abandon_on_cancel=True)  # type: ignore[call-arg]  # mypy loses it behind *args
 
 

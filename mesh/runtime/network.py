@@ -105,7 +105,6 @@ class _Link:
 
     @property
     def carried(self) -> bool:
-        """Return True if the link goes through a carrier."""
         return carrier_of(self.address) is not None
 
 
@@ -276,7 +275,7 @@ class Libp2pNetwork:
             event = GossipReceived(forwarder=author, topic=topic, message=message.data)
             taken = self._inbox.offer(f"gossip of {source}", event)
             self.stats["gossip_received" if taken else "dropped_gossip"] += (
-                1  # lossy by contract; the node repairs it
+                1  # gossip may be lost; the node repairs it
             )
 
     # links
@@ -286,9 +285,7 @@ class Libp2pNetwork:
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
-        """Return the link of a new connection. Create it if the connection is the first, or replaces a carried
-        one.
-        """
+        """Return the link of a new connection: a new link if it is the first, or replaces a carried one."""
         link = self._links.get(peer)
         address = remote_address(connection, muxed)
         if link is not None:
@@ -304,9 +301,7 @@ class Libp2pNetwork:
         return link
 
     def _replace(self, peer: PeerId, link: _Link, muxed: Any, reason: str) -> None:
-        """Replace a link that the peer has lost, or for which a better one exists. Messages on the old link are
-        lost.
-        """
+        """Replace a link that the peer has lost, or that has a better rival. The old link's messages are lost."""
         del self._links[peer]
         self._trust.withdraw(peer)
         for scope in link.scopes:
@@ -337,7 +332,7 @@ class Libp2pNetwork:
         self._inbox.post(peer, PeerDown(peer=peer, reason=link.reason))
 
     def set_trusted(self, peer: PeerId, trusted: bool) -> None:
-        """Lift (or restore) a stranger's limits, for as long as the link stands."""
+        """Lift (or restore) a stranger's limits, for as long as the link is up."""
         if trusted and peer in self._links:
             self._trust.give(peer)
         elif not trusted:
@@ -357,9 +352,7 @@ class Libp2pNetwork:
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Wait for the flush only if something was sent to the peer: a rejected stranger keeps sending until the
-        close.
-        """
+        """Flush only if something was sent to the peer: a rejected stranger keeps sending until the close."""
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
                 for channel in (Channel.PRIORITY, Channel.JOIN, Channel.MESH):
@@ -394,20 +387,20 @@ class Libp2pNetwork:
 
     def _begin_dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         direct = [address for address in addresses if carrier_of(address) is None]
-        ways = [address for address in addresses if address not in direct]
+        relayed = [address for address in addresses if address not in direct]
         self._nursery.start_soon(self._try, peer, direct)
-        if ways and peer not in self._asking:
+        if relayed and peer not in self._asking:
             wait = HEAD_START_S if direct and addresses[0] == direct[0] else 0.0
             self._asking[peer] = None
-            self._nursery.start_soon(self._ask, peer, ways, wait)
+            self._nursery.start_soon(self._ask, peer, relayed, wait)
 
-    async def _ask(self, peer: PeerId, ways: list[str], wait: float) -> None:
+    async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
         await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # both ends may ask: one is enough
-        await self._try(peer, ways, math.inf)
+        await self._try(peer, relayed, math.inf)
         del self._asking[peer]
 
     async def _try(self, peer: PeerId, addresses: list[str], pause: float = STAGGER_S) -> None:
-        """Dial one address. The last direct address's failure is final; a carrier's never is."""
+        """Dial the addresses until one connects. The last direct address's failure is final; a carrier's never is."""
         failures = 0
 
         async def attempt(address: str) -> bool:

@@ -178,6 +178,6 @@ class Relay:
 
 
 def _pair() -> tuple[TrioTCPStream, TrioTCPStream]:
-    """Two ends of a pipe, each as the library knows a TCP connection."""
+    """Return both ends of a socket pair, wrapped as the library's TCP connections."""
     one, other = (trio.SocketStream(trio.socket.from_stdlib_socket(half)) for half in socket.socketpair())
     return TrioTCPStream(one), TrioTCPStream(other)

@@ -10,7 +10,7 @@ MAX_WORD = 255
 
 
 async def say(stream: Any, text: str) -> None:
-    """Write one text."""
+    """Write `text`, cut to `MAX_WORD` bytes, after its length."""
     data = text.encode()[:MAX_WORD]
     await stream.write(bytes((len(data),)) + data)
 

@@ -30,8 +30,8 @@ from wire.manifest import CHUNK, HASH_SIZE, MAX_SIZE, chunks_of_page, hashes_of,
 from wire.types import MIB
 from zenmesh.files.errors import DirectoryError
 
-UNSETTLED = 32  # chunks that are fsynced together at most
-KNOWN_PAGES, KNOWN_NAMES = 256, 128  # pages whose contents are remembered, if they name no more chunks: 1 MiB
+UNSETTLED = 32  # the most chunks that wait for one fsync
+KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the page cache: its pages, and the chunks of each (1 MiB in all)
 
 
 class MissingChunk(DirectoryError):
@@ -144,7 +144,7 @@ class ChunkStore:
         return chunk
 
     def named_by(self, page: bytes) -> tuple[int, list[bytes]]:
-        """Return how often a page names a chunk, and each of those once. Raises as `get`, and DecodeError.
+        """Return a page's count of chunk references, and the distinct chunks. Raises as `get`, and DecodeError.
 
         Each turn on a repository asks several times about nearly the same pages, so the answers are remembered.
         """

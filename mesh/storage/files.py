@@ -39,7 +39,7 @@ FILE_MODE = 0o600
 DIRECTORY_MODE = 0o700
 MAX_FILE_NAME = 200  # bytes, escaped; file systems end at 255
 
-SLOW_S = 1.0  # of one write to the disk
+SLOW_S = 1.0  # an fsync that takes this long is warned about
 SILENCE_S = 60.0  # between two warnings
 
 _LOGGER = logging.getLogger("zenmesh.storage")

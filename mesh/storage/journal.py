@@ -212,20 +212,16 @@ class Segment:
         self.extent = (length + len(data), zlib.crc32(data, checksum))
 
     def close(self) -> None:
-        """Close the file handle."""
         self._fs.close(self._handle)
 
 
 def segment_name(number: int) -> str:
-    """Return a segment's file name."""
     return f"journal-{number:08}.log"
 
 
 def is_segment(file: str) -> bool:
-    """Return True for a segment's file name."""
     return file.startswith("journal-") and file.endswith(".log") and file[8:-4].isdigit()
 
 
 def segment_number(file: str) -> int:
-    """Return the number of a segment file."""
     return int(file[8:-4])

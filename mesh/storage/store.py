@@ -2,9 +2,9 @@
 
     journal-00000007.log   the segment in use (see `journal`); records become durable in order
     <name>.snap            a sealed file (see `files`): state that the journal no longer holds
-    <name>.cache           a sealed file whose loss costs comfort, never safety (the peer book)
+    <name>.cache           a sealed file that can be lost without harm to safety (the peer book)
     *.damaged              what was found bad, kept for a person to look at
-    in-use                 empty: a process has written here, and has not ended with every sync well
+    in-use                 empty: a process has written here, and has not closed cleanly with all data synced
 
     store, recovered = Store.open(directory)
     store.append([Record(1, b"...")])          # durable on return: one write, one fsync
@@ -151,7 +151,7 @@ class Store:
         if volatile:
             _rewrite_snapshots(directory, names, fs, recovered.snapshots)
         mark = _doubt_mark(recovered.doubt, recovered.torn)
-        segment = _mended(path, fs, raw, found, mark, volatile)
+        segment = _repaired(path, fs, raw, found, mark, volatile)
         with disk_errors(directory):
             for bad in bad_files:
                 fs.rename(bad, bad.with_name(bad.name + DAMAGED))
@@ -161,7 +161,6 @@ class Store:
 
     @property
     def journal_bytes(self) -> int:
-        """The size of the journal."""
         return self._segment.extent[0]
 
     @property
@@ -324,7 +323,9 @@ def _rewrite_snapshots(directory: Path, names: Sequence[str], fs: FileSystem, go
                 replace_file(directory / file, seal(name, good[name]), fs, settle=False)
 
 
-def _mended(path: Path, fs: FileSystem, raw: bytes, found: Scan, doubt_mark: list[Record], volatile: bool) -> Segment:
+def _repaired(
+    path: Path, fs: FileSystem, raw: bytes, found: Scan, doubt_mark: list[Record], volatile: bool
+) -> Segment:
     """Return the segment at `path` without its bad parts, marked as open and with any doubt.
 
     The file is rewritten if it has bad parts, or if it may not be durable.

@@ -16,7 +16,7 @@ from wire.time import Instant
 
 
 def are_many(context: Context, swarms: Collection[SwarmId]) -> bool:
-    """Return True if one of them must be honest. Our own swarm is, unless its queen equivocated."""
+    """Return True if one of `swarms` must be honest. Our own swarm is honest unless its queen equivocated."""
     voters = context.chain.state.membership.validators(context.chain.epoch)
     return (context.me.swarm in swarms and not _quarantined(context)) or voters.is_weak(swarms)
 

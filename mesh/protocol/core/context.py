@@ -76,7 +76,7 @@ class WallReading:
 
 
 def _until(wall_ms: int) -> int:
-    """Return the last timestamp valid now."""
+    """Return the last timestamp that is valid at `wall_ms`."""
     return hlc_of(wall_ms + FUTURE_MS + 1) - 1
 
 
@@ -127,8 +127,7 @@ class Context:
         return _until(self.wall_ms(now) + max(0, offsets[(len(offsets) - 1) // 2]))
 
     def ahead_ms(self, author: Author, now: Instant) -> int:
-        """Return how far a log's head is beyond `latest_stamp`, after the log's own clock corrections; 0 if it is
-        not."""
+        """Return how far a log's head is beyond `latest_stamp` after its own clock corrections, or 0."""
         head = self.replica.head(author)
         if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # usual
             return 0
@@ -158,7 +157,6 @@ class Context:
         return next((swarm for swarm, node in self.returning.items() if node == peer), None)
 
     def author_of(self, swarm: SwarmId) -> Author:
-        """The author of a member's current term."""
         member = self.chain.member(swarm)
         return Author(swarm, 0 if member is None else member.term)
 
@@ -176,7 +174,7 @@ class Context:
 
     def population(self) -> int:
         """How many members there are, this one included even before the chain names it."""
-        self._follow()
+        self._refresh()
         return self._population
 
     def others(self) -> list[SwarmId]:
@@ -185,30 +183,29 @@ class Context:
 
     def neighbours(self) -> list[SwarmId]:
         """The members that this node keeps links with: in all but large federations, every other one."""
-        self._follow()
+        self._refresh()
         return self._neighbours
 
     def voters_near(self) -> list[SwarmId]:
-        """Return the neighbours that have or had a vote. Only their absence counts: a member that joined by ticket
-        alone blocks nobody."""
-        self._follow()
+        """Return the neighbours that have or had a vote. The absence of other members blocks nobody."""
+        self._refresh()
         return self._voters_near
 
     def backup(self) -> Backup | None:
         """Return this node's entry in the chain, if it is a backup queen."""
-        self._follow()
+        self._refresh()
         return self._backup
 
     def admitted(self) -> bool:
         """The chain held here reaches the block that admitted this swarm."""
-        self._follow()
+        self._refresh()
         return self._member and self.chain.anchored
 
     def has_left(self) -> bool:
         """The chain held here says that this swarm has left."""
         return self.chain.member_state(self.me.swarm) is MemberState.LEFT
 
-    def _follow(self) -> None:
+    def _refresh(self) -> None:
         """Recompute the cached fields when the epoch changes. They are read after every event."""
         if self._epoch != self.chain.state.epoch:
             self._epoch = self.chain.epoch

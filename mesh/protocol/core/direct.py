@@ -51,7 +51,7 @@ class Direct:
         return {kind: Inbound(row.body, _by_peer(row.handle)) for kind, row in heard.items()}
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
-        """Send it, and return True. Return False without a link, or if the receiver would not take it."""
+        """Send a message and return True. Return False without a link, or if the receiver would refuse it."""
         if not self.reaches(peer) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
             return False
         try:

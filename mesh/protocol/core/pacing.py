@@ -23,7 +23,7 @@ class Pacing:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._last: dict[PeerId, Instant] = {}  # the turn of the last message
+        self._last: dict[PeerId, Instant] = {}  # the send time of the last message
 
     def send(self, link: Link, kind: MessageType, payload: bytes, now: Instant, out: Outbox) -> None:
         """Send a message when its turn comes, unless the link has broken by then."""

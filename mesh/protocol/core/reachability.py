@@ -1,7 +1,7 @@
 """The reachable weight of the federation, and what it allows.
 
 A member is in reach if it answered a probe that we sent within the profile's window. This node always is. A member in
-reach that cannot vote, or abstains, adds no weight (`_mute` gives the reason). The quorum rule depends on the epoch,
+reach that cannot vote, or abstains, adds no weight (`_why_no_vote`). The quorum rule depends on the epoch,
 never on reachability, so a partition cannot shrink a federation. `QuorumState` lists the states and what each allows.
 
 A decision also needs the members of a quorum to reach each other. So each member says in its probes whether a quorum
@@ -75,12 +75,11 @@ class Reach:
 
     @property
     def away(self) -> tuple[str, ...]:
-        """The missing voters."""
         return (*self.silent, *self.votes_away)
 
     @property
     def reason(self) -> str:
-        """A sentence for `status`: why."""
+        """The sentence for `status` that explains the state."""
         here = f"{self.weight} of {self.total} weight is in reach"
         if self.state is QuorumState.QUORATE:
             return f"{here}: decisions can be made"
@@ -90,7 +89,6 @@ class Reach:
 
     @property
     def remedy(self) -> str:
-        """The remedy, or empty if none is needed."""
         return "" if self.state is QuorumState.QUORATE else self.mend
 
     @property
@@ -106,7 +104,7 @@ def reach(context: Context, now: Instant) -> Reach:
     voters = context.chain.validators()
     linked = [v.swarm for v in voters.validators if in_reach(context, v.swarm, now)]
     silent = tuple(context.name_of(v.swarm) for v in voters.validators if v.swarm not in linked)
-    mute = {swarm: why for swarm in linked if context.chain.governed and (why := _mute(context, swarm))}
+    mute = {swarm: why for swarm in linked if context.chain.governed and (why := _why_no_vote(context, swarm))}
     heard = [swarm for swarm in linked if swarm not in mute]
     counted = [m for m in context.chain.members() if m.state in SILENT and m.weight]
     return Reach(
@@ -139,9 +137,13 @@ def common_reach(context: Context, now: Instant) -> Reach:
 
 
 def quorate(context: Context, now: Instant) -> bool:
-    """A quorum answers this node, and it can vote with them."""
+    """Return True if a quorum answers this node, and this node can vote."""
     voters = context.chain.validators()
-    if context.chain.governed and voters.position(context.me.swarm) is not None and _mute(context, context.me.swarm):
+    if (
+        context.chain.governed
+        and voters.position(context.me.swarm) is not None
+        and _why_no_vote(context, context.me.swarm)
+    ):
         return False
     return voters.is_quorum(_all_in_reach(context, now))
 
@@ -157,10 +159,10 @@ def _all_in_reach(context: Context, now: Instant) -> list[SwarmId]:
     return [context.me.swarm, *others]
 
 
-def _mute(context: Context, swarm: SwarmId) -> str:
+def _why_no_vote(context: Context, swarm: SwarmId) -> str:
     """Return why a reachable voter cannot vote; empty if it can."""
     member, link = context.chain.member(swarm), context.links.of_swarm(swarm)
-    assert member is not None, "who votes belongs"
+    assert member is not None, "a voter is a member"
     mine = swarm == context.me.swarm
     if not mine and link is not None and abs(sum(link.clock_offsets_ms[-1:])) > WINDOW_MS:
         return "its clock differs from ours"
@@ -171,8 +173,7 @@ def _mute(context: Context, swarm: SwarmId) -> str:
 
 
 def quorum_loss(context: Context, now: Instant) -> str:
-    """Return why one more member would cost the quorum: the reachable weight could then not even give it a vote.
-    Empty if the quorum stays, or if there is none anyway."""
+    """Return why admitting one more member would lose the quorum; empty if it stays, or is lost already."""
     chain, voters, seen = context.chain, context.chain.validators(), reach(context, now)
     grown = replace(voters.rule, members=max(voters.rule.members, len(chain.members()) + 1))
     if seen.refusal or grown.reached(seen.weight, seen.total):
@@ -184,7 +185,6 @@ def quorum_loss(context: Context, now: Instant) -> str:
 
 
 def _remedy(context: Context) -> str:
-    """Return how to regain a quorum."""
     if not context.chain.governed:
         return await_creator(context)
     return LONE if context.chain.decides_alone(context.me.swarm) else REMEDY
@@ -215,7 +215,7 @@ def in_reach(context: Context, swarm: SwarmId, now: Instant) -> bool:
 
 
 def answered_lately(context: Context, swarm: SwarmId, now: Instant) -> bool:
-    """It answered lately, or is this very node."""
+    """Return True if `swarm` answered within the contact window, or is this node's own."""
     if swarm == context.me.swarm:
         return True
     link = context.links.of_swarm(swarm)

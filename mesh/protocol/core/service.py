@@ -67,7 +67,6 @@ class Service:
     only_kind: RecordKind | None = None  # all its records are of this kind, and its snapshot does not repeat it
 
     def messages(self) -> Mapping[MessageType, Inbound]:
-        """The messages that it handles."""
         return {}
 
     def gossip(self) -> Mapping[MessageType, Gossip]:
@@ -83,8 +82,7 @@ class Service:
         return {}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Take a record from disk, in the order of writing; False when it is not of this service. Raises RemoteError
-        when it cannot be read."""
+        """Load a record from disk, in written order. Return False if it is another service's. Raises RemoteError."""
         return False
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:

@@ -29,7 +29,7 @@ class Timers:
         self._numbers = count()
 
     def set(self, key: Hashable, at: Instant | None, call: Call) -> None:
-        """Call `call` once it is `at`, or never for None. A timer of the same key is replaced."""
+        """Schedule `call` for `at`, replacing the timer with the same key. None cancels it."""
         if at is None:
             self.cancel(key)
             return
@@ -44,7 +44,6 @@ class Timers:
             heapq.heapify(self._heap)
 
     def cancel(self, key: Hashable) -> None:
-        """Forget the timer of `key`, if there is one."""
         self._live.pop(key, None)
 
     def when(self, key: Hashable) -> Instant | None:
@@ -61,7 +60,6 @@ class Timers:
         return lambda at: self.set(type(notice), at, ring)
 
     def next_deadline(self) -> Instant | None:
-        """When the next timer is due."""
         while self._heap:
             at, number, key = self._heap[0]
             if (live := self._live.get(key)) is not None and live[0] == number:

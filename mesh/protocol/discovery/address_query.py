@@ -17,14 +17,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    LinkClosed,
-)
+from mesh.protocol.core.notices import LinkClosed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.discovery.announcing import Announcing
-from mesh.protocol.events import (
-    PeerFound,
-)
+from mesh.protocol.events import PeerFound
 from mesh.protocol.messages import MAX_SOUGHT, Seek, Sought
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -62,7 +58,7 @@ class AddressQuery(Service):
         """Send SEEK to one link while a member is missing."""
         self._set_timer(now + 1)
         context = self._context
-        if self._lost():
+        if self._isolated():
             context.dialer.visit(context.dialer.unwanted(now), out)
         if not context.dialer.missing:
             return
@@ -76,10 +72,10 @@ class AddressQuery(Service):
         """Search once a probe period while a member is missing. Periods count from this node's start, so that the
         two ends of a lost link do not dial each other at the same moment."""
         context = self._context
-        if context.timers.when(TIMER) is None and (context.dialer.missing or self._lost()):
+        if context.timers.when(TIMER) is None and (context.dialer.missing or self._isolated()):
             context.timers.set(TIMER, now + (context.started - now) % context.config.profile.probe, self.search)
 
-    def _lost(self) -> bool:
+    def _isolated(self) -> bool:
         """Return True if no member is linked, and the address book has peers that our chain does not name."""
         context = self._context
         return not context.links.established and any(context.dialer.unwanted(None))
@@ -116,10 +112,10 @@ class AddressQuery(Service):
             return
         self._last = now
         asked = context.rng.sample(lost, MAX_SOUGHT) if len(lost) > MAX_SOUGHT else lost
-        seek = Seek(members=tuple(Sought(swarm=swarm, timestamp_ms=self._known(swarm)) for swarm in asked))
+        seek = Seek(members=tuple(Sought(swarm=swarm, timestamp_ms=self._announced_ms(swarm)) for swarm in asked))
         out.send(link.peer, Channel.MESH, MessageType.SEEK, seek)
 
-    def _known(self, swarm: SwarmId) -> int:
+    def _announced_ms(self, swarm: SwarmId) -> int:
         """The timestamp of the latest announcement held; 0 without one."""
         known = self._announcing.announcements.get(swarm)
         return 0 if known is None else known.body.timestamp_ms

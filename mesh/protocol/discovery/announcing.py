@@ -24,11 +24,7 @@ from msgspec import Meta
 
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    HeartbeatReceived,
-    Refuted,
-    SigningChanged,
-)
+from mesh.protocol.core.notices import HeartbeatReceived, Refuted, SigningChanged
 from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.service import Gossip, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Publish
@@ -46,7 +42,7 @@ from wire.types import REGISTRY, Channel, ContentType, MessageType
 FUTURE_TOLERANCE_MS = 5_000
 _P2P = "/p2p/"
 MAX_HELD = 64
-_TWICE = 256  # bodies cached: each is read once for relaying, and again to record it
+_CACHED = 256  # bodies cached: each is read once for relaying, and again to record it
 ANNOUNCED_FOR = seconds(60)
 _GATHER = seconds(3)  # changes within this time go out as one DISCOVERY
 _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
@@ -86,10 +82,10 @@ class Announcing(Service):
         self._news: tuple[int, ...] = ()  # this swarm's state in the latest HEARTBEAT
         self._head: bytes | None = None  # the chain head in it
         self._repeat_at: Instant = context.started
-        self._heard_at: Instant = context.started  # of the latest HEARTBEAT of another
+        self._heard_at: Instant = context.started  # when another member's HEARTBEAT last arrived
         self._own: bytes | None = None
         self._refutation: bytes | None = None  # the latest HEARTBEAT, if this swarm has refuted anything in its term
-        self._booked: dict[bytes, None] = {}  # the bytes of `announcements`: most that come are known already
+        self._known_raw: dict[bytes, None] = {}  # the bytes of `announcements`, to skip duplicates quickly
         self._held: dict[SwarmId, bytes] = {}
 
     @property
@@ -134,7 +130,7 @@ class Announcing(Service):
         self._set_timers()
 
     def _refuted(self, notice: Refuted, now: Instant, out: Outbox) -> None:
-        """The others must hear a refutation before they believe the accusation."""
+        """Send a HEARTBEAT at once, so that others hear the refutation before they believe the accusation."""
         self._next_heartbeat = now
         self._set_timers()
 
@@ -154,12 +150,12 @@ class Announcing(Service):
             out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, self._own)
 
     def _beat(self, now: Instant, out: Outbox) -> None:
-        """Publish a HEARTBEAT that tells something new, or the same again after long enough."""
+        """Publish a HEARTBEAT if the state has changed, or if the repeat period is over."""
         context, body = self._context, self._heartbeat()
         self._next_heartbeat = self._after(context.config.profile.heartbeat, now)
         self._set_timers()
         news = (body.term, body.incarnation, body.seq, body.load_permille)
-        if news == self._news and self._told(body, now) and now < self._repeat_at:
+        if news == self._news and self._head_announced(body, now) and now < self._repeat_at:
             return
         refuted = body.incarnation != (self._news[1] if self._news else 0)
         self._news, self._head, self._repeat_at = news, body.chain_head, now + self._repeat_period()
@@ -170,13 +166,11 @@ class Announcing(Service):
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, beat)
 
     def _repeat_period(self) -> int:
-        """Return the period of unchanged heartbeats. In a large federation all members together send one per
-        `announce`.
-        """
+        """Return the period of unchanged heartbeats. In a large federation it grows with the number of members."""
         return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
-    def _told(self, body: Heartbeat, now: Instant) -> bool:
-        """Record that a HEARTBEAT of any member announced the latest block; one announcement is enough.
+    def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
+        """Return True if a HEARTBEAT of any member has announced the latest block. One announcement is enough.
 
         In a large federation all members together announce one block per period.
         """
@@ -213,7 +207,7 @@ class Announcing(Service):
         Raises:
             RemoteError: forged, or from the future.
         """
-        if raw in self._booked or raw == self._own:
+        if raw in self._known_raw or raw == self._own:
             return
         envelope = self._open(raw, ContentType.DISCOVERY, MessageType.DISCOVERY)
         body = _discovery_of(envelope.payload)
@@ -230,9 +224,9 @@ class Announcing(Service):
         if body.timestamp_ms > latest_ms:
             raise ProtocolViolation("DISCOVERY from the future", Offence.FUTURE_CLOCK)
         if known is not None:
-            del self._booked[known.raw]
+            del self._known_raw[known.raw]
         self.announcements[SwarmId(body.swarm)] = Announcement(body=body, raw=raw)
-        self._booked[raw] = None
+        self._known_raw[raw] = None
         member = self._context.chain.member(SwarmId(body.swarm))
         assert member is not None, "a queen key belongs to a member"
         suffix = _P2P + member.peer
@@ -256,7 +250,7 @@ class Announcing(Service):
         if not self._by_queen(envelope, body.swarm, body.term):
             return
         known = self.heartbeats.get(SwarmId(body.swarm))
-        if known and _age(known) >= _age(body):
+        if known and _order(known) >= _order(body):
             return
         self.heartbeats[SwarmId(body.swarm)] = body
         self._heard_at = now
@@ -320,15 +314,15 @@ class Announcing(Service):
         )
 
 
-def _age(body: Heartbeat) -> tuple[int, ...]:
+def _order(body: Heartbeat) -> tuple[int, ...]:
     return body.term, body.incarnation, body.hlc, body.seq, body.height
 
 
-@lru_cache(maxsize=_TWICE)
+@lru_cache(maxsize=_CACHED)
 def _discovery_of(payload: bytes) -> Discovery:
     return cbor.decode_as(payload, Discovery)
 
 
-@lru_cache(maxsize=_TWICE)
+@lru_cache(maxsize=_CACHED)
 def _heartbeat_of(payload: bytes) -> Heartbeat:
     return cbor.decode_as(payload, Heartbeat)

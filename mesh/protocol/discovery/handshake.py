@@ -8,7 +8,7 @@
                              HELLO of a member's next term ──► wait for its certificate: see `Admission`
                              still no member ──► refusal
 
-The transport has proven the peer id, so HELLO proves nothing: it says where each side stands.
+The transport has proven the peer id, so HELLO proves nothing: it reports each side's chain and state.
 """
 
 from __future__ import annotations
@@ -21,15 +21,7 @@ from consensus.blocks import MAX_BLOCK, Block
 from consensus.history import Record
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    DialsDue,
-    HeartbeatReceived,
-    LinkClosed,
-    Linked,
-    PingMissed,
-    PingsDue,
-    Probed,
-)
+from mesh.protocol.core.notices import DialsDue, HeartbeatReceived, LinkClosed, Linked, PingMissed, PingsDue, Probed
 from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
@@ -116,7 +108,7 @@ class Handshake(Service):
             return
         link = context.links.up(peer, address, inbound, now)
         context.dialer.linked(peer, address, inbound, now)
-        self._place(link)
+        self._classify(link)
         out.trace(TraceKind.LINK_UP, peer=peer, inbound=inbound, member=link.swarm is not None)
         if link.swarm is not None:
             out.add(Trust(peer=peer, trusted=True))
@@ -139,7 +131,7 @@ class Handshake(Service):
         self._context.dialer.established(link.peer)
 
     def greet(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Say HELLO, once per link."""
+        """Send HELLO, once per link."""
         if link.greeted:
             return
         link.greeted, link.greeted_at = True, now
@@ -209,7 +201,7 @@ class Handshake(Service):
         return member is not None and hello.term > member.term
 
     def refuse(self, link: Link, code: str, reason: str, out: Outbox) -> None:
-        """Say why, once, then close."""
+        """Send the reason once, then close the link."""
         if link.sent_off:
             return
         link.sent_off = True
@@ -217,9 +209,7 @@ class Handshake(Service):
         out.disconnect(link.peer, code)
 
     def on_refusal(self, link: Link, refusal: Refusal, now: Instant, out: Outbox) -> None:
-        """Log why the peer closes the link. Raises ProtocolViolation for a second refusal, since each one is
-        logged.
-        """
+        """Log why the peer closes the link. A second refusal raises ProtocolViolation, since each one is logged."""
         if link.refused:
             raise ProtocolViolation("a second REFUSAL on one link")
         link.refused = True
@@ -249,9 +239,7 @@ class Handshake(Service):
         self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Answer at once, or delay and answer only the last request of a peer over its rate limit: a few bytes can
-        ask for a MiB.
-        """
+        """Answer at once, or over the rate limit only the last request, later: a few bytes can ask for a MiB."""
         if self._context.links.get(link.peer) is not link:
             return
         if wait := link.blocks.wait(now):
@@ -301,7 +289,7 @@ class Handshake(Service):
             try:
                 appended = chain.append(record.block, record.certificate)
             except Equivocation as fork:
-                self._alarm(link, record, fork, out)
+                self._report_fork(link, record, fork, out)
                 return grew
             except RemoteError as error:
                 if not grew:
@@ -319,7 +307,7 @@ class Handshake(Service):
             self.request_chain(link, out)
         return grew
 
-    def _alarm(self, link: Link, record: BlockRecord, fork: Equivocation, out: Outbox) -> None:
+    def _report_fork(self, link: Link, record: BlockRecord, fork: Equivocation, out: Outbox) -> None:
         """Report two certified blocks at one height. More members are Byzantine than the protocol tolerates, and only
         the operators can choose a chain. The peer that shows the block is not blamed.
         """
@@ -339,7 +327,7 @@ class Handshake(Service):
             was = link.swarm
             if (swarm, self._queen(link.peer)) == (was, link.queen):
                 continue
-            self._place(link)
+            self._classify(link)
             if swarm == was:
                 continue
             out.add(Trust(peer=link.peer, trusted=swarm is not None))
@@ -414,7 +402,7 @@ class Handshake(Service):
     def _queen(self, peer: PeerId) -> bool:
         return self._context.chain.member_by_peer(peer) is not None
 
-    def _place(self, link: Link) -> None:
+    def _classify(self, link: Link) -> None:
         """Look up in the chain which swarm a link belongs to, and whether its peer is the queen."""
         self._context.links.belongs(link, self._context.swarm_of(link.peer), self._queen(link.peer))
 

@@ -1,7 +1,7 @@
 """The relays that a node uses: those of its configuration, and those that members told it.
 
 A node tells each member, in RELAYS, the relays that admit it now. So only relays that work spread, and only on
-encrypted links between members. A relay that works is never pushed out by news. A learnt relay is forgotten when a
+encrypted links between members. A new relay never replaces one that works. A learnt relay is forgotten when a
 new token or key works in its place, or when it cannot be used for a day while members are linked without it. Until
 then `status` says why it fails.
 
@@ -119,7 +119,7 @@ class Relays(Service):
         for state in event.states:
             timer = _timer(state.relay)
             if state.connected or state.relay not in self._learnt:
-                context.timers.set(timer, None, partial(self._forget, state.relay))
+                context.timers.cancel(timer)
             elif context.timers.when(timer) is None:
                 context.timers.set(timer, now + FORGET_AFTER, partial(self._forget, state.relay))
         if set(self._shared()) - set(before):
@@ -144,9 +144,7 @@ class Relays(Service):
         self._context.timers.set("relay news", max(now, self._next_news), self._take_news)
 
     def _take_news(self, now: Instant, out: Outbox) -> None:
-        """Add new relays. They replace the oldest failing ones, but never all of them: those may be down only
-        briefly.
-        """
+        """Add new relays. They replace the oldest failing ones, but never all: those may be down only briefly."""
         known = [*self._configured, *self._learnt]
         news = list(dict.fromkeys(relay for told in self._news.values() for relay in told if relay not in known))
         self._news, self._next_news = {}, now + NEWS_PAUSE

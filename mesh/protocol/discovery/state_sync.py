@@ -32,18 +32,14 @@ _REFUSED = 256  # peers
 
 @dataclass(slots=True)
 class Ahead:
-    """A copy of the chain during state sync, and the records applied to it. `since` is the height when it was
-    copied.
-    """
+    """A copy of the chain during state sync, and the records applied to it. `since` is the height when copied."""
 
     chain: Chain
     since: int
     taken: list[BlockRecord] = field(default_factory=list)
 
     def take(self, records: tuple[BlockRecord, ...]) -> bool:
-        """Append new records, up to unknown rules. Return True if any was new. Raises RemoteError for an invalid
-        one.
-        """
+        """Append records, up to unknown rules. Return True if any was new. Raises RemoteError for an invalid one."""
         grew = False
         for record in records:
             if self.chain.append(record.block, record.certificate, record.state):
@@ -72,7 +68,6 @@ class StateSync:
     # client
 
     def request(self, peer: PeerId) -> ChainRequest:
-        """Build the next request for `peer`."""
         ahead = self._ahead.get(peer)
         chain = self._context.chain if ahead is None else ahead.chain
         return asked(chain, StateSyncMode.NONE if peer in self._refused else StateSyncMode.FAR, chain.anchor_height)
@@ -91,7 +86,7 @@ class StateSync:
             del self._ahead[peer]  # our chain has grown otherwise since we asked
             self._context.counters["leaps_overtaken"] += 1
             return False, True
-        if _astray(message, ours if ahead is None else ahead.chain):
+        if _does_not_continue(message, ours if ahead is None else ahead.chain):
             return False, ahead is not None
         ahead = self._ahead.pop(peer, None) or Ahead(ours.copy(), ours.height)
         try:
@@ -128,14 +123,14 @@ class StateSync:
 
     def course(self, request: ChainRequest) -> list[Record]:
         """Return the records that take the asker to one of our checkpoints; none if plain blocks do as well."""
-        chain, stands = self._context.chain, request.from_height - 1
-        far = chain.height - stands >= self._context.config.leap_from or request.from_height < chain.first
+        chain, held_height = self._context.chain, request.from_height - 1
+        far = chain.height - held_height >= self._context.config.leap_from or request.from_height < chain.first
         if request.leaps is StateSyncMode.NONE or (request.leaps is StateSyncMode.FAR and not far):
             return []
-        return chain.course(stands, request.pass_not, CHAIN_BYTES)
+        return chain.course(held_height, request.pass_not, CHAIN_BYTES)
 
 
-def _astray(message: ChainBlocks, chain: Chain) -> bool:
+def _does_not_continue(message: ChainBlocks, chain: Chain) -> bool:
     """Return True if the records do not continue `chain`: they answer an old request, or announce a later block."""
     if not message.blocks:
         return True

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from mesh.protocol.core.context import Context, WallReading
-from mesh.protocol.core.notices import (
-    ClockSet,
-)
+from mesh.protocol.core.notices import ClockSet
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.events import WallClock
 from mesh.protocol.outbox import Outbox

@@ -71,9 +71,8 @@ class DecisionWaiters(Service):
     def _decisions(self, request_id: int, command: GetDecisions, now: Instant, out: Outbox) -> None:
         context = self._context
         if command.proposal is None:
-            out.reply(
-                request_id, Success(result={"decisions": decisions.decided(context, command.since, command.limit)})
-            )
+            found = decisions.decided(context, command.since, command.limit)
+            out.reply(request_id, Success(result={"decisions": found}))
             return
         answer = partial(decisions.find, context, command.proposal)
         opened = [one for one in context.chain.standing.open if one.hex().startswith(command.proposal)]

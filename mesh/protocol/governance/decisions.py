@@ -29,7 +29,6 @@ def decided(context: Context, since: int = 0, limit: int | None = None) -> list[
 
 
 def outcome_of(context: Context, proposal: ProposalId) -> Success:
-    """The outcome of one proposal."""
     return Success(result=_outcome_row(context, context.chain.standing.outcomes[proposal]))
 
 

@@ -32,7 +32,7 @@ class EvidencePool:
     def keep(self, tx: bytes) -> None:
         """Keep `tx` for later if it is evidence that cannot be ordered now."""
         key = culprit(tx)
-        if key is None or self._speaks(key):
+        if key is None or self._is_queen_key(key):
             return  # not evidence, already used, or never usable
         self._waits.setdefault(key, tx)
         while len(self._waits) > MOST:
@@ -40,8 +40,8 @@ class EvidencePool:
 
     def due(self) -> list[bytes]:
         """Remove and return the evidence against keys that are a queen's key again."""
-        found = [key for key in self._waits if self._speaks(key)]
+        found = [key for key in self._waits if self._is_queen_key(key)]
         return [self._waits.pop(key) for key in found]
 
-    def _speaks(self, key: bytes) -> bool:
+    def _is_queen_key(self, key: bytes) -> bool:
         return any(member.queen_key == key for member in self._context.chain.members())

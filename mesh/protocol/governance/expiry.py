@@ -1,6 +1,6 @@
 """Warns of member certificates that expire soon, and submits EXPIRE when they have.
 
-    30 days before    `status` and `members` warn, with the command that mends it
+    30 days before    `status` and `members` warn, with the command that renews it
     not_after         nothing happens by itself: clocks differ, and only the time of a block counts
     10 s later        every validator submits EXPIRE, all of them the same bytes; ordered, the vote is gone
     RENEW             by the root key, before or after: the vote stays, or is back
@@ -18,10 +18,7 @@ from consensus.blocks import ExpireTx, encode_tx
 from consensus.membership import VOTING, Member
 from consensus.succession import CLOCKS_APART_MS
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    ClockSet,
-    VotingChanged,
-)
+from mesh.protocol.core.notices import ClockSet, VotingChanged
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox

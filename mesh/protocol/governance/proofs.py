@@ -22,9 +22,7 @@ from wire.ids import SwarmId
 
 
 def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None = None) -> dict[str, object]:
-    """Return the decision on `proposal` with its proof. `chain` must retain the outcome. `proof` defaults to a short
-    one.
-    """
+    """Return the decision on `proposal` with `proof`, by default a short one. `chain` must retain the outcome."""
     outcome = chain.standing.outcomes[proposal]
     return {
         "federation_id": chain.federation_id.hex(),
@@ -50,7 +48,6 @@ def replay(genesis: bytes, proof: Iterable[Record]) -> Chain:
 
 
 def proposal_facts(proposal: Proposal) -> dict[str, object]:
-    """Return the fields that describe a proposal."""
     body = proposal.body
     return {
         "proposal": proposal.id.hex(),
@@ -64,7 +61,6 @@ def proposal_facts(proposal: Proposal) -> dict[str, object]:
 
 
 def outcome_facts(chain: Chain, outcome: Outcome) -> dict[str, object]:
-    """Return the fields that describe an outcome."""
     held = chain.blocks(outcome.height, 0) if outcome.height >= chain.first else []
     return {
         "status": outcome.status.value,
@@ -83,5 +79,4 @@ def name_of(chain: Chain, swarm: SwarmId) -> str:
 
 
 def tally_facts(tally: Tally) -> dict[str, int]:
-    """Weights by choice."""
     return {"approve": tally.approve, "reject": tally.reject, "abstain": tally.abstain, "total": tally.total}

@@ -26,10 +26,7 @@ from consensus.bft.votes import Contradiction
 from consensus.blocks import MAX_BLOCK, Block, QuarantineTx, TermBumpTx, decode_tx, encode_tx, restore_tx
 from mesh.protocol.core.claims import ahead, height_of_many
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    ClockSet,
-    VotingChanged,
-)
+from mesh.protocol.core.notices import ClockSet, VotingChanged
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
 from mesh.protocol.discovery.handshake import Handshake
@@ -131,10 +128,7 @@ class ReplicaDriver(Service):
         return epoch is None or self._context.chain.epoch <= epoch
 
     def _forgotten_epoch(self) -> int | None:
-        """Return the epoch of the first block that was surely decided without this node, or None if there is none
-        yet.
-        This is called after every event, so the result is cached.
-        """
+        """Return the epoch of the first block that was surely decided without this node, if any. It is cached."""
         until, chain = self._abstains_until, self._context.chain
         if self._abstained is None and until is not None and chain.height >= until:
             held, _ = chain.blocks(max(until, chain.first), 0)[0]
@@ -150,7 +144,6 @@ class ReplicaDriver(Service):
 
     @property
     def submitted(self) -> int:
-        """How many transactions of this node wait to be ordered."""
         return len(self._submitted)
 
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
@@ -178,9 +171,7 @@ class ReplicaDriver(Service):
         return not longer or now >= self._asked_at + context.config.claim_patience
 
     def _remember(self, abstaining: bool, out: Outbox) -> None:
-        """Save whether votes may be missing, for as long as they could count. The next start has no other way to
-        know.
-        """
+        """Save whether votes may be missing, while they could count. The next start cannot tell otherwise."""
         votes = self._context.queens_decide and self._context.backup() is None  # a backup has cast none
         lost = self._own_log.doubt_after(self._remembered) if votes and abstaining else False
         if lost != self._remembered:
@@ -195,9 +186,9 @@ class ReplicaDriver(Service):
         """
         if sha256(tx) in self._submitted:
             return
-        self._take_in(tx, now, out)
+        self._add_to_pool(tx, now, out)
         self._submitted[sha256(tx)] = _Submitted(tx, reach)
-        self._urge(self._submitted[sha256(tx)], now, out)
+        self._send_and_retry(self._submitted[sha256(tx)], now, out)
 
     def waits(self, tx: bytes) -> bool:
         """`tx` was submitted here, and is neither ordered yet nor refused."""
@@ -217,7 +208,7 @@ class ReplicaDriver(Service):
         if self._restored(tx, now, out):
             return True
         try:
-            self._take_in(tx, now, out)
+            self._add_to_pool(tx, now, out)
         except Stale:
             self._context.counters["transactions_overtaken"] += 1
         except Overloaded:
@@ -244,11 +235,11 @@ class ReplicaDriver(Service):
         self._decided(block, certificate, out, alone=True)
         return True
 
-    def _take_in(self, tx: bytes, now: Instant, out: Outbox) -> None:
+    def _add_to_pool(self, tx: bytes, now: Instant, out: Outbox) -> None:
         if self.voting:
             self._stepped(self.replica.submit(tx, now, self._context.wall_ms(now)), now, out)
 
-    def _urge(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
+    def _send_and_retry(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
         """Send a transaction to its recipients, and schedule a retry to all validators."""
         pause = self.replica.scale * self._context.config.submit_retry
         self._retry_at(submitted, now + self._context.links.stretched(pause))
@@ -263,10 +254,10 @@ class ReplicaDriver(Service):
         self._context.timers.set(("submit", submitted.tx), at, partial(self._retry, submitted))
 
     def _retry(self, submitted: _Submitted, now: Instant, out: Outbox) -> None:
-        if self._over(submitted.tx, now):
+        if self._is_finished(submitted.tx, now):
             self._drop(submitted.tx)
         else:
-            self._urge(submitted, now, out)
+            self._send_and_retry(submitted, now, out)
 
     def tell(self, channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
         """Send something to every other validator that is linked."""
@@ -302,9 +293,7 @@ class ReplicaDriver(Service):
                 out.send(link.peer, Channel.MESH, MessageType.TX_SUBMIT, submitted.tx)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Handle new blocks, and drop the transactions that are ordered or obsolete. Halt if this node is
-        outdated.
-        """
+        """Handle new blocks, and drop the transactions that are ordered or obsolete. Halt if this node is too old."""
         if reason := outdated(self._context):
             out.add(Halt(reason=reason))
             return
@@ -315,7 +304,7 @@ class ReplicaDriver(Service):
             with suppress(RemoteError, Overloaded):  # the culprit has no vote, or the pool is full
                 self.submit(tx, now, out)
         for submitted in list(self._submitted.values()):
-            if self._over(submitted.tx, now):
+            if self._is_finished(submitted.tx, now):
                 self._drop(submitted.tx)
 
     def _drop(self, tx: bytes) -> None:
@@ -323,7 +312,7 @@ class ReplicaDriver(Service):
         self.withdraw(tx)
         self.evidence.keep(tx)
 
-    def _over(self, tx: bytes, now: Instant) -> bool:
+    def _is_finished(self, tx: bytes, now: Instant) -> bool:
         """Return True if `tx` is ordered, or is invalid both now and after the pending transactions."""
         time_ms = self._context.chain_ms(now)
         try:
@@ -411,10 +400,9 @@ class ReplicaDriver(Service):
             self.submit(evidence, now, out)
         except (RemoteError, Overloaded):
             self._context.counters["evidence_unused"] += 1
-            if self._over(evidence, now):
+            if self._is_finished(evidence, now):
                 self.evidence.keep(evidence)
             elif culprit(evidence) not in [culprit(one.tx) for one in self._submitted.values()]:
-                # The pool has similar evidence from a node that may be down by now, so this node keeps resending its
-                # own.
+                # The pool has similar evidence from a node that may be down by now, so keep resending our own.
                 own = self._submitted[sha256(evidence)] = _Submitted(evidence, Reach.ALL)
                 self._retry_at(own, now)

@@ -31,19 +31,9 @@ from consensus.governance.proposals import (
 )
 from consensus.governance.tally import Status
 from consensus.membership import Member
-from mesh.protocol.commands import (
-    Failure,
-    FailureKind,
-    Outcome,
-    Propose,
-    Success,
-    Vote,
-    not_now,
-)
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    VotingChanged,
-)
+from mesh.protocol.core.notices import VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
@@ -164,19 +154,13 @@ class Voting(Service):
             self._waiters.promise(request_id, opened, command, now)
 
     def open(
-        self,
-        subject: Subject,
-        action: str,
-        details: Mapping[str, object],
-        deadline_s: int,
-        now: Instant,
-        out: Outbox,
+        self, subject: Subject, action: str, details: Mapping[str, object], deadline_s: int, now: Instant, out: Outbox
     ) -> ProposalId:
         """Propose something.
 
         Raises:
             UsageError: the details do not fit the action.
-            RemoteError: it can be in no block that follows.
+            RemoteError: no later block can include it.
             Overloaded: too many transactions wait.
         """
         context = self._context
@@ -212,10 +196,10 @@ class Voting(Service):
             if (decided := self._decided_so(command.proposal, choice)) is not None:
                 result = {"proposal": decided.hex(), "choice": choice.name, "reason": command.reason or None}
                 return Success(result=result)
-            proposal = self._meant(command.proposal)
+            proposal = self._find_open(command.proposal)
         except UsageError as error:
             return Failure(kind=FailureKind.USAGE, message=f"no vote was cast: {error}")
-        said = self._said(proposal.id)
+        said = self._own_choice(proposal.id)
         reason = self._no_vote()
         if not reason and self._driver.abstaining:
             reason = FORGOTTEN
@@ -263,7 +247,7 @@ class Voting(Service):
             self._consider(proposal, now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Proposals may have been opened, or decided; or this queen may vote now."""
+        """Consider the open proposals again, and forget the decided ones."""
         chain = self._context.chain
         if not chain.governed:
             return
@@ -272,7 +256,7 @@ class Voting(Service):
             return
         before, self._seen = self._seen[0], seen
         standing = chain.standing
-        self._tell(before, out)
+        self._trace_since(before, out)
         for entry in standing.open.values():
             self._heard.pop(entry.proposal.id, None)
         for proposal in self._known():
@@ -285,7 +269,7 @@ class Voting(Service):
 
     # helpers
 
-    def _tell(self, height: int, out: Outbox) -> None:
+    def _trace_since(self, height: int, out: Outbox) -> None:
         """Trace the proposals opened and decided after `height`. Nothing is traced at startup."""
         for entry in self._context.chain.standing.open.values():
             if entry.height > height >= 0:
@@ -294,9 +278,10 @@ class Voting(Service):
         for outcome in reversed(list(self._context.chain.standing.outcomes.values())):
             if outcome.height <= height or height < 0:
                 return
-            named = outcome.proposal.id.hex(), outcome.proposal.body.action
-            step, at = outcome.status.value, outcome.height
-            out.trace(TraceKind.PROPOSAL, proposal=named[0], action=named[1], step=step, height=at)
+            id_, action = outcome.proposal.id.hex(), outcome.proposal.body.action
+            out.trace(
+                TraceKind.PROPOSAL, proposal=id_, action=action, step=outcome.status.value, height=outcome.height
+            )
 
     def _known(self) -> list[Proposal]:
         """Proposals that are open, or on their way onto the chain."""
@@ -310,7 +295,7 @@ class Voting(Service):
         for known in (self._heard, self._ballots, self._left):
             known.pop(proposal, None)
 
-    def _meant(self, beginning: str) -> Proposal:
+    def _find_open(self, beginning: str) -> Proposal:
         """Return the open proposal with this id prefix. Raises UsageError."""
         found = [proposal for proposal in self._known() if beginning and proposal.id.hex().startswith(beginning)]
         if not found:
@@ -323,15 +308,13 @@ class Voting(Service):
         return found[0]
 
     def _decided_so(self, beginning: str, choice: Choice) -> ProposalId | None:
-        """Return the proposal with this id prefix if it was already decided as `choice` wants. Votes by policy are
-        often faster than an operator.
-        """
+        """Return the proposal with this id prefix if it is decided as `choice` wants. Policies outrun operators."""
         wanted = {Choice.APPROVE: Status.APPROVED, Choice.REJECT: Status.REJECTED}.get(choice)
         outcomes = self._context.chain.standing.outcomes
         found = [key for key in outcomes if beginning and key.hex().startswith(beginning)]
         return found[0] if len(found) == 1 and outcomes[found[0]].status is wanted else None
 
-    def _said(self, proposal: ProposalId) -> Choice | None:
+    def _own_choice(self, proposal: ProposalId) -> Choice | None:
         """Return this queen's vote, from the chain or from its own disk."""
         entry = self._context.chain.standing.open.get(proposal)
         if entry is not None and self._context.me.swarm in entry.ballots:
@@ -368,7 +351,7 @@ class Voting(Service):
         try:
             if choice is Choice.APPROVE and beyond_us(self._context, proposal.body):
                 choice = None
-            if self._said(proposal.id) is not None:
+            if self._own_choice(proposal.id) is not None:
                 self._repeat(proposal.id, now, out)
             elif choice is not None:
                 self._cast(proposal, choice, reason, now, out)
@@ -405,7 +388,7 @@ class Voting(Service):
             entry = self._context.chain.standing.open.get(voted)
             equal = self._heard.get(voted) if entry is None else entry.proposal
             if equal is not None and (equal.body.action, equal.body.details) == asked:
-                return self._said(voted)
+                return self._own_choice(voted)
         return None
 
     def _votable(self, proposal: Proposal, now: Instant) -> bool:

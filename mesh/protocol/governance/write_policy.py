@@ -1,4 +1,4 @@
-"""A proposal that takes `write` away names where each log stands, so that all nodes count the same writes."""
+"""A proposal that takes `write` away names the end of each log, so that all nodes count the same writes."""
 
 from __future__ import annotations
 

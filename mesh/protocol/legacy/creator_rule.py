@@ -13,13 +13,7 @@ from functools import partial
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.blocks import GovernTx, JoinTx, LeaveTx, decode_tx, join_tx
 from consensus.certificates import parse_member_cert
-from mesh.protocol.commands import (
-    Failure,
-    FailureKind,
-    Outcome,
-    Success,
-    not_now,
-)
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, not_now
 from mesh.protocol.core.claims import ahead
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service

@@ -18,9 +18,7 @@ from dataclasses import dataclass
 from consensus.blocks import GovernTx, SupportStatement, encode_tx, support
 from consensus.membership import MemberState
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    SigningChanged,
-)
+from mesh.protocol.core.notices import SigningChanged
 from mesh.protocol.core.reachability import await_creator
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.legacy.creator_rule import order

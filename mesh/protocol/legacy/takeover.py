@@ -18,15 +18,7 @@ from consensus.chain import draft_takeover
 from consensus.membership import MemberState
 from consensus.takeover import is_signed, roots
 from consensus.validators import ValidatorSet
-from mesh.protocol.commands import (
-    DraftTakeover,
-    Failure,
-    FailureKind,
-    Outcome,
-    Success,
-    TakeOver,
-    not_now,
-)
+from mesh.protocol.commands import DraftTakeover, Failure, FailureKind, Outcome, Success, TakeOver, not_now
 from mesh.protocol.core.claims import ahead
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, at_once
@@ -61,15 +53,15 @@ class Takeover(Service):
             return refusal
         context, chain = self._context, self._context.chain
         if later := self._names(link.swarm for link in ahead(context, now)):
-            return _no(f"{what}: {later[0]} has a later block than this node: ask again once it is here")
+            return _rejected(f"{what}: {later[0]} has a later block than this node: ask again once it is here")
         supports = self._handover.supports()
         if not supports:
             remedy = "have the members' nodes run, updated and without `govern = false`"
-            return _no(f"{what}: no queen is ready to govern; {remedy}")
+            return _rejected(f"{what}: no queen is ready to govern; {remedy}")
         try:
             block = draft_takeover(chain, supports)
         except RemoteError as error:
-            return _no(f"{what}: {error}")
+            return _rejected(f"{what}: {error}")
         voters = roots(chain)
         members = chain.members()
         silent = [m.swarm for m in members if m.swarm != context.me.swarm and context.links.of_swarm(m.swarm) is None]
@@ -105,7 +97,7 @@ class Takeover(Service):
         try:
             chain.check_block(block)
         except RemoteError as error:
-            return _no(f"{what}: {error}; {_ANEW}")
+            return _rejected(f"{what}: {error}; {_ANEW}")
         voters, core = roots(chain), chain.core(block_hash(block), view=0)
         signed = self._signed(what, voters, core, rows)
         if isinstance(signed, Failure):
@@ -118,7 +110,7 @@ class Takeover(Service):
         try:
             append(context, block, voters.certify(core, signed), out)
         except RemoteError as error:
-            return _no(f"{what}: {error}; {_ANEW}")
+            return _rejected(f"{what}: {error}; {_ANEW}")
         governing = [validator.swarm for validator in chain.validators().validators]
         return Success(
             result={"height": chain.height, "signed_by": self._names(signed), "voters": self._names(governing)}
@@ -134,10 +126,10 @@ class Takeover(Service):
             voter = voters.validator(swarm)
             if voter is None:
                 reason = "is not a member of this federation, so it cannot sign: leave it out"
-                return _no(f"{what}: {swarm.hex()} {reason}")
+                return _rejected(f"{what}: {swarm.hex()} {reason}")
             if len(row) != _SIGNED or not is_signed(core, voter.key, signature, self._context.verify):
                 reason = "is not by its root key, or for another request: have it signed again"
-                return _no(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
+                return _rejected(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
             signed[swarm] = signature
         return signed
 
@@ -146,17 +138,17 @@ class Takeover(Service):
         context, chain = self._context, self._context.chain
         creator = chain.creator
         if chain.governed:
-            return _no(f"{what}: the queens of this federation govern already")
+            return _rejected(f"{what}: the queens of this federation govern already")
         if creator.swarm == context.me.swarm:
-            return _no(f"{what}: this is the creator's node, which hands over by itself: see `zenmesh status`")
+            return _rejected(f"{what}: this is the creator's node, which hands over by itself: see `zenmesh status`")
         if context.links.of_swarm(creator.swarm) is not None:
             reason = "is in reach: it can hand over itself, or has to be stopped for good"
-            return _no(f"{what}: {creator.name}, which governs this federation, {reason}")
+            return _rejected(f"{what}: {creator.name}, which governs this federation, {reason}")
         return None
 
     def _names(self, swarms: Iterable[SwarmId | None]) -> list[str]:
         return sorted(self._context.name_of(swarm) for swarm in swarms if swarm is not None)
 
 
-def _no(message: str) -> Failure:
+def _rejected(message: str) -> Failure:
     return Failure(kind=FailureKind.REJECTED, message=message)

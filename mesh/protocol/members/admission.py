@@ -13,16 +13,7 @@ from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
 from consensus.governance.state import unknown_rules
 from consensus.tickets import Anchor, make_ticket
-from mesh.protocol.commands import (
-    Admit,
-    Failure,
-    FailureKind,
-    Invite,
-    Join,
-    Outcome,
-    Success,
-    not_now,
-)
+from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnCommand, Service, at_once
 from mesh.protocol.discovery.relays import Relays
@@ -93,7 +84,7 @@ class Admission(Service):
             return Failure(kind=FailureKind.FAILED, message=message)
         expires_ms = context.chain_ms(now) + command.expires_s * 1000
         chain, name = context.chain, context.chain.genesis.name
-        relays, addresses = self._relays.for_ticket(expires_ms // 1000 + 1), self._open_doors() + addresses
+        relays, addresses = self._relays.for_ticket(expires_ms // 1000 + 1), self._direct_members() + addresses
         ticket = make_ticket(
             federation=context.federation,
             federation_name=name,
@@ -103,11 +94,11 @@ class Admission(Service):
             seed=self._secrets(32),
             ticket_id=self._secrets(16),
             expires_ms=expires_ms,
-            addresses=addresses + (self._at_relays() if relays else []),
+            addresses=addresses + (self._relayed_members() if relays else []),
             anchor=Anchor(chain.epoch, chain.height, chain.head_hash),
             relays=tuple(relay.text for relay in relays),
         )
-        bound = self._bound()
+        bound = self._guest_note()
         result = {"ticket": ticket, "federation": name, "expires_ms": expires_ms, "votes": not bound}
         return Success(result={**result, "note": bound or None, **self._reach(addresses, bool(relays))})
 
@@ -120,19 +111,17 @@ class Admission(Service):
             note = f"no relay is connected now (`zenmesh doctor` says why). Until one is, {note}"
         return {"reach": reach.value, "reach_note": note or None}
 
-    def _at_relays(self) -> list[str]:
+    def _relayed_members(self) -> list[str]:
         """Two members whose links are carried: the guest may find them at a relay while this node is away."""
         carried = [link for link in self._context.links.members() if link.queen and carrier_of(link.address)]
         return [f"{link.address}/p2p/{link.peer}" for link in carried][:2]
 
-    def _open_doors(self) -> list[str]:
-        """Return the addresses of two other members. This node may be offline when its guest comes, or behind a
-        router.
-        """
+    def _direct_members(self) -> list[str]:
+        """Return two other members' addresses: this node may be offline when its guest comes, or behind a router."""
         direct = [link for link in self._context.links.members() if link.queen and carrier_of(link.address) is None]
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
-    def _bound(self) -> str:
+    def _guest_note(self) -> str:
         """Say what a guest of our ticket must wait for, and what helps; empty if it need not wait."""
         chain, me = self._context.chain, self._context.me.swarm
         membership, creator = chain.state.membership, chain.genesis.creator
@@ -186,8 +175,6 @@ class Admission(Service):
                 del returning[swarm]
 
     def _outdated(self, request: JoinRequest) -> bool:
-        """Return True if the joiner is too old to validate our chain. Backups are exempt: their queen has our
-        version.
-        """
+        """Return True if the joiner is too old for our chain. A backup is exempt: its queen has our version."""
         asks = request.certificate is not None and request.federation in (None, self._context.federation)
         return asks and request.rules < self._context.chain.standing.protocol_version

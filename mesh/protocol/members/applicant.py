@@ -149,7 +149,6 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> 
 
 
 def peers(targets: dict[PeerId, Target]) -> list[dict[str, object]]:
-    """One row for each target."""
     return [
         {
             "peer_id": peer,

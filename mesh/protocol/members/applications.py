@@ -17,8 +17,7 @@ from wire.ids import SwarmId
 
 
 def applications(context: Context) -> dict[str, list[Proposal]]:
-    """Open admissions without a ballot of this queen, by the name of the swarm. More than one node may have proposed
-    it. None when this queen has no vote."""
+    """Return the open admissions without this queen's ballot, by swarm name. Empty if this queen has no vote."""
     found: dict[str, list[Proposal]] = {}
     if context.chain.validators().validator(context.me.swarm) is None:
         return found

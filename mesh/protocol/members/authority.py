@@ -10,10 +10,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from consensus.admission import JoinRequest
-from mesh.protocol.commands import (
-    Failure,
-    Outcome,
-)
+from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId

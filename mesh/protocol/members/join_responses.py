@@ -47,5 +47,4 @@ def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResp
 
 
 def respond(context: Context, peer: PeerId, status: JoinStatus, reason: str, out: Outbox) -> None:
-    """Answer the request of `peer`."""
     out.send(peer, Channel.JOIN, MessageType.JOIN_RESPONSE, join_response(context, status, reason))

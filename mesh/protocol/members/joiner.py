@@ -1,12 +1,11 @@
-"""Before membership: a node that asks to be let in.
+"""Before membership: a node that asks to be admitted.
 
 The joiner dials the peers that the ticket or the user names, also through the ticket's relays, or the peers that mDNS
-finds. It sends JOIN_REQUEST until it is told yes or no.
+finds. It sends JOIN_REQUEST, and again after each PENDING, until it is accepted or rejected.
 
-After PENDING it asks again. A peer that answers ACCEPTED must show the chain from the genesis, whose hash must be the
-federation's id. Only a certified block that admits this swarm ends the join. Then the joiner emits `Joined`, and the
-interpreter puts the node in its place. Without a federation to join it just waits for a `Join` command; everything
-else that needs a federation is refused with a sentence.
+A peer that answers ACCEPTED must show the chain from the genesis, whose hash must be the federation's id. Only a
+certified block that admits this swarm ends the join. Then the joiner emits `Joined`, and the interpreter replaces it
+by the node. Without a federation to join, it waits for a `Join` command and refuses those that need a federation.
 """
 
 from __future__ import annotations
@@ -85,7 +84,6 @@ class Joiner:
             self._begin(intent)
 
     def begin(self, now: Instant) -> list[Effect]:
-        """The first effects of a start."""
         return self.tick(now)
 
     def handle(self, event: InEvent, now: Instant) -> list[Effect]:
@@ -114,17 +112,17 @@ class Joiner:
                 out.send(peer, Channel.JOIN, MessageType.JOIN_REQUEST, self._request())
             elif target.addresses:
                 target.dialing, target.dialled = True, tuple(target.addresses)
-                out.add(Dial(peer=peer, addresses=target.dialled + self._ways()))
-            elif ways := self._ways():  # their failures are never final
+                out.add(Dial(peer=peer, addresses=target.dialled + self._relay_routes()))
+            elif routes := self._relay_routes():  # their failures are never final
                 target.next_try = now + self._config.join_retry
-                out.add(Dial(peer=peer, addresses=ways))
+                out.add(Dial(peer=peer, addresses=routes))
         return out.effects
 
     def next_deadline(self) -> Instant | None:
         if self._intent is None or self._progress.state == "rejected":
             return None
-        ways = self._ways()
-        due = [t.next_try for t in self._targets.values() if not t.dialing and (t.linked or t.addresses or ways)]
+        routes = self._relay_routes()
+        due = [t.next_try for t in self._targets.values() if not t.dialing and (t.linked or t.addresses or routes)]
         return min(due, default=None)
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
@@ -160,15 +158,15 @@ class Joiner:
                     self._retry(peer, cause, now)
             case PeerFound(source="dial", peer=peer, addresses=addresses):
                 # another peer answers at a target's address; it may be a member too
-                self._aim(peer, list(addresses), now)
+                self._add_target(peer, list(addresses), now)
                 out.effects += self.tick(now)
             case PeerFound(peer=peer, addresses=addresses, attributes=attributes):
                 self._found(peer, addresses, attributes.get("zm.fed", ""), now)
                 out.effects += self.tick(now)
             case MessageReceived(peer=peer, channel=Channel.JOIN, message=message):
-                self._answered(peer, message, now, out)
+                self._on_response(peer, message, now, out)
             case MessageReceived(peer=peer, message=message):
-                self._told(peer, message, out)
+                self._on_blocks(peer, message, out)
             case AddressesChanged(addresses=addresses):
                 self._addresses = addresses
             case WallClock(ms=ms):
@@ -186,27 +184,31 @@ class Joiner:
             case _:
                 assert_never(event)
 
-    def _of_ticket(self) -> list[RelayAddress]:
+    def _ticket_relays(self) -> list[RelayAddress]:
         return parse_relays(self._intent.ticket.relays) if self._intent and self._intent.ticket else []
 
     def _use_relays(self, out: Outbox) -> None:
-        used = (*parse_relays(self._configured), *self._of_ticket())
+        used = (*parse_relays(self._configured), *self._ticket_relays())
         if used != self._used:
             self._used = used
             out.add(Instruct(order=UseRelays(relays=used)))
 
-    def _ways(self) -> tuple[str, ...]:
+    def _relay_routes(self) -> tuple[str, ...]:
         return tuple(through(state.relay.peer) for state in self._relays if state.connected)
 
     def _relays_changed(self, states: tuple[RelayState, ...], out: Outbox) -> None:
         """Ask a new relay at once: private addresses may take seconds to fail."""
-        before, self._relays = self._ways(), states
-        if self._progress.state != "rejected" and (ways := tuple(way for way in self._ways() if way not in before)):
-            out.effects += [Dial(peer=peer, addresses=ways) for peer, one in self._targets.items() if not one.linked]
+        before, self._relays = self._relay_routes(), states
+        if self._progress.state != "rejected" and (
+            routes := tuple(route for route in self._relay_routes() if route not in before)
+        ):
+            out.effects += [
+                Dial(peer=peer, addresses=routes) for peer, one in self._targets.items() if not one.linked
+            ]
 
     def _note_failure(self, peer: PeerId, address: str, cause: str) -> None:
         if target := self._targets.get(peer):
-            current = (*target.addresses, *self._ways())
+            current = (*target.addresses, *self._relay_routes())
             target.tried = {one: why for one, why in target.tried.items() if one in current} | {address: cause}
 
     def _found(self, peer: PeerId, addresses: tuple[str, ...], federation: str, now: Instant) -> None:
@@ -216,9 +218,9 @@ class Joiner:
         if intent is None or peer == self._applicant.peer or not federation:
             return
         if (intent.lan and wanted in (None, federation)) or (wanted is not None and federation == wanted):
-            self._aim(peer, list(addresses), now)
+            self._add_target(peer, list(addresses), now)
 
-    def _aim(self, peer: PeerId, addresses: list[str], now: Instant, *, named: bool = False) -> None:
+    def _add_target(self, peer: PeerId, addresses: list[str], now: Instant, *, named: bool = False) -> None:
         target = self._targets.get(peer)
         if target is None:
             if len(self._targets) >= _MAX_TARGETS and not self._make_room():
@@ -254,7 +256,7 @@ class Joiner:
         if target is not None and target.told is not None:
             target.told, target.plain = None, True
 
-    def _answered(self, peer: PeerId, message: bytes, now: Instant, out: Outbox) -> None:
+    def _on_response(self, peer: PeerId, message: bytes, now: Instant, out: Outbox) -> None:
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.JOIN_RESPONSE or target is None:
@@ -291,10 +293,8 @@ class Joiner:
             target.told = Chain.from_genesis(genesis, anchor=self._anchor())
         self._ask_chain(peer, target.told, out)
 
-    def _told(self, peer: PeerId, message: bytes, out: Outbox) -> None:
-        """Take blocks that may prove our admission. Other messages of members are for the node that replaces the
-        joiner.
-        """
+    def _on_blocks(self, peer: PeerId, message: bytes, out: Outbox) -> None:
+        """Append blocks that may prove our admission. Ignore other messages: they are for the node that follows."""
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.CHAIN_BLOCKS or target is None or target.told is None:
@@ -304,7 +304,9 @@ class Joiner:
         news = cbor.decode_as(payload, ChainBlocks)
         grew = [record for record in news.blocks if chain.append(record.block, record.certificate, record.state)]
         if chain.anchored and chain.whole and self._applicant.belongs(chain):
-            if relays := self._of_ticket():  # the ticket is removed now, and they may be the only way to the others
+            if (
+                relays := self._ticket_relays()
+            ):  # the ticket is removed now, and they may be the only route to the others
                 out.persist(RecordKind.RELAYS, cbor.encode_struct(relay_list(relays)))
             out.add(self._joined(chain))
         elif grew and news.height > chain.height:
@@ -346,7 +348,7 @@ class Joiner:
         for address in known:
             host, _, peer = address.rpartition(P2P)
             if host and peer:
-                self._aim(PeerId(peer), [] if carrier_of(host) else [host], self._started, named=True)
+                self._add_target(PeerId(peer), [] if carrier_of(host) else [host], self._started, named=True)
 
     def _known_ms(self) -> int:
         """Return the latest known time of the federation. Our certificate must expire after it."""

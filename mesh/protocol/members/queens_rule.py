@@ -17,13 +17,7 @@ from consensus.governance.proposals import Choice, ProposalId, Subject
 from consensus.governance.tally import Status
 from consensus.tickets import peek_grant
 from consensus.transactions import NeedsVote
-from mesh.protocol.commands import (
-    Failure,
-    FailureKind,
-    Outcome,
-    Success,
-    Vote,
-)
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, Vote
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.service import Service
@@ -188,9 +182,8 @@ class QueensRule(Service):
             respond(context, peer, JoinStatus.PENDING, f"the members cannot decide now: {refusal}", out)
 
     def _undecided(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        respond(
-            self._context, self._applicants.pop(swarm), JoinStatus.PENDING, "the members have not decided yet", out
-        )
+        peer = self._applicants.pop(swarm)
+        respond(self._context, peer, JoinStatus.PENDING, "the members have not decided yet", out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Tell the applicants that are members now."""

@@ -21,15 +21,7 @@ from consensus.blocks import RenewTx, encode_tx, leave_tx, promote_tx, term_bump
 from consensus.certificates import parse_member_cert
 from consensus.membership import Member, MemberState
 from crdt.ops import Author
-from mesh.protocol.commands import (
-    Failure,
-    FailureKind,
-    Leave,
-    Outcome,
-    Renew,
-    Success,
-    not_now,
-)
+from mesh.protocol.commands import Failure, FailureKind, Leave, Outcome, Renew, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import is_large, quorate
 from mesh.protocol.core.roll_call import after_roll_call
@@ -43,7 +35,7 @@ from wire.errors import RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
 
-_LINKING = 60 * SECOND  # after its start, in which a node of a large federation makes its links
+_LINKING = 60 * SECOND  # the time that a starting node of a large federation gets to make its links
 _RETURNING = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)
 
 
@@ -86,9 +78,8 @@ class Terms(Service):
         context, me = self._context, self._context.me
         what, transaction = f"{me.name} did not leave", leave_tx(context.federation, me.swarm, me.term, me.queen_key)
         if context.has_left():
-            out.reply(
-                request_id, Failure(kind=FailureKind.REJECTED, message=f"{me.name} has left the federation already")
-            )
+            message = f"{me.name} has left the federation already"
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
         elif refusal := self._refusal(what, transaction, now):
             out.reply(request_id, refusal)
         else:
@@ -178,7 +169,7 @@ class Terms(Service):
             self._own_log.unheard()
             head = context.replica.head(Author(me.swarm, member.term))
             close = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
-            return term_bump_tx(chain.federation_id, me.certificate, me.queen_key, close[0], close[1])
+            return term_bump_tx(chain.federation_id, me.certificate, me.queen_key, *close)
         if is_large(context) and now < context.started + _LINKING and not quorate(context, now):
             return None  # the voters that have no link to it yet would accuse it
         if member.not_after_ms > context.chain_ms(now):
@@ -199,9 +190,7 @@ class Terms(Service):
                 self._answer(request_id, outcome, out)
 
     def _others_know(self) -> bool:
-        """Return True if another member claims to have the block. That is no proof, but nobody gains by lying about
-        it.
-        """
+        """Return True if another member claims to have the block. That is no proof, but nobody gains by lying."""
         chain, me = self._context.chain, self._context.me.swarm
         return any(
             link.queen and link.swarm != me and link.height >= chain.height for link in self._context.links.all()

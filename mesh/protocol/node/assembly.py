@@ -25,10 +25,7 @@ from crdt.snapshot import load_snapshot
 from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Context, Identity, WallReading
-from mesh.protocol.core.notices import (
-    DialsDue,
-    PingsDue,
-)
+from mesh.protocol.core.notices import DialsDue, PingsDue
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.effects import RecordKind
@@ -160,7 +157,7 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
         rows, lost = _saved(recovered, service.name)
         records += [(service.only_kind, body) for body in rows] if service.only_kind else rows
         skipped += lost
-    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]  # the others are read
+    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]  # others are loaded
     for record in records:
         try:
             kind, body = record
@@ -251,7 +248,6 @@ def load_logs(replica: Replica, recovered: Recovered) -> tuple[int, list[bytes]]
 
 
 def own_batches(raws: Iterable[bytes], author: Author) -> dict[int, bytes]:
-    """Return `author`'s batches by number."""
     parsed = [(batch.parse(raw).signed, raw) for raw in raws]
     return {signed.header.seq: raw for signed, raw in parsed if signed.author == author}
 

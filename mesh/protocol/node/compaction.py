@@ -62,7 +62,6 @@ class Compaction(Service):
             self._compact(dict(self._context.replica.dirty), out)
 
     def _save_checkpoint(self, out: Outbox) -> None:
-        """Save the newest checkpoint, if new."""
         chain = self._context.chain
         newest = chain.checkpoints.newest(chain.height)
         if newest is not None and newest != chain.checkpoints.saved:
@@ -91,5 +90,4 @@ def _snapshot(service: Service) -> bytes:
 
 
 def encode_chain(context: Context) -> bytes:
-    """Encode the chain's records, lowest first."""
     return cbor.encode([cbor.encode_struct(BlockRecord(*record)) for record in context.chain.records()])

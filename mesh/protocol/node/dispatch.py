@@ -32,7 +32,6 @@ class Dispatch:
         self._services = services
 
     def message(self, peer: PeerId, channel: Channel, message: bytes, now: Instant, out: Outbox) -> None:
-        """One message of a link."""
         link = self._context.links.get(peer)
         if link is None or link.sent_off:
             return  # closed meanwhile, or about to be

@@ -15,21 +15,12 @@ from msgspec import Meta
 from msgspec.structs import asdict
 
 from consensus.membership import Member
-from mesh.protocol.commands import (
-    ServiceOperation,
-    Success,
-    operation,
-)
+from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    LinkClosed,
-)
+from mesh.protocol.core.notices import LinkClosed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.features import Feature
-from mesh.protocol.messages import (
-    Report,
-    ReportParts,
-)
+from mesh.protocol.messages import Report, ReportParts
 from mesh.protocol.node.report_cache import Cached, ReportCache
 from mesh.protocol.node.reporting import PARTS, Reporting
 from mesh.protocol.outbox import Outbox

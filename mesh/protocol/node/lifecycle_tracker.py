@@ -31,7 +31,7 @@ class LifecycleTracker(Service):
         if seen == self._seen and context.links.established:
             return
         self._seen = seen
-        state = lifecycle_of(self._surroundings())
+        state = lifecycle_of(self._inputs())
         if state is not context.lifecycle:
             context.lifecycle = state
             self._was_operational |= state is Lifecycle.OPERATIONAL
@@ -42,10 +42,9 @@ class LifecycleTracker(Service):
 
     def reason(self) -> str:
         """Why the node is in its present state."""
-        return lifecycle_reason(self._context.lifecycle, self._surroundings())
+        return lifecycle_reason(self._context.lifecycle, self._inputs())
 
-    def _surroundings(self) -> LifecycleInputs:
-        """What the lifecycle depends on."""
+    def _inputs(self) -> LifecycleInputs:
         context = self._context
         return LifecycleInputs(
             gone=self._signing.gone(),

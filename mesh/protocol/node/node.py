@@ -3,7 +3,7 @@
 A node takes one step for each event and each timer:
 
 1. The services that registered for it handle it.
-2. What they told each other is delivered: that the chain grew, and notices.
+2. The node delivers what they reported: growth of the chain first, then notices.
 3. Each service may finish the step (`Service.end_step`).
 
 A step returns a list of effects, which must be carried out in order. The same class runs in the daemon and in the
@@ -18,14 +18,7 @@ from itertools import islice
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import Effect, Subscribe
-from mesh.protocol.events import (
-    Command,
-    GossipReceived,
-    InEvent,
-    MessageReceived,
-    Notice,
-    culprit,
-)
+from mesh.protocol.events import Command, GossipReceived, InEvent, MessageReceived, Notice, culprit
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.node.dispatch import Dispatch
 from mesh.protocol.node.registry import Services
@@ -54,7 +47,6 @@ class Node:
         return self.context.lifecycle
 
     def begin(self, now: Instant) -> list[Effect]:
-        """The first effects of a start."""
         out = Outbox()
         out.add(Subscribe(topic=state_topic(self.context.federation)))
         for service in self.services:
@@ -82,7 +74,6 @@ class Node:
         return self._finish(now, out)
 
     def tick(self, now: Instant) -> list[Effect]:
-        """Run the due timers."""
         effects: list[Effect] = []
         for call in islice(self.context.timers.due(now), MAX_TIMERS):
             out = Outbox()
@@ -91,22 +82,18 @@ class Node:
         return effects
 
     def next_deadline(self) -> Instant | None:
-        """When `tick` next has something to do."""
         return self.context.timers.next_deadline()
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
-        """True iff a gossip message is authentic and may be relayed. Raises RemoteError when it is forged."""
         return self._dispatch.check_gossip(forwarder, topic, message, self._latest)
 
     def stop(self, now: Instant) -> list[Effect]:
-        """The last effects before a clean shutdown."""
         out = Outbox()
         for service in self.services:
             service.stop(now, out)
         return out.effects
 
     def clean_mark(self) -> bytes:
-        """Return the clean-shutdown marker."""
         return clean_mark(self.context)
 
     def _finish(self, now: Instant, out: Outbox) -> list[Effect]:

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    Banned,
-)
+from mesh.protocol.core.notices import Banned
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Penalize
 from mesh.protocol.events import StreamOffence
@@ -53,7 +51,7 @@ class Penalties(Service):
                 out.notify(Banned(swarm))
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Members may have begun new terms."""
+        """End the bans of members that have begun a new term."""
         for swarm, term in list(self._banned.items()):
             member = self._context.chain.member(swarm)
             if member is None or member.term != term:

@@ -7,10 +7,7 @@ from typing import TypeVar, cast
 
 import msgspec
 
-from mesh.protocol.core.notices import (
-    LinkClosed,
-    Linked,
-)
+from mesh.protocol.core.notices import LinkClosed, Linked
 from mesh.protocol.core.service import Gossip, Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
@@ -65,9 +62,8 @@ class Services:
 
 
 def _joined(tables: Iterable[Mapping[Key, Row]]) -> dict[Key, Row]:
-    """One table out of those of all services."""
     joined: dict[Key, Row] = {}
     for table in tables:
-        assert joined.keys().isdisjoint(table), "two services answer the same"
+        assert joined.keys().isdisjoint(table), "two services handle the same input"
         joined |= table
     return joined

@@ -16,9 +16,7 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    LinkClosed,
-)
+from mesh.protocol.core.notices import LinkClosed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import (
     MAX_REPORTED,

@@ -50,7 +50,6 @@ from mesh.protocol.work.services import work_services
 def make_services(
     context: Context, disk: DiskReport, replica: Replica, secrets: Secrets, archive: TaskArchive | None
 ) -> list[Service]:
-    """The services of one node."""
     own_log, contact = OwnLogCheck(context, disk), QuorumContact(context)
     signing = Signing(context, own_log, contact)
     sync, writer = AntiEntropy(context, own_log), Writer(context, contact, signing)

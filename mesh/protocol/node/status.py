@@ -5,16 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from mesh.protocol.commands import (
-    GetMembers,
-    GetPeers,
-    GetStatus,
-    Success,
-)
+from mesh.protocol.commands import GetMembers, GetPeers, GetStatus, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.failover.health import HealthBook, HealthOf
+from mesh.protocol.messages import Capabilities
 from mesh.protocol.node.member_report import membership, quorum
 from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId
@@ -94,17 +90,19 @@ def members(context: Context, announcing: Announcing, health: HealthOf, now: Ins
                 "connected": mine or link is not None,
                 "seq": head.seq if head else 0,
                 "height": context.chain.height if mine else link.height if link else None,
-                "capabilities": None
-                if capabilities is None
-                else {
-                    "worker_types": list(capabilities.worker_types),
-                    "max_workers": capabilities.max_workers,
-                    "current_load": capabilities.current_load_permille / 1000,
-                    "memory_available": capabilities.memory_available,
-                },
+                "capabilities": None if capabilities is None else _capabilities(capabilities),
             }
         )
     return rows
+
+
+def _capabilities(capabilities: Capabilities) -> dict[str, object]:
+    return {
+        "worker_types": list(capabilities.worker_types),
+        "max_workers": capabilities.max_workers,
+        "current_load": capabilities.current_load_permille / 1000,
+        "memory_available": capabilities.memory_available,
+    }
 
 
 def peers(context: Context, now: Instant) -> list[dict[str, object]]:

@@ -105,7 +105,7 @@ class Dialer:
         contact.failures, contact.refusal = 0, ""
         contact.next_dial = contact.may_dial = min(contact.next_dial, now)
         self._dirty = True
-        self._sort(peer)
+        self._reindex(peer)
         self._set_timer()
         return True
 
@@ -156,13 +156,13 @@ class Dialer:
 
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
         """These relays are connected now. A new one is asked at once for every missing member."""
-        ways = tuple(through(relay) for relay in relays if relay not in self._relays)
+        routes = tuple(through(relay) for relay in relays if relay not in self._relays)
         self._relays = relays
         for peer in list(self._missing):
-            if ways:
+            if routes:
                 self._contact(peer).failures = 0
-                out.add(Dial(peer=peer, addresses=ways))
-            self._sort(peer)
+                out.add(Dial(peer=peer, addresses=routes))
+            self._reindex(peer)
         self._set_timer()
 
     def name_of_relay(self, peer: PeerId) -> str:
@@ -178,7 +178,7 @@ class Dialer:
                 contact.next_dial = contact.may_dial = now + (self._config.dial_yield if self._me > peer else 0)
         self._wanted = wanted
         for peer in (*wanted, *self._missing):
-            self._sort(peer)
+            self._reindex(peer)
         self._set_timer()
 
     def linked(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> None:
@@ -187,10 +187,10 @@ class Dialer:
         contact.dialing, contact.last_error = False, ""
         contact.carrier = self._linked[peer] = carrier_of(address)
         if contact.carrier is not None:
-            self._rest(peer, 0, now)
+            self._back_off(peer, 0, now)
         elif not inbound and address:
             self._dirty = contact.places.prove(address) or self._dirty
-        self._sort(peer)
+        self._reindex(peer)
         self._set_timer()
 
     def established(self, peer: PeerId) -> None:
@@ -203,21 +203,19 @@ class Dialer:
         self._contact(peer).refusal = f"refused: {reason}"
 
     def closed(self, peer: PeerId, established: bool, cause: str, now: Instant) -> None:
-        """Handle a closed connection. An `established` one is dialled again soon; any other counts as a failed
-        dial.
-        """
+        """Handle a closed connection. An `established` one is dialled again soon; any other is a failed dial."""
         self._linked.pop(peer, None)
         contact = self._book.get(peer)
         if contact is not None and established:
             contact.dialing, contact.failures = False, 0
-            self._rest(peer, 0, now)
-            self._sort(peer)
+            self._back_off(peer, 0, now)
+            self._reindex(peer)
         elif contact is not None:
             self._missed(peer, contact, cause, now)
         self._set_timer()
 
     def failed(self, peer: PeerId, cause: str, now: Instant) -> None:
-        """The last address of an attempt failed, as the others did."""
+        """Record that all addresses of an attempt failed."""
         contact = self._contact(peer)
         contact.places.fail(contact.dialled)
         self._missed(peer, contact, cause, now)
@@ -225,9 +223,9 @@ class Dialer:
 
     def _missed(self, peer: PeerId, contact: Contact, cause: str, now: Instant) -> None:
         contact.dialing, contact.last_error = False, contact.refusal or cause
-        self._rest(peer, contact.failures, now)
+        self._back_off(peer, contact.failures, now)
         contact.failures += 1
-        self._sort(peer)
+        self._reindex(peer)
 
     def tick(self, now: Instant, out: Outbox) -> None:
         """Start the attempts that are due and save the book now and then."""
@@ -243,7 +241,6 @@ class Dialer:
         self._set_timer()
 
     def next_deadline(self) -> Instant | None:
-        """Return when the next attempt is due."""
         soonest = self._next_dial()
         if soonest is None:
             return self._next_save if self._dirty else None
@@ -260,13 +257,15 @@ class Dialer:
     def _dial(self, peer: PeerId, out: Outbox) -> None:
         contact = self._book[peer]
         contact.dialing, contact.dialled = True, tuple(contact.addresses)
-        ways = self._ways(peer, contact) if peer in self._missing else ()
-        out.add(Dial(peer=peer, addresses=ways + contact.dialled if contact.carrier else contact.dialled + ways))
-        self._sort(peer)
+        routes = self._relay_routes(peer, contact) if peer in self._missing else ()
+        out.add(Dial(peer=peer, addresses=routes + contact.dialled if contact.carrier else contact.dialled + routes))
+        self._reindex(peer)
 
-    def _ways(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Addresses through all relays, and through members that are linked directly: others at each try. The last
-        carrier comes last. Each pair has an order of its own, so that carriers share the load."""
+    def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
+        """Return addresses through all relays, and through a few directly linked members: others at each attempt.
+
+        The last carrier comes last. Each pair has its own order, so that carriers share the load.
+        """
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]
         near.sort(key=lambda one: sha256(f"{one}{peer}".encode()))
@@ -283,8 +282,8 @@ class Dialer:
             contact = self._book[peer] = Contact(KnownAddresses(self._config.max_addresses))
         return contact
 
-    def _sort(self, peer: PeerId) -> None:
-        """Put a contact among the idle ones, or take it out."""
+    def _reindex(self, peer: PeerId) -> None:
+        """Update the indexes of missing and idle peers for `peer`."""
         self._soonest = None
         contact = self._book.get(peer)
         if peer in self._wanted and peer not in self._linked:
@@ -299,7 +298,7 @@ class Dialer:
         else:
             self._idle.pop(peer, None)
 
-    def _rest(self, peer: PeerId, failures: int, now: Instant) -> None:
+    def _back_off(self, peer: PeerId, failures: int, now: Instant) -> None:
         """Delay the next dial according to the number of failures, or for longer while the link is carried."""
         contact = self._book[peer]
         many = len(self._missing) - _FEW_MISSING
@@ -319,4 +318,4 @@ class Dialer:
     def _forget_one(self) -> None:
         victim = next((peer for peer in self._book if peer not in self._wanted), next(iter(self._book)))
         del self._book[victim]
-        self._sort(victim)
+        self._reindex(victim)

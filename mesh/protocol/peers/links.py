@@ -52,8 +52,7 @@ _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node 
 
 @dataclass(slots=True)
 class Link:
-    """One link. `swarm` is None while the peer is no member's; `queen` tells a swarm's queen from its backups. They
-    and `hello` are set by `Links`."""
+    """One link. `swarm` is None for a stranger, and `queen` is False for a backup. `Links` sets these and `hello`."""
 
     peer: PeerId
     address: str
@@ -76,7 +75,7 @@ class Link:
     last_heard: Instant = 0
     height: int = 0
     quorate: bool | None = None  # whether a quorum answers it, as it says
-    ahead_since: Instant = 0  # when it last said that its chain is longer than ours, or showed a part of what we lack
+    ahead_since: Instant = 0  # when it last claimed a longer chain, or sent blocks that we lacked
     served: RateLimit = field(default_factory=lambda: RateLimit(burst=128 * MIB, rate=8 * MIB))  # in sessions
     writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # beyond what it sends
     next_ping: Instant = 0
@@ -84,8 +83,8 @@ class Link:
     planned: int = 0  # its one valid entry in the heap of pings; 0: none, since it rests or is not established
     ping_nonce: int = 0
     ping_sent: Instant | None = None
-    answered: Instant = 0  # when the last of our messages was sent that it has answered: HELLO, then pings
-    acked: Instant = 0  # when the last of our pings was sent that it has answered
+    answered: Instant = 0  # the send time of our last message that it answered: HELLO, then pings
+    acked: Instant = 0  # the send time of our last ping that it answered
     missed: int = 0
     resting: bool = False  # no ping is planned
     woken: Instant = 0  # when it last stopped resting
@@ -131,7 +130,7 @@ class Links:
         self._established: dict[PeerId, Link] = {}
         self._waiting: dict[PeerId, Link] = {}  # not established, ordered by `since`, which never decreases
         self._resting: dict[PeerId, Link] = {}
-        self._queens: dict[SwarmId, Link] = {}  # the established ones of them
+        self._queens: dict[SwarmId, Link] = {}  # the established links to queens
         self._pings: list[tuple[Instant, int, Link]] = []  # a heap with one valid entry for each probed link
         self._numbers = 0
         self._round_trips: dict[PeerId, int] = {}  # the latest last
@@ -141,7 +140,6 @@ class Links:
         return len(self._links)
 
     def up(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> Link:
-        """Add a new link to `peer`."""
         self.down(peer)
         link = Link(peer=peer, address=address, inbound=inbound, since=now, last_heard=now, last_ping=now)
         period = self.ping_period()  # HELLO shows what a pong would, so the first turn is the one after
@@ -151,27 +149,25 @@ class Links:
         return link
 
     def down(self, peer: PeerId) -> Link | None:
-        """Remove the link to `peer`."""
         link = self._links.pop(peer, None)
         self._waiting.pop(peer, None)
         if link is not None:
             self._established.pop(peer, None)
             self._unplan(link)
-            self._unname(link)
+            self._forget_queen(link)
             self._set_timer()
         return link
 
     def belongs(self, link: Link, swarm: SwarmId | None, queen: bool = True) -> None:
         """Record that the chain names `link`'s peer as `swarm`'s queen or backup, or as no member."""
-        self._unname(link)
+        self._forget_queen(link)
         link.swarm, link.queen = swarm, queen and swarm is not None
-        self._sort(link)
+        self._reindex(link)
 
     def heard(self, link: Link, hello: Hello) -> None:
-        """Record the peer's HELLO."""
         link.hello, link.features = hello, tuple(hello.features.split())
         link.answered = max(link.answered, link.greeted_at if link.greeted else link.since)
-        self._sort(link)
+        self._reindex(link)
 
     def wait_on(self, link: Link, now: Instant) -> None:
         """Restart the link's timeout."""
@@ -179,12 +175,12 @@ class Links:
         self._waiting[link.peer] = self._waiting.pop(link.peer)
         self._set_timer()
 
-    def _unname(self, link: Link) -> None:
+    def _forget_queen(self, link: Link) -> None:
         if link.swarm is not None and self._queens.get(link.swarm) is link:
             del self._queens[link.swarm]
 
-    def _sort(self, link: Link) -> None:
-        """Put a link among those established, or among those that wait."""
+    def _reindex(self, link: Link) -> None:
+        """Move a link between the established and the waiting ones."""
         peer = link.peer
         if self._links.get(peer) is not link:
             return
@@ -221,7 +217,6 @@ class Links:
         return len(self._queens) - (me in self._queens)
 
     def stands(self, peer: PeerId) -> bool:
-        """Return True if there is an established link to `peer`."""
         return peer in self._established
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:
@@ -283,9 +278,7 @@ class Links:
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
-        """Return how many misses in a row close a link: fewer if its carrier is silent too, since another may
-        work.
-        """
+        """Return how many misses in a row close a link: fewer if its carrier is silent too, as another may work."""
         suspected = self._config.profile.missed_probes
         carrier = carrier_of(link.address) if link.missed >= suspected else None
         below = None if carrier is None else self._links.get(carrier)

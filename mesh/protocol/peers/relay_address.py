@@ -26,7 +26,7 @@ _RULE = "copy the whole line that `zenmesh relay` gave: /ip4/HOST/tcp/PORT/p2p/P
 
 @dataclass(frozen=True, slots=True)
 class RelayAddress:
-    """One way to a relay. `address` is a multiaddr without /p2p/. `token` and `text` are secret."""
+    """One address of a relay. `address` is a multiaddr without /p2p/. `token` and `text` are secret."""
 
     address: str
     peer: PeerId

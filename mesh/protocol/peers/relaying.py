@@ -26,7 +26,6 @@ _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
 
 def through(carrier: PeerId) -> str:
-    """Return the address for a link through `carrier`."""
     return f"{_BEFORE}{carrier}{_BEHIND}"
 
 

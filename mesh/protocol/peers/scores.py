@@ -73,7 +73,6 @@ class Scores:
         return 0.0 if score is None else self._decayed(score, now)
 
     def banned(self, peer: PeerId, now: Instant) -> bool:
-        """Return True while `peer` is banned."""
         score = self._scores.get(peer)
         return score is not None and now < score.banned_until
 

@@ -20,11 +20,7 @@ from crdt.sync.session import BatchAccepted, ForkFound, SnapshotInstalled, SyncE
 from crdt.sync.shares import Shares
 from crdt.sync.staging import Staging
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    HeartbeatReceived,
-    LinkClosed,
-    Probed,
-)
+from mesh.protocol.core.notices import HeartbeatReceived, LinkClosed, Probed
 from mesh.protocol.core.service import Gossip, Inbound, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind, SaveFile, Send
 from mesh.protocol.messages import Held, HeldRow
@@ -144,7 +140,7 @@ class AntiEntropy(Service):
         context = self._context
         receipt = context.replica.receive(batch)
         if source is not None:
-            self._judge(source, receipt, now, out)
+            self._check_sender(source, receipt, now, out)
         match receipt.status:
             case ReceiptStatus.APPLIED:
                 out.persist(RecordKind.BATCH, batch)
@@ -160,7 +156,7 @@ class AntiEntropy(Service):
         if source is not None and receipt.status in (ReceiptStatus.APPLIED, ReceiptStatus.DUPLICATE):
             self._acknowledge(source, receipt.author, out)
 
-    def _judge(self, source: Link, receipt: Receipt, now: Instant, out: Outbox) -> None:
+    def _check_sender(self, source: Link, receipt: Receipt, now: Instant, out: Outbox) -> None:
         """Penalize replays and future timestamps. On its own link a member sends only its own batches, once each and
         in order, so any other duplicate is a replay.
 
@@ -364,11 +360,11 @@ class AntiEntropy(Service):
             peers = [link.peer for link in self._context.links.members()]
             for peer in self._context.rng.sample(peers, config.sync_fanout):
                 self._ask(peer, now)
-        if self.scheduler and now >= self._place_free():
+        if self.scheduler and now >= self._slot_free_at():
             for peer in self.scheduler.settled(self._context.replica.root(), now):
                 self.agrees(peer)
             for peer in self.scheduler.wanted() if now >= self.scheduler.earliest() else ():
-                if now < self._place_free():
+                if now < self._slot_free_at():
                     break
                 self._start_wanted(peer, now, out)
         if self._active and now >= self._slow_peers.ends:
@@ -388,18 +384,16 @@ class AntiEntropy(Service):
         soonest = min(self._next_round, self._slow_peers.ends) if self._active else self._next_round
         for active in self._active.values():
             soonest = min(soonest, active.progress_at + config.sync_deadline)
-        return min(soonest, max(self._next_opening(soonest), self._place_free()))
+        return min(soonest, max(self._next_opening(soonest), self._slot_free_at()))
 
-    def _place_free(self) -> Instant:
+    def _slot_free_at(self) -> Instant:
         """Return when another session may start. Stalled sessions do not count towards the limit."""
         config = self._context.config
         ends = sorted(active.gained_at + config.sync_stall for active in self._active.values() if active.gained_at)
         return ends[-config.sync_sessions] if len(ends) >= config.sync_sessions else 0
 
     def _next_opening(self, soonest: Instant) -> Instant:
-        """Return when the first wanted session may start, or `soonest` if that is earlier. The first few peers
-        usually settle it.
-        """
+        """Return when the first wanted session may start, or `soonest` if that is earlier."""
         scheduler = self.scheduler
         earliest, ripe = scheduler.earliest(), scheduler.ripen()
         if ripe is not None:
@@ -448,9 +442,7 @@ class AntiEntropy(Service):
         return _Active(session, now, now)
 
     def _pump(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
-        """Send the session's messages within the peer's rate limit, and schedule the rest. Return True if any was
-        sent.
-        """
+        """Send the session's messages within the peer's rate limit; schedule the rest. Return True if any left."""
         said = False
         while not (wait := link.served.wait(now)) and (message := active.session.generate_message()) is not None:
             out.add(Send(peer=link.peer, channel=Channel.SYNC, message=message))
@@ -466,9 +458,7 @@ class AntiEntropy(Service):
         return said
 
     def _close(self, peer: PeerId, now: Instant) -> bool:
-        """End the session and pause sessions with `peer`. Return True if it left some of the peer's logs to
-        others.
-        """
+        """End the session and pause sessions with `peer`. Return True if it left some logs to other sessions."""
         self._pause_until[peer] = now + self._context.config.sync_pause
         return self._end(peer)
 

@@ -43,10 +43,7 @@ from crdt.owner_log import Flag
 from crdt.replica import ReceiptStatus
 from mesh.protocol.core.claims import are_many
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    Banned,
-    LinkClosed,
-)
+from mesh.protocol.core.notices import Banned, LinkClosed
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind, Settle
 from mesh.protocol.messages import HeldRow
@@ -78,7 +75,6 @@ Doubt = bool | Told  # whether votes may be missing on this disk
 
 
 def save_doubt(doubt: Doubt) -> bytes:
-    """Encode a doubt for its file."""
     return cbor.encode_struct(doubt) if isinstance(doubt, Told) else cbor.encode(doubt)
 
 
@@ -144,7 +140,7 @@ class OwnLogCheck(Service):
         self._unheard = False
         self._settled = False
         self._disk = replace(disk, damaged=disk.damaged or self._proven(disk.doubt))
-        if self._short() and not self._disk.damaged:
+        if self._shorter_than_mark() and not self._disk.damaged:
             # Nodes of 8eff742 and 5b0be0d, stopped during a write, name a batch that they never wrote or sent.
             self._disk = replace(self._disk, clean=False, clean_head=None, cut=True, torn=True)
 
@@ -158,7 +154,7 @@ class OwnLogCheck(Service):
     def end_step(self, now: Instant, out: Outbox) -> None:
         """Any step may have brought an answer, a part of our log, or the proof of a fork."""
         if self._beyond:
-            self._refit(out)
+            self._append_beyond_gap(out)
         log = self._context.replica.logs.get(self._context.me.author)
         if log is not None and log.flag is Flag.FORKED:
             self._conflict = "two different records of this swarm's log are signed for one position"
@@ -207,7 +203,7 @@ class OwnLogCheck(Service):
 
     def doubt_after(self, saved: Doubt) -> Doubt:
         """Return the doubt to save for the next start. `saved` is the one on disk now."""
-        if self.forgetful or self._beyond or self._short():
+        if self.forgetful or self._beyond or self._shorter_than_mark():
             return True
         if not self._behind():
             return False
@@ -222,12 +218,12 @@ class OwnLogCheck(Service):
         then = dict(doubt.ends)
         return any(seq > then.get(term, 0) for term, seq in self._found.items())
 
-    def _short(self) -> bool:
+    def _shorter_than_mark(self) -> bool:
         """Return True if our log is shorter than the clean-shutdown marker says."""
         mark = self._disk.clean_head
         if mark is None or mark.swarm != self._context.me.swarm:
             return False
-        return self._held(mark.term) < self._counts(mark.term, mark.seq)
+        return self._held(mark.term) < self._up_to_close(mark.term, mark.seq)
 
     @property
     def beyond(self) -> int:
@@ -255,7 +251,7 @@ class OwnLogCheck(Service):
         """Drop the claim that `swarm` has failed to prove."""
         self._claims.pop(swarm, None)
 
-    def _refit(self, out: Outbox) -> None:
+    def _append_beyond_gap(self, out: Outbox) -> None:
         """Append the own batches that were found behind a gap, once the gap is filled.
         They are persisted again, because a compaction may have dropped them from the disk meanwhile.
         """
@@ -302,7 +298,7 @@ class OwnLogCheck(Service):
     def _lacks(self, row: HeldRow) -> bool:
         """Return True if our log is shorter than `row` says."""
         ours = self._mine(row.swarm) and not self._later(row.term)
-        return ours and self._held(row.term) < self._counts(row.term, row.seq)
+        return ours and self._held(row.term) < self._up_to_close(row.term, row.seq)
 
     def _mine(self, swarm: bytes) -> bool:
         return swarm == self._context.me.swarm
@@ -343,9 +339,7 @@ class OwnLogCheck(Service):
         return 2 * (answered + 1) > population
 
     def _patience_ends(self) -> Instant | None:
-        """Return the check's next timeout, or None. A node that must fetch its own log has none, unless only a small
-        minority claims so.
-        """
+        """Return the check's next timeout. A node that must fetch its log has none, unless only a few claim so."""
         if self._lapses is not None and not self._confirmed:
             return self._lapses
         if self._confirmed or self._contested() or self._doubtful() or self._behind():
@@ -354,9 +348,9 @@ class OwnLogCheck(Service):
 
     def _doubtful(self) -> bool:
         """Return True if the end of the log may be lost and no marker says where it was."""
-        return (self._disk.cut or self._disk.damaged) and not self._vouched()
+        return (self._disk.cut or self._disk.damaged) and not self._mark_covers_all()
 
-    def _vouched(self) -> bool:
+    def _mark_covers_all(self) -> bool:
         """Return True if the clean-shutdown marker covers all that was signed.
         It covers our log but not votes. So it proves nothing if the queens govern and the disk was damaged. The
         damage may even have removed the record that they govern.
@@ -372,16 +366,14 @@ class OwnLogCheck(Service):
         return term > self._context.me.term and self._context.backup() is None
 
     def _behind(self) -> bool:
-        """Return True if a peer or the marker names more of our log than we hold. A closed term counts up to its
-        close.
-        """
+        """Return True if a peer or the marker names more of our log than we hold, up to the close of each term."""
         return bool(self._beyond) or any(
-            self._held(term) < self._counts(term, seq)
+            self._held(term) < self._up_to_close(term, seq)
             for term, seq in self._known_ends().items()
             if not self._later(term)
         )
 
-    def _counts(self, term: int, seq: int) -> int:
+    def _up_to_close(self, term: int, seq: int) -> int:
         close = self._context.chain.close_of(self._context.me.swarm, term)
         return seq if close is None else min(seq, close[0])
 
@@ -400,7 +392,7 @@ class OwnLogCheck(Service):
 
     def _may_sign(self, now: Instant) -> bool:
         others = self._context.neighbours()
-        if self._vouched():
+        if self._mark_covers_all():
             return True
         if self._disk.damaged:  # lost records may have reached only a few, or name forgotten members
             return bool(others) and all(swarm in self._answers for swarm in others)

@@ -94,7 +94,7 @@ class SharedRemove(ServiceOperation):
 @operation("shared/get")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedGet(ServiceOperation):
-    """What stands at `key`: its kind, and the value, the elements or the number."""
+    """The content of `key`: its kind, and the value, the elements or the number."""
 
     key: str
 
@@ -169,9 +169,9 @@ class SharedMemory(Service):
         key, id_ = operation.key, b"" if operation.id is None else id_of(operation.id)
 
         def finish(before: Op | None, stamp: int) -> Op:
-            standing = None if before is None else before.value
+            current = None if before is None else before.value
             author = self._context.me.author
-            return _put_of(COUNTS, key, self._shared.add(author, key, operation.by, stamp, id_, standing))
+            return _put_of(COUNTS, key, self._shared.add(author, key, operation.by, stamp, id_, current))
 
         write = Write(
             op=_put_of(COUNTS, key),
@@ -203,25 +203,23 @@ class SharedMemory(Service):
 
     def _uncount(self, key: str) -> Finish:
         def finish(before: Op | None, stamp: int) -> Op:
-            standing = None if before is None else before.value
-            return _put_of(COUNTS, key, self._shared.uncount(self._context.me.author, key, standing))
+            current = None if before is None else before.value
+            return _put_of(COUNTS, key, self._shared.uncount(self._context.me.author, key, current))
 
         return finish
 
     def _write(self, kind: Kind, write: Write, now: Instant, out: Outbox) -> None:
-        """Submit `write`, which gives its key this `kind`. Raises UsageError if it is invalid or the key has another
-        kind.
-        """
+        """Submit `write`, which gives its key this `kind`. Raises UsageError if it is invalid or the kind differs."""
         if self._context.chain.standing.write_limit(self._context.me.swarm):
             refusal = Failure(kind=FailureKind.REJECTED, message=f"nothing was written: {_NO_WRITE}")
             out.reply(write.request_id, refusal)
             return
         key = write.op.key
         encode_op(write.op)
-        standing = self._shared.kind(key, self._context.latest_stamp(now))
-        if standing not in (None, kind):
+        current = self._shared.kind(key, self._context.latest_stamp(now))
+        if current not in (None, kind):
             remedy = "remove that first (`memory rm --shared`), or take another key"
-            raise UsageError(f"nothing was written: {key!r} is {_KINDS[standing]}; {remedy}")
+            raise UsageError(f"nothing was written: {key!r} is {_KINDS[current]}; {remedy}")
         self._writer.submit(write, out)
 
     # reading

@@ -5,7 +5,7 @@ It signs when all of these hold:
 - The chain names it as its swarm's queen, by term and key.
 - The start-up check has confirmed its own log (`mesh.protocol.replication.own_log_check`).
 - If it took over as a backup, its guard time is over. The guard is a little longer than the time after which a queen
-  without a quorum stops by itself, so the old queen has stopped even if her clock ran slow.
+  without a quorum stops by itself, so the old queen has stopped even if its clock ran slow.
 
 To acknowledge a user's write it also needs contact with a quorum (`mesh.protocol.replication.quorum_contact`).
 """
@@ -17,9 +17,7 @@ from typing import NamedTuple
 
 from consensus.membership import Member, MemberState
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import (
-    SigningChanged,
-)
+from mesh.protocol.core.notices import SigningChanged
 from mesh.protocol.core.reachability import LONE
 from mesh.protocol.core.service import Service
 from mesh.protocol.outbox import Outbox
@@ -167,9 +165,7 @@ class Signing(Service):
         return ""
 
     def _unconfirmable(self) -> str:
-        """Explain that no new term can be confirmed if other voters also start new terms and the rest is no
-        quorum.
-        """
+        """Say why no new term can be confirmed if other voters also start new terms and the rest is no quorum."""
         context, voters = self._context, self._context.chain.validators()
         links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)
         anew = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]

@@ -28,7 +28,6 @@ class SlowPeers:
         self.ends: Instant = 0  # of the window
 
     def brought(self, peer: PeerId, size: int) -> None:
-        """Count `size` bytes from `peer`."""
         self._brought[peer] += size
 
     def judge(self, begun: Mapping[PeerId, Instant], now: Instant) -> list[PeerId]:

@@ -55,7 +55,7 @@ class SyncScheduler:
         self._asked: dict[PeerId, None] = {}  # the next root that they show decides
         self._turn: Instant = 0  # the earliest start of the next doubt while the last one's session runs
         # the taken session slots: until when (ascending), and for which peer
-        self._places: list[tuple[Instant, PeerId]] = []
+        self._slots: list[tuple[Instant, PeerId]] = []
         self._mismatches: dict[PeerId, Instant] = {}  # since when all probes of a peer showed another root
         self._own = b""
         self._left: dict[bytes, Instant] = {}  # our recent roots, and when each was replaced
@@ -67,9 +67,7 @@ class SyncScheduler:
         self._drop(peer)
 
     def differs(self, peer: PeerId, root: bytes, now: Instant, patient: bool = False) -> None:
-        """Record that `peer` has a different root. With `patient`, the peer gets the first chance to start the
-        session.
-        """
+        """Record that `peer` has a different root. With `patient`, the peer may start the session first."""
         if peer not in self._certain and peer not in self._asked:
             self._drop(peer)
             waiting = self._patient if patient else self._doubted
@@ -77,7 +75,7 @@ class SyncScheduler:
 
     def ask(self, peer: PeerId, now: Instant) -> None:
         """Note that `peer` is asked for its root. A different answer makes the session certain."""
-        self._take_place(peer, now)
+        self._take_slot(peer, now)
         if peer not in self._certain:
             self._asked[peer] = None
 
@@ -122,27 +120,21 @@ class SyncScheduler:
         return max(len(self._seen), len(self._left))
 
     def forget(self, peer: PeerId) -> None:
-        """Forget a peer whose link has closed."""
         self._certain.pop(peer, None)
         self._mismatches.pop(peer, None)
         self._drop(peer)
 
     def _drop(self, peer: PeerId) -> None:
-        """Drop any doubt about `peer`."""
         self._doubted.pop(peer, None)
         self._patient.pop(peer, None)
         self._asked.pop(peer, None)
 
     def settled(self, own: bytes, now: Instant) -> list[PeerId]:
-        """Drop and return the peers whose root we have reached since. Patient doubts that are old now
-        become wanted.
-        """
+        """Drop and return the peers whose root we have reached since. Patient doubts that are old become wanted."""
         self._hold(own, now)
-        scheduler = self._doubted | self._patient
+        doubts = self._doubted | self._patient
         settled = [
-            peer
-            for peer, doubt in scheduler.items()
-            if doubt.root == own or self._left.get(doubt.root, 0) > doubt.since
+            peer for peer, doubt in doubts.items() if doubt.root == own or self._left.get(doubt.root, 0) > doubt.since
         ]
         for peer in settled:
             self._drop(peer)
@@ -169,18 +161,18 @@ class SyncScheduler:
 
     def _next_turn(self) -> Instant:
         """Return when the next session for a doubt may start."""
-        return max(self._turn, self._places[0][0] if len(self._places) >= self._config.sync_sessions else 0)
+        return max(self._turn, self._slots[0][0] if len(self._slots) >= self._config.sync_sessions else 0)
 
     def begun(self, peer: PeerId, now: Instant) -> None:
         """Record that a session with `peer` has started."""
         self._certain.pop(peer, None)
         self._asked.pop(peer, None)
-        self._take_place(peer, now)
+        self._take_slot(peer, now)
 
-    def _take_place(self, peer: PeerId, now: Instant) -> None:
+    def _take_slot(self, peer: PeerId, now: Instant) -> None:
         if self._doubted.pop(peer, None) is not None:
-            place = (now + self._period, peer)
-            self._places = sorted([place, *(place for place in self._places if place[0] > now)])
+            slot = (now + self._period, peer)
+            self._slots = sorted([slot, *(slot for slot in self._slots if slot[0] > now)])
             self._turn = now + self._period // 4
 
     def ended(self, peer: PeerId, futile: bool, now: Instant) -> None:
@@ -188,7 +180,7 @@ class SyncScheduler:
         self._turn = 0
         if futile:
             long = now + self._config.sync_sessions * self._period
-            self._places = sorted((long if whose == peer else until, whose) for until, whose in self._places)
+            self._slots = sorted((long if whose == peer else until, whose) for until, whose in self._slots)
 
     def __bool__(self) -> bool:
         return bool(self._certain or self._doubted or self._patient)

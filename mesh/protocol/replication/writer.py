@@ -19,11 +19,7 @@ from functools import partial
 from consensus.quorum import reaches_weak_quorum
 from crdt.clock_corrections import correction_op, stamp_for
 from crdt.ops import Author, Op
-from mesh.protocol.commands import (
-    Failure,
-    FailureKind,
-    Success,
-)
+from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import Publish, RecordKind, Reply
@@ -105,7 +101,7 @@ class Writer(Service):
         self._waiting: list[_Waiting] = []
         self._acks: dict[SwarmId, dict[Author, int]] = {}
         self._clock = HlcClock()
-        self._turns = _BatchInterval(context)
+        self._interval = _BatchInterval(context)
         self._next_flush: Instant = 0
         self._next_gossip: Instant = 0
         self._next_tidy: Instant = 0
@@ -138,7 +134,6 @@ class Writer(Service):
 
     @property
     def pending(self) -> int:
-        """How many writes wait to be signed."""
         return len(self._pending)
 
     def flush(self, now: Instant, out: Outbox) -> None:
@@ -152,7 +147,7 @@ class Writer(Service):
         if now < self._next_flush and not full:
             self._context.timers.set("flush", self._next_flush, self.end_step)
             return
-        self._next_flush = now + self._turns.interval(now)
+        self._next_flush = now + self._interval.interval(now)
         self.flush_all(now, out)
 
     def refuse(self, reason: str, out: Outbox) -> None:

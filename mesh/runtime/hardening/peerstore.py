@@ -17,5 +17,4 @@ class MeshPeerStore(PeerStore):
     """Keeps the keys and protocols of peers, and returns no addresses."""
 
     def addrs(self, peer_id: ID) -> list[Multiaddr]:
-        """Return no addresses, whatever was learned."""
         return []

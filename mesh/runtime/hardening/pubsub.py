@@ -38,7 +38,7 @@ from wire.ids import PeerId
 MESHSUB = TProtocol("/meshsub/1.1.0")
 QUEUE = 4096  # messages waiting, per subscription and per peer
 MAX_RPC = 1024 * 1024  # bytes
-MESSAGES_S = 300  # of one forwarder: refill of its bucket. A hundred members say 220 a second together
+MESSAGES_S = 300  # of one forwarder: refill of its bucket. A hundred members send 220 a second together
 BURST = 300
 MAX_CONTROL = 100  # subscriptions and control entries in one RPC
 IDS_PER_ENTRY = 100  # so many message ids count as one more entry
@@ -66,9 +66,7 @@ class MeshPubsub(Pubsub):
             await stream.reset()
 
     def _forget_all_subscriptions(self, peer_id: ID) -> None:
-        """Forget subscriptions only when the connection ends. A peer does not resubscribe if only our stream
-        broke.
-        """
+        """Forget subscriptions only when the connection ends. A peer does not resubscribe if only a stream broke."""
         if not self._peer_is_connected(peer_id):
             super()._forget_all_subscriptions(peer_id)
 
@@ -168,9 +166,7 @@ class MeshGossipSub(GossipSub):
         return LAZY
 
     async def _emit_control_msgs(self, peers_to_graft: Any, peers_to_prune: Any, peers_to_gossip: Any) -> None:
-        """Graft peers one by one, because the library also sends each peer the control messages of all earlier
-        peers.
-        """
+        """Graft peers one by one: the library also sends each peer the control messages of all earlier peers."""
         for peer, topics in peers_to_graft.items():
             await super()._emit_control_msgs({peer: topics}, {}, {})
         await super()._emit_control_msgs({}, peers_to_prune, peers_to_gossip)

@@ -93,9 +93,7 @@ class MeshTCP(TCP):
         tcp._set_reuse_flags = _prepare  # called for each socket before it listens
 
     async def close_stranded(self) -> int:
-        """Close the connections whose local address this machine has lost, and return their number. Otherwise they
-        would stay for half a minute.
-        """
+        """Close and count the connections whose local address is gone. They would otherwise stay for 30 s."""
         gone = {local for local in {stream.local for stream in self._streams} if local and is_gone(local)}
         stranded = [stream for stream in self._streams if stream.local in gone]
         for stream in stranded:

@@ -3,8 +3,8 @@
 A query asks `_p2p._udp.local. PTR`. A response has one PTR to `<random name>._p2p._udp.local.` in the answer section
 and, for that name, one TXT record in the additional section with a `dnsaddr=<multiaddr>/p2p/<peer id>` string per
 address (libp2p specs, discovery/mdns.md; RFC 6762, RFC 6763 §6). Our own `zm.…=` strings follow; others skip them.
-Behind it stand the SRV record of that name and the addresses of its host: DNS-SD browsers count a service as resolved
-only with these, and py-libp2p leaves its reading to such a one. Here the TXT strings alone make a peer known.
+Then come the SRV record of that name and the addresses of its host: DNS-SD browsers, one of which py-libp2p uses,
+count a service as resolved only with these. Here the TXT strings alone make a peer known.
 Implementations differ, so reading is generous about where things are and strict about what they say:
 
 * js-libp2p sends PTR and one TXT record per address, all in the answer section;
@@ -222,9 +222,8 @@ def _query_of(identity: int, asked: Iterable[Question], answers: Iterable[Record
         questions.append(Question(question.name, question.kind, question.record_class & ~TOP_BIT))
     if not questions:
         return None
-    known = frozenset(
-        _key(target) for target, ttl_s in _pointers(answers) if ttl_s * 2 >= TTL_S
-    )  # §7.1: an answer past half of its TTL is sent again
+    # §7.1: an answer past half of its TTL is sent again
+    known = frozenset(_key(target) for target, ttl_s in _pointers(answers) if ttl_s * 2 >= TTL_S)
     return Query(
         id=identity,
         services=services,

@@ -61,7 +61,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """The relevant content of a packet: the records of all sections, and how many of them are answers."""
+    """The relevant content of a packet: its questions, its answers, and the records of the other sections."""
 
     questions: tuple[Question, ...]
     answers: tuple[Record, ...]
@@ -169,7 +169,7 @@ class Writer:
         return len(self._body)
 
     def ask(self, question: Question) -> None:
-        """Add a question; all stand before the first record."""
+        """Add a question. All questions must come before the first record."""
         self._counts[0] += 1
         self._name(question.name)
         self._body += _QUESTION.pack(question.kind, question.record_class)

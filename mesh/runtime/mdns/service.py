@@ -1,10 +1,9 @@
 """The mDNS service: tells the LAN about this node, and tells the node about the LAN.
 
-One task per socket reads, one task sends, and one keeps the agenda: it looks at the interfaces and at our own
-advertisement each second, asks (quickly at first, then ever more rarely, down to once an hour, and when an entry is
-about to wear out), announces unasked at the start and after each change, and multicasts the answers that fell due. A
-question lists the known answers. Answers wait 20–120 ms so that many hosts do not speak at once, and go out at most
-once a second per link (RFC 6762 §6). On leaving, a goodbye is sent.
+One task per socket reads, one task sends, and one runs the schedule. That task polls the interfaces and our own
+advertisement each second, sends queries (see `pace`) and due answers, and announces at the start and after each
+change. A query lists the known answers. Answers wait 20–120 ms so that many hosts do not speak at once, and go out at
+most once a second per link (RFC 6762 §6). On leaving, a goodbye is sent.
 
 A question from another port than ours comes from a simple resolver, which is answered directly (§6.7), or from
 rust-libp2p, which listens to the group alone: so the group is answered as well.
@@ -12,7 +11,7 @@ rust-libp2p, which listens to the group alone: so the group is answered as well.
 A host that asks but has never answered (js-libp2p does not announce itself) is asked in turn a second later, so that
 both sides know each other soon, whichever started first.
 
-Links differ in what is said there: loopback addresses are told on the loopback interface only, where nodes of one
+Each link gets its own answer: loopback addresses are told on the loopback interface only, where nodes of one
 machine meet; everything else on all links. On each link its own addresses come first, link-local ones where it has no
 others: a device on a laptop's cable cannot reach the laptop's Wi-Fi address.
 

@@ -1,4 +1,4 @@
-"""One UDP socket per IP version that hears and speaks multicast DNS on every interface (Linux).
+"""One UDP socket per IP version that receives and sends multicast DNS on every interface (Linux).
 
 Both share port 5353 with whoever else speaks mDNS on this machine (avahi, other nodes): SO_REUSEADDR and
 SO_REUSEPORT let all bind, and the kernel gives each of them every multicast packet. A unicast packet goes to only one
@@ -69,13 +69,10 @@ def links_of(addresses: Iterable[InterfaceAddress]) -> tuple[Link, ...]:
         key = (entry.index, entry.version)
         if entry.scope is Scope.LOOPBACK and entry.version == 6:
             continue
-        link = Link(
-            index=entry.index,
-            version=entry.version,
-            address=entry.address,
-            loopback=entry.scope is Scope.LOOPBACK,
+        loopback = entry.scope is Scope.LOOPBACK
+        links.setdefault(
+            key, Link(index=entry.index, version=entry.version, address=entry.address, loopback=loopback)
         )
-        links.setdefault(key, link)
     return tuple(sorted(links.values(), key=lambda link: (link.loopback, link))[:MAX_LINKS])
 
 

@@ -124,9 +124,7 @@ class PeerTable:
         return min((entry.worn_at() for entry in self._entries.values() if not entry.asked_after), default=math.inf)
 
     def known(self, now: float) -> list[str]:
-        """Return the instances that need not answer a query, the most recent first. The others are marked as
-        queried.
-        """
+        """Return the instances that need not answer a query, newest first. Mark the others as queried."""
         fresh = []
         for instance, entry in reversed(self._entries.items()):
             if entry.worn_at() > now:
