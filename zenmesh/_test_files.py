@@ -5,8 +5,13 @@ A change of such a file can make a check pass without the work. Tests inside a s
 
 from __future__ import annotations
 
+import posixpath
 import re
+import shlex
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from itertools import dropwhile
 
 _DIRECTORY = re.compile(
     r"(?i:(.*[._-])?(tests?|specs?)|(unit|integration)tests?|testing|test[_-]?(data|suite|cases|utils)"
@@ -27,7 +32,11 @@ _SETTING = re.compile(
     r"|CMakeLists\.txt|CTest.*\.cmake|meson\.build|Makefile\.am|BUILD(\.bazel)?"
     r"|Rakefile|\.rspec|phpunit\.xml.*|.+\.runsettings|mix\.exs"
 )
-_PROGRAM = re.compile(r"(?:^|[;&|(])\s*(?:\w+=\S*\s+)*(?:(?:ba|z)?sh\s+(?:-\w+\s+)*)?([\w./-]+)", re.MULTILINE)
+_STARTER = re.compile(  # a word that stands before the program
+    r"(ba|da|z)?sh|source|\.|python[\d.]*|node|tsx|ts-node|deno|bun|ruby|perl|php|lua|Rscript|pwsh"
+    r"|env|exec|time|timeout|nice|xvfb-run|uv|poetry|pdm|pipenv|npx|bundle|run|\d+[smh]?"
+)
+_PREFIX = re.compile(r"\w+=.*|if|then|elif|else|while|until|do|[!{]", re.DOTALL)
 _MODULE = re.compile(r"\s-m\s+(\w+)")
 
 
@@ -41,9 +50,43 @@ def is_test_setting(path: str, check: str = "") -> bool:
     """Return True for a file that decides how tests run: a runner's settings, or a program that `check` starts."""
     if _SETTING.fullmatch(path.rpartition("/")[2]) or path.endswith(".cargo/config.toml"):
         return True
-    programs = {program.removeprefix("./") for program in _PROGRAM.findall(check)}
-    modules = {f"{module}{end}" for module in _MODULE.findall(check) for end in (".py", "/__main__.py")}
-    return path in programs | modules
+    return path in _started_by(check)
+
+
+@lru_cache(maxsize=8)
+def _started_by(check: str) -> frozenset[str]:
+    """Return the paths that `check` may start as programs. The arguments of those programs are none of them."""
+    paths = {f"{module}{end}" for module in _MODULE.findall(check) for end in (".py", "/__main__.py")}
+    directory = ""
+    for words in commands_in(check):
+        if words[0] == "cd":
+            directory = posixpath.join(directory, words[-1])
+        for word in words:
+            if not (word.startswith("-") or _PREFIX.fullmatch(word)):
+                paths |= {posixpath.normpath(posixpath.join(start, word)) for start in ("", directory)}
+                if not _STARTER.fullmatch(posixpath.basename(word)):
+                    break
+    return frozenset(paths)
+
+
+def commands_in(script: str) -> list[list[str]]:
+    """Return the words of each command of a shell script, from its program on. It looks into `sh -c`, too."""
+    lexer = shlex.shlex(script.replace("\\\n", ""), posix=True, punctuation_chars=";&|()\n")
+    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
+    commands: list[list[str]] = [[]]
+    with suppress(ValueError):  # a quote is not closed
+        for word in lexer:
+            last = commands[-1]
+            if word == "&" and last and last[-1].endswith(">"):  # as in 2>&1
+                continue
+            if word and not word.strip(lexer.punctuation_chars):
+                commands.append([])
+            elif last[1:] and last[0].endswith("sh") and re.fullmatch(r"-\w*c", last[-1]):
+                commands += [*commands_in(word), []]
+            else:
+                last.append(word)
+    found = (list(dropwhile(_PREFIX.fullmatch, words)) for words in commands)
+    return [words for words in found if words and not words[0].startswith("#")]
 
 
 def touched_tests(paths: Iterable[str], check: str = "") -> list[str]:

@@ -28,6 +28,10 @@ def test_tests_and_their_settings_are_told_from_other_files() -> None:
         ("./scripts/check.sh", "scripts/check.sh"),
         ("ruff check shop/cart.py && CI=1 bash -e scripts/check.sh", "scripts/check.sh"),
         ("python -m pytest -q", "pytest.py"),
+        ("python3 -B check.py shop/cart.py", "check.py"),
+        ("timeout 60 uv run .venv/bin/python 'my check.py' 2>&1 | tail", "my check.py"),
+        ("set -e  # all of it\ncd web && env CI=1 node ../tools/verify.mjs", "tools/verify.mjs"),
+        ("sh -ec 'if ./verify; then cat shop/cart.py; fi' && echo 'not closed", "verify"),
     ],
 )
 def test_a_program_that_the_check_starts_counts(check: str, path: str) -> None:
