@@ -23,6 +23,7 @@ from zenmesh.files.paths import in_git, parents, safe_target
 from zenmesh.files.store import Chunks, deleted, entries_of
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
+INCLUDE_TAKES_IT = ". `--include PATTERN` takes it"
 _BATCH = 4 * MIB  # the same, when only the start of a diff is wanted
 _MAX_SHOWN = 64 * MIB  # the same, for a diff that the node makes
 
@@ -64,7 +65,7 @@ class Patch(Edits):
         for path in self.left_out:
             why = refusals[path]
             option = why in TAKEN_BY_INCLUDE and self.left_out[path].base is None
-            report(path, f"{why}: left out" + ". `--include PATTERN` takes it" * option)
+            report(path, f"{why}: left out" + INCLUDE_TAKES_IT * option)
         for new, old in _renames(self.edits | self.left_out).items() if self.left_out else ():
             if new in self.left_out and old in self.edits:
                 report(old, f"is deleted. Warning: the agent moved it to {shown(new)}, which is left out")

@@ -15,8 +15,9 @@ from zenmesh.files.commit_writer import CommitWriter, plain_message, subject_of,
 from zenmesh.files.commits import GitData
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.line_endings import normalized
 from zenmesh.files.own_repository import OwnRepository
-from zenmesh.files.patch import Change, Patch, describe
+from zenmesh.files.patch import INCLUDE_TAKES_IT, Change, Patch, describe
 from zenmesh.files.paths import parents
 from zenmesh.files.store import Chunks
 
@@ -25,7 +26,7 @@ class Proposal:
     """The changes `result` of the packed commit `base`. `tell` hears what is left out. Raises DirectoryError."""
 
     def __init__(self, base: bytes, result: bytes, store: Chunks, tell: Tell) -> None:
-        with Report(tell) as report, explained():
+        with Report(lambda text: tell(text.removesuffix(INCLUDE_TAKES_IT))) as report, explained():
             record = GitData(base, store).sent()
             self.commit = record.head if record else ""
             conversation = Conversation(base, store, required=False, note=False)
@@ -33,8 +34,9 @@ class Proposal:
             for path, edit in list(patch.edits.items()):
                 if why := why_git_refuses(path, edit.result):
                     report(path, f"{why}: left out")
-                if why or edit.base == edit.result:
                     del patch.edits[path]
+            patch.edits |= normalized(patch.edits, conversation.sent.base)
+            patch.edits = {path: edit for path, edit in patch.edits.items() if edit.base != edit.result}
 
     def paths(self) -> list[str]:
         """Return the paths that change, both of each rename."""

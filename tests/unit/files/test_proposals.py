@@ -88,7 +88,7 @@ def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path)
     proposal = lent.propose(
         "echo hidden > between; git add -A; git commit -qm first; rm between; git mv lib/util.py lib/moved.py;"
         r"printf 'one\r\ntwo\r\n' > app.py; chmod +x app.py; printf '\0\1' > data; ln -s data link;"
-        "echo '* filter=mark text' > .gitattributes; echo x > .gitmodules; ln -s /etc out;"
+        "echo '* filter=mark' > .gitattributes; echo x > .gitmodules; ln -s /etc out;"
         ": > .gitignore; echo x > .env"
     )
     mark = f"touch '{tmp_path}/ran'"
@@ -122,9 +122,33 @@ def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path)
         "link",
     ]
     assert {sentence.split()[0] for sentence in lent.told} == {".env", ".gitmodules", "out"}
+    assert "--include" not in str(lent.told), "a review has no such option"
     assert proposal.lines() == (4, 2)
     shown = sh(repo, "git fsck --strict --no-dangling; git log -1 '--format=%an|%s|%(trailers)' change")
     assert shown == f"bob|Add two[2J|Requested-by: bob\nZenmesh-Review: {'ab' * 16}\n\n"
+
+
+def test_line_endings_are_stored_as_git_add_would(repo, tmp_path):
+    sh(repo, r"printf 'a\r\n' > old.txt; git add -A; git commit -qm old")
+    write(
+        repo, {".gitattributes": "* text=auto\n*.bat text eol=crlf\n*.raw -text\n", "a.bat": "a\n", "same.bat": "a\n"}
+    )
+    sh(repo, "git add -A; git commit -qm rules")
+    lent = Lent(repo, tmp_path / "task")
+    proposal = lent.propose(
+        r"printf 'a\r\nb\r\n' | tee a.bat new.txt old.txt a.raw lib/a.cmd lib/a.txt; printf 'a\r\n' > same.bat;"
+        r"printf '\0\r\n' > data; printf '*.cmd !text eol=crlf\n*.txt binary\n' > lib/.gitattributes"
+    )
+    lent.accept(proposal)
+    assert sh(repo, "git diff-tree -r -p --binary -M main change").encode() == proposal.diff()
+    assert "same.bat" not in proposal.paths()
+    assert sh(repo, "git grep -l '\r' change").replace("change:", "").split() == [
+        "a.raw",
+        "data",
+        "lib/a.txt",
+        "old.txt",
+    ]
+    assert sh(repo, "git checkout -q change; git rm -rq --cached .; git reset -q; git status -s") == ""
 
 
 @pytest.mark.parametrize("making", ["git clone -q --bare . ../other", "git worktree add -q --detach ../other"])
@@ -145,7 +169,13 @@ def test_a_repeated_order_finds_its_branch_under_any_name(repo, tmp_path):
 
 @pytest.mark.parametrize(
     ("name", "why"),
-    [("main", "exists"), ("main/x", "beside main"), ("a..b", "no valid"), ("-f", "no valid"), ("a//b", "no valid")],
+    [
+        ("main", "exists"),
+        ("main/x", "beside main"),
+        ("a..b", "not a valid"),
+        ("-f", "not a valid"),
+        ("a//b", "not a valid"),
+    ],
 )
 def test_no_existing_branch_is_moved(repo, tmp_path, name, why):
     lent, before = Lent(repo, tmp_path / "task"), sh(repo, "git for-each-ref")
