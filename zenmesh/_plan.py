@@ -126,5 +126,7 @@ def _check_branches(file: PlanFile, steps: list[Step]) -> None:
                 file.fault(("steps", step.name, "repo"), f"repo must be the same as in step {other.name}: {why}")
             files.check_branch(repo, file.branch, branch_owner(file.name))
         except files.DirectoryError as error:
-            file.fault(("steps", step.name, "repo"), str(error))
+            why, has_remedy, _ = str(error).replace("conversation's", "plan's").partition(": name another one")
+            remedy = ': name another one at the top of the file, as branch = "NAME". No step runs again for that'
+            file.fault(("steps", step.name, "repo"), why + remedy * bool(has_remedy))
     file.raise_faults()

@@ -102,7 +102,7 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
             offers = f"offers several types: name one of {', '.join(types)}" if types else "offers no agents now"
             others = "" if types else suggestion(swarms[0], sorted(dict(offered)))
             file.fault(("steps", step.name, "swarm"), f"{' or '.join(swarms)} {offers}{others}")
-        for key in ("repo", "setup", "check") if _works_on(step, types, agents) else ():
+        for key in ("repo", "setup", "check") if works_on(step, types, agents) else ():
             if key in step.fields:
                 file.fault(("steps", step.name, key), f"its agent works on its lender's project: remove {key}")
         steps.append(
@@ -112,7 +112,7 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
     return steps
 
 
-def _works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
+def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
     """Return True if agents are on offer for this step, and all of them work on their lenders' projects."""
     types, swarms = several(step.fields.get("type")) or types, step.fields.get("swarm")
     rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]

@@ -41,7 +41,7 @@ TASK_SOCKET = "task.sock"
 
 _SOCKETS = Path("/run/zenmesh")
 _PACKAGE = Path(zenmesh.__file__).parent
-_PYTHON = tuple(  # not the whole prefix, which may be ~/.local or a project
+PYTHON = tuple(  # not the whole prefix, which may be ~/.local or a project
     f"{prefix}/{part}"
     for prefix in dict.fromkeys((sys.prefix, sys.base_prefix, os.path.realpath(sys.base_prefix)))
     for part in ("bin", "lib", "lib64", "pyvenv.cfg")
@@ -172,7 +172,7 @@ class Setup:
     def _readable(self) -> list[str]:
         """The paths to show beside the system's. One that lies in another is shown with that."""
         pool = self.pool
-        python = _PYTHON if pool.closed or pool.command[0] == sys.executable else ()
+        python = PYTHON if pool.closed or pool.command[0] == sys.executable else ()
         paths = list(dict.fromkeys((*python, *pool.readable, *self._tools.readable, *launch_of(pool).readable)))
         return [
             path

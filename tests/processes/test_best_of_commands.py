@@ -122,7 +122,8 @@ def test_a_sandbox_that_lacks_a_tool_says_so_and_the_attempts_are_judged_again(c
     (file := tmp_path / "tool.toml").write_text(step)
     first = cli("plan", "run", str(file), "--wait")
     assert first.code == 6
-    assert "zenmesh lend zenmesh-check --tool" in first.err
+    assert first.err.splitlines()[0].endswith("zenmesh lend zenmesh-check --tool judge"), "before the attempts"
+    assert "zenmesh lend zenmesh-check --tool NAME" in first.err
     before = cli.json("task", "show", cli.json("plan", "status", "tool")["steps"][0]["task"])
     cli.json("lend", "zenmesh-check", "--tool", str(tool))
     again = cli.json("task", "show", cli.json("plan", "run", str(file), "--wait")["steps"][0]["task"])

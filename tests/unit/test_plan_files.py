@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.support.trees import repository
+from bootstrap.cli.work.plans import _show_order
+from tests.support.trees import repository, sh
 from zenmesh import UsageError
 from zenmesh._plan import _check_branches
 from zenmesh._plan_draft import _check, _file_in, _offers
@@ -84,6 +85,31 @@ def test_a_draft_hides_nothing_and_sends_no_other_files(tmp_path):
 def test_odd_values_are_faults(tmp_path, fields, fault):
     with pytest.raises(UsageError, match=fault):
         PlanFile(tmp_path / "p", f'[steps.a]\ntext = "x"\n{fields}')
+
+
+def test_a_branch_that_is_taken_is_refused_with_the_remedy_for_a_plan(tmp_path):
+    sh(repository(tmp_path / "shop", {"a": "a"}), "git branch fix")
+    file = PlanFile(tmp_path / "fix.toml", '[steps.a]\ntype = "t"\ntext = "x"\nrepo = "shop"')
+    with pytest.raises(UsageError, match=r'other work than this plan.s: .* branch = "NAME"'):
+        _check_branches(file, file.steps)
+
+
+def test_the_order_names_all_types_and_who_waits_for_an_owner(tmp_path, capsys):
+    steps = {
+        "api": {"type": "api", "text": "x"},
+        "fix": {"type": ["claude", "codex"], "best_of": 2, "repo": ".", "text": "x", "needs": ["api"]},
+    }
+    rows = [
+        {"name": "api", "type": "api", "needs": [], "merge": False},
+        {"name": "fix", "type": "claude", "needs": ["api"], "merge": False},
+    ]
+    agents = {"agents": [], "offers": [{"swarm": "alice", "type": "api", "works_on": True}]}
+    file = PlanFile(tmp_path / "plan.toml", {"steps": steps})
+    _show_order(file, agents, {"steps": rows, "new": list(steps), "most_usd": None})
+    assert [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()[1:3]] == [
+        "1 api api - runs, then waits for the owner's review",
+        "2 fix claude, codex api runs 2 attempts",
+    ]
 
 
 def test_two_directories_of_one_repository_cannot_replace_each_others_branch(tmp_path):

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -16,6 +16,7 @@ import zenmesh
 from bootstrap.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
 from bootstrap.cli.console import clean, say, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
+from bootstrap.cli.work.checker import warn_of_checker
 from bootstrap.cli.work.conversations import ago
 from bootstrap.cli.work.task_branches import branch_row, show_branch
 from bootstrap.cli.work.task_options import ToOption
@@ -26,6 +27,11 @@ from mesh.protocol.spending import dollars, micro_usd
 from wire.errors import UsageError
 from zenmesh import NotRunning, Plan
 from zenmesh._plan_file import PlanFile
+from zenmesh._plan_steps import works_on
+from zenmesh._submission import several
+
+if TYPE_CHECKING:
+    from zenmesh.results import Agents
 
 PlanArgument = Annotated[str, typer.Argument(metavar="NAME", help="The plan: see `zenmesh plan list`.")]
 
@@ -45,9 +51,12 @@ def run(
     """Run the steps of a plan. A second run does only what is missing or has changed."""
     with _each_fault_on_a_line(as_json), Bar() as bar:
         read = PlanFile(file)
-        plan = node_of(home, credentials, bar.transfer).run_plan(read, dry_run=dry_run)
+        node = node_of(home, credentials, bar.transfer)
+        plan = node.run_plan(read, dry_run=dry_run)
+    warn_of_checker(home, _checked_here(read, plan.info))
     if dry_run:
-        hand_over({**plan.info, "most_usd": _most_usd(read, plan.info)}, as_json, partial(_show_order, read))
+        result = {**plan.info, "most_usd": _most_usd(read, plan.info)}
+        hand_over(result, as_json, partial(_show_order, read, node.agents()))
     elif wait:
         return _follow(plan, read.branch, as_json)
     else:
@@ -112,6 +121,18 @@ def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
         for line in first:
             warn(line)
         raise UsageError(last) from None
+
+
+def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
+    """Return the repository and the fields of each step whose check is still to run in this node's sandbox."""
+    open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
+    names = {step["name"] for step in open_}
+    merged = {need for step in open_ if step["merge"] for need in step["needs"]}
+    return [
+        (step.repo, step.fields)
+        for step in file.steps
+        if step.repo and (step.name in merged or (step.name in names and step.fields.get("best_of", 1) > 1))
+    ]
 
 
 def _name_of(given: str) -> str:
@@ -202,16 +223,23 @@ def _most_usd(file: PlanFile, plan: Result) -> float | None:
     return min((one for one in (left, steps) if one is not None), default=None)
 
 
-def _show_order(file: PlanFile, plan: Result) -> None:
-    best_of = {step.name: step.fields.get("best_of", 1) for step in file.steps}
+def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
+    written = {step.name: step for step in file.steps}
     stages: dict[str, int] = {}
     rows: list[tuple[int, str, str, str | None, str]] = []
     for step in plan["steps"]:
         stages[step["name"]] = stage = 1 + max((stages[need] for need in step["needs"]), default=0)
-        new = "runs if there is a conflict or its check fails" if step["merge"] else "runs"
-        new += f" {count} attempts" if (count := best_of.get(step["name"], 1)) > 1 else ""
-        what = new if step["name"] in plan["new"] else f"{step['state'].lower()} already"
-        rows.append((stage, step["name"], step["type"], ", ".join(step["needs"]) or None, what))
+        own = written.get(step["name"])  # a merge is not in the file
+        types = several(own.fields.get("type") if own else None) or [step["type"]]
+        if step["name"] not in plan["new"]:
+            what = step["reason"] if step.get("review") == "waiting" else f"{step['state'].lower()} already"
+        elif own is None:
+            what = "runs if there is a conflict or its check fails"
+        elif works_on(own, types, agents):
+            what = "runs, then waits for the owner's review"
+        else:
+            what = f"runs {count} attempts" if (count := own.fields.get("best_of", 1)) > 1 else "runs"
+        rows.append((stage, step["name"], ", ".join(types), ", ".join(step["needs"]) or None, what))
     table(["order", "step", "type", "needs", "what happens"], sorted(rows, key=itemgetter(0)))
     most = plan["most_usd"]
     say(

@@ -16,6 +16,7 @@ from bootstrap.cli.console import on_terminal, say, show_text
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from bootstrap.cli.work import task_options as shared
 from bootstrap.cli.work import task_text
+from bootstrap.cli.work.checker import warn_of_checker
 from bootstrap.cli.work.memories import PIPED, parsed
 from bootstrap.cli.work.task_branches import check_branch, make_branch, show_branch
 from bootstrap.cli.work.task_changes import apply_changes, has_changes, show_changes, show_preview
@@ -138,6 +139,8 @@ def submit(
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
         task = node.submit(types, value, data=data, key=key, continues=continues, **options)
         bar.hide()
+        if task.info.get("comparison") and options["repo"]:
+            warn_of_checker(home, [(Path(options["repo"]).expanduser(), options)])
         if wait:
             return _deliver(task, delivery, bar, str(sent) if sent else None)
     hand_over(task.info, as_json, task_text.show_submitted)

@@ -1,0 +1,72 @@
+"""Warns if the borrower's own sandbox lacks what a check needs, while there is still time to add it."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from bootstrap.cli.asking import Result, home_of, warn
+from wire.errors import ZenmeshError
+from zenmesh._checker import CHECKER
+from zenmesh._project import project_fields
+from zenmesh._session import given
+from zenmesh._target import is_home
+from zenmesh._test_files import commands_in
+
+if TYPE_CHECKING:
+    from mesh.protocol.agent_io import Pool
+
+_PROGRAM = re.compile(r"[A-Za-z][\w.+-]*")
+_OF_THE_SHELL = re.compile(
+    "alias|break|case|cd|command|continue|done|esac|eval|exec|exit|export|fi|for|hash|local|read|return|set|shift"
+    "|source|time|trap|type|ulimit|umask|unset|wait"
+)
+_DOWNLOAD = re.compile(
+    r"\b(pip3?|uv|poetry|pdm|npm|pnpm|yarn|bun|bundle|composer|cargo|go( mod)?|dotnet) "
+    r"(install|ci|sync|fetch|download|restore)\b(?!.*--(offline|no-index))"
+)
+
+
+def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> None:
+    """Each task is its repository and its options. Nothing is known about a node on another machine."""
+    if not (tasks and is_home(home)):
+        return
+    with suppress(ZenmeshError):  # the tasks are submitted, so this must not fail the command
+        pool = next((pool for pool in home_of(home).config().agents if pool.type == CHECKER), None)
+        lacks: list[str] = []
+        for repo, options in tasks:
+            commands = project_fields(repo, lambda _: None)
+            commands |= given(setup=options.get("setup"), check=options.get("check"))
+            if check := commands.get("check"):
+                lacks += lacks_of(pool, str(commands.get("setup", "")), str(check))
+        if lacks:
+            command = f"zenmesh lend {CHECKER} {' '.join(dict.fromkeys(lacks))}"
+            warn(f"your own sandbox runs the check too, and seems to lack this. Add it now: {command}")
+
+
+def lacks_of(pool: Pool | None, setup: str, check: str) -> Iterator[str]:
+    """Yield the options of `lend` that the pool needs for these commands. None stands for the built-in pool."""
+    from mesh.agents.program import PYTHON
+    from mesh.agents.sandbox import is_below
+    from mesh.agents.system import SYSTEM
+    from mesh.agents.tools import needs_of
+
+    tools = [os.path.expanduser(tool) for tool in (pool.tools if pool else ())]
+    shown = [*SYSTEM, *PYTHON, *map(os.path.expanduser, pool.readable if pool else ())]
+    search = [*needs_of(tools).path, *(one for one in os.get_exec_path() if is_below(Path(one), shown))]
+    lacking = []
+    for program, *_ in commands_in(setup.strip() or check):  # a set-up may install the programs of the check
+        if not _PROGRAM.fullmatch(program) or _OF_THE_SHELL.fullmatch(program):
+            continue
+        if not shutil.which(program, path=os.pathsep.join(search)):
+            lacking.append(program)
+    for tool in (*tools, *lacking) if lacking else ():  # --tool replaces the list
+        yield f"--tool {shlex.quote(tool)}"
+    if _DOWNLOAD.search(setup) and not (pool and pool.allow_hosts):
+        yield "--allow-host HOST"
