@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+import zenmesh
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap
 from tests.support.coding import git, repository, submit, typed, wait_for_file
@@ -82,6 +83,23 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert f"alice has accepted the change, as the branch {accepted['branch']}\n  | Thanks" in said
     assert "\x1b" not in said
     assert "no longer kept" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
+
+
+def test_a_later_task_gets_the_accepted_turn_although_the_borrower_was_killed(lent):
+    alice, bob, _, ask = lent
+    first = ask("echo '# currency' >> orders.py; echo one")
+    with zenmesh.Client(alice.directory) as owner, zenmesh.Client(bob.directory) as borrower:
+        later = borrower.submit(first["type"], text='cat "$ZENMESH_AFTER"', after=first["id"])
+        assert "alice to accept" in later.refresh()["reason"]
+        bob.kill()
+        owner.send_back(first["review"]["id"], "echo '# tested' >> orders.py; echo two")
+        bob.run().wait_ready()
+        alice.wait_until(lambda status: status["reviews"] == 1, "the second review")
+        owner.accept_review(owner.reviews()[0]["id"], branch="currency")
+        assert borrower.task(first["id"]).review(60).info["review"]["branch"] == "currency"
+        (given,) = later.result(60)
+        assert given["answer"] == "two\n"
+        assert "+# currency\n+# tested\n" in given["diff"]
 
 
 def test_her_check_counts_whatever_the_agent_writes(lent):

@@ -144,7 +144,7 @@ def test_what_cannot_be_is_said(machines: tuple[Machine, Machine, SimulatedAgent
     alpha, _, _ = machines
     assert "there are: indexer" in alpha("task", "submit", "--type", "painter").err
     assert "no member of the federation is called 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
-    assert "--type is given more than once" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
+    assert "only the last --type counts" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
     assert "no task ffffff" in alpha("task", "show", "ffffff").err
     assert "not JSON" in alpha("task", "submit", "--type", "indexer", "--input", "{lang").err
     assert tasks.PRIORITIES == PRIORITIES
