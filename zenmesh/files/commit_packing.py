@@ -27,6 +27,7 @@ from zenmesh._manifest import (
     shown,
     stays_inside,
 )
+from zenmesh._project import FILE
 from zenmesh.files import git, origins
 from zenmesh.files.commits import SENT, Sent, write_files
 from zenmesh.files.conversation import SentTree
@@ -115,7 +116,9 @@ def rows_of(repository: OwnRepository, commit: str, hidden: Iterable[Path] = ())
             files[path] = Row(path, _KINDS.get(mode, Kind.FILE), name, int(size))
     top = os.path.realpath(repository.top)
     withheld += under((os.fsencode(os.path.relpath(os.path.realpath(path), top)) for path in hidden), files)
-    for path in {*withheld, *filter(_exclusion(repository, commit), files)}:
+    if FILE.encode() in (excluded := set(filter(_exclusion(repository, commit), files))):
+        raise DirectoryError(f"{IGNORE_FILE} leaves out {FILE}, so no check would run: add the line !{FILE}")
+    for path in {*withheld, *excluded}:
         files.pop(path, None)
     directories = {path.rpartition(b"/")[0] for path in files} - {b""}
     directories.update([parent for path in directories for parent in parents(path)])

@@ -194,6 +194,13 @@ def test_a_change_cannot_replace_what_the_agent_never_had(repo, tmp_path):
     assert branches(repo) == ["main"]
 
 
+def test_ignore_rules_cannot_drop_the_check_unseen(repo, tmp_path):
+    write(repo, {".zenmesh.toml": 'check = "false"', ".zenmeshignore": "/*\n!app.py\n"})
+    sh(repo, "git add -A; git commit -qm more")
+    with pytest.raises(files.DirectoryError, match="no check would run"):
+        Lent(repo, tmp_path / "task")
+
+
 def test_a_repository_that_is_gone_is_not_mistaken_for_the_one_around_it(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     proposal = lent.propose("echo two >> app.py")
