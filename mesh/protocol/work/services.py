@@ -87,6 +87,6 @@ def borrower_services(
     best_of = BestOf(context, store, offers, tasks, answers, checks)
     dependencies = Dependencies(context, store, tasks, checks)
     plans = Plans(context, store, tasks, answers, submission, dependencies)
-    reviews = AskedReviews(context, direct, store, tasks, answers, steering)
+    reviews = AskedReviews(context, direct, store, tasks, answers, steering, plans.has_dropped)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
     return borrowing, requests, reservations, *of_tasks, calls, status, listing

@@ -135,6 +135,12 @@ class Plans(Service):
         """The owner that a step waits for may have left."""
         self._look_at(lambda step: step.review is ReviewState.WAITING, now, out)
 
+    def has_dropped(self, task: Task) -> bool:
+        """Return True if a task's change was made for a step that its plan no longer waits for."""
+        turns = {turn.id for turn in self._store.with_next_turns(task)}
+        steps = self._open.get(task.in_plan, {}).values()
+        return bool(task.in_plan) and not any(step.change in turns for step in steps)
+
     def _keep(self, plan: Plan) -> None:
         self._plans[plan.name] = plan
         ended = sorted((one for one in self._plans.values() if not one.open), key=lambda one: one.started_ms)

@@ -8,13 +8,14 @@ That turn is the borrower's task, and gets only what is left of his limits (`Sub
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
@@ -41,7 +42,14 @@ class AskedReviews(Service):
     """Takes REVIEW_DECISION, and answers `task/review`."""
 
     def __init__(
-        self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, answers: Answers, steering: Steering
+        self,
+        context: Context,
+        direct: Direct,
+        store: TaskStore,
+        tasks: Tasks,
+        answers: Answers,
+        steering: Steering,
+        is_dropped: Callable[[Task], bool],
     ) -> None:
         self._context = context
         self._direct = direct
@@ -49,6 +57,7 @@ class AskedReviews(Service):
         self._tasks = tasks
         self._answers = answers
         self._steering = steering
+        self._is_dropped = is_dropped  # by its plan
         self._waiting: dict[int, TaskReview] = {}  # by request
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -61,6 +70,10 @@ class AskedReviews(Service):
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {TaskEnded: self._on_news, TaskReviewed: self._on_news}
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """The owner that a request waits for may have left."""
+        self._on_news(None, now, out)
 
     # what the owner says
 
@@ -96,6 +109,8 @@ class AskedReviews(Service):
         turn, note = self._store.get(decision.next_task), ""
         if decision.state == ReviewState.SENT_BACK:
             try:
+                if self._is_dropped(task):
+                    raise Refused(FailureKind.REJECTED, "the borrower's plan no longer waits for this change")
                 turn = self._steering.send_back(task, decision.comment, now, out)
             except Refused as refused:
                 if refused.failure.retry_after_s is not None:
@@ -128,7 +143,7 @@ class AskedReviews(Service):
         if not (operation.wait_s and self._is_open(operation)):
             self._answer(request_id, now, out)
 
-    def _on_news(self, notice: TaskEnded | TaskReviewed, now: Instant, out: Outbox) -> None:
+    def _on_news(self, notice: TaskEnded | TaskReviewed | None, now: Instant, out: Outbox) -> None:
         for request_id, operation in list(self._waiting.items()):
             if not self._is_open(operation):
                 self._answer(request_id, now, out)
@@ -139,8 +154,12 @@ class AskedReviews(Service):
 
     def _is_open(self, operation: TaskReview) -> bool:
         with suppress(StoreError, Refused):
-            return self._turn(operation).is_open
+            return self._may_change(self._turn(operation))
         return False
+
+    def _may_change(self, turn: Task) -> bool:
+        """An owner who has left the federation decides nothing any more."""
+        return turn.is_open and (turn.review is None or bool(self._context.swarm_of(PeerId(turn.review.lender))))
 
     def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:
         operation = self._waiting.pop(request_id)
@@ -149,6 +168,6 @@ class AskedReviews(Service):
         def row(then: Instant) -> Row:
             turn = self._answers.whole(self._turn(operation))
             diff = {"diff": turn.diff or None, "diff_cut": turn.review is not None and turn.review.cut}
-            return {"task": self._answers.row(turn, then), "open": turn.is_open, **diff}
+            return {"task": self._answers.row(turn, then), "open": self._may_change(turn), **diff}
 
         self._answers.later(request_id, row)(now, out)

@@ -84,3 +84,16 @@ def test_a_cancel_ends_a_step_that_waits_for_its_review(world):
     restart(sim)
     decide(sim, AcceptReview)
     assert steps(sim) == ["CANCELLED", "CANCELLED"]
+
+
+@pytest.mark.parametrize("how", ["cancelled", "run again without it"])
+def test_a_step_that_was_given_up_spends_nothing_on_a_send_back(world, how):
+    sim, agents = world
+    run(sim, max_usd=1)
+    steps(sim)
+    other = PlanStep(name="api", text="do it here", options=TaskOptions(type="indexer"))
+    ask(sim, "alpha", CancelPlan(name="p") if how == "cancelled" else RunPlan(name="p", steps=(other,), max_usd=1))
+    decide(sim, SendReviewBack, comment="name it currency")
+    steps(sim)
+    assert sum(one.order.works_on for one in agents.runs) == 1
+    assert "no longer waits" in ask(sim, "beta", ListReviews(all=True))["reviews"][0]["note"]
