@@ -292,6 +292,9 @@ class Workers:
 
     def _stop(self, run: Run) -> None:
         stopped = RunEnded(run=run.order.run, error="stopped")
+        if run.work is None and run.order.saves and run.order.checkpoint is not None:  # it has just moved here
+            with suppress(ZenmeshError):
+                run.work = self._site.workspaces.open(run.order, self.shelf)
         if run.work is None:
             self._end(run, stopped)
         elif not run.stops:

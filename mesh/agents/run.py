@@ -333,6 +333,8 @@ class Run:
         left_out: list[str] = []
         packed = False
         try:
+            if order.checkpoint is not None:  # it may have been stopped before it was opened
+                await in_thread(space.load_baseline)
             if ended.value is not None and len(ended.value) > MAX_VALUE:
                 root = await in_thread(files.pack_file, "output", ended.value, store)
                 ended = replace(ended, value=b"null", output_files=root)
@@ -352,7 +354,8 @@ class Run:
             ended = replace(ended, value=None, error=ended.error or why)
         self.note(left_out)
         self.live.flush()
-        reported = replace(ended, files=order.changes) if self.talk.planning else ended
+        before = None if order.works_on else order.changes  # files without a change would withdraw a review
+        reported = replace(ended, files=before) if self.talk.planning else ended
         if order.saves:
             await in_thread(recovery.note, space.side, reported)
         if packed and not self.aborted:

@@ -168,6 +168,8 @@ def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes
         chat.enter("/diff")
         chat.shows("● begun")
         (review,) = alice.call("review/list")["reviews"]
+        assert submit(bob, "what next?", "--continue", review["task"], "--plan", "--wait")["state"] == "DONE"
+        assert alice.call("review/list")["reviews"] == [review]
         assert "binary contents\n" in typed(alice, "review", review["id"]).out
         typed(alice, "review", "accept", review["id"], "--branch", "chatted")
         chat.shows("alice has accepted the change, as the branch chatted")

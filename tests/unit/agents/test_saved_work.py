@@ -130,6 +130,17 @@ async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path
         assert [entry.path for entry in files.entries_of(second.files, driver.chunks)] == [b"seen"]
 
 
+async def test_a_turn_that_is_stopped_as_it_arrives_leaves_its_work(tmp_path):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        moved = await driver.freeze(run := await begun(driver, tmp_path))
+        driver.order(DropRun(run=run))
+        await driver.heard(AgentReady)
+        driver.stop(run := driver.begin("test-1", WORK, task="task", **order(driver, tmp_path, checkpoint=moved)))
+        ended = await driver.ended(run)
+        seen, told = await go_on(driver, tmp_path, ended.files, ended.state)
+    assert (seen, WORK in told) == ("a half a c deps halfway", True)
+
+
 async def test_a_command_of_the_agent_needs_no_model(tmp_path):
     pool = replace(POOL, model_api="openai", model_url="http://127.0.0.1:9", models=("unused",))
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:

@@ -106,7 +106,6 @@ def test_a_turn_that_moves_as_it_is_cancelled_delivers_its_work() -> None:
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
     moves = sim.node("beta").services.find(Moves)
     sim.world.run_until(lambda: moves.all()[0].handoff is not None)
-    sim.world.links.conditions(sim["alpha"], sim["gamma"]).delay = SECOND // 100  # the agent has the work by then
     assert ask(sim, "alpha", TaskStop(task=task["id"]))["swarm"] == "beta"
     turn = ended(sim, submit(sim, continues=task["id"]))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
