@@ -46,6 +46,7 @@ from mesh.protocol.work.lender.conversations import ANOTHER_TURN
 from mesh.protocol.work.lender.history import LentStop
 from mesh.protocol.work.lender.offers import unmet_by
 from mesh.protocol.work.lender.output import LiveOutput
+from mesh.protocol.work.lender.project.drafts import Draft
 from mesh.protocol.work.lender.questions import Questions
 from mesh.protocol.work.lender.results import Results
 from mesh.protocol.work.lender.roster import LentLease, Run, run_name
@@ -502,7 +503,8 @@ class Runs(Service):
             result = replace(result, conversation_s=CONVERSATION_S)
         if turn.moved is not None:
             self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
-        result = self._reviewed(ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
+        draft = self._lender.drafts.of_turn(turn.conversation)
+        result = self._reviewed(draft, ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
         self._results.keep(borrower, result, now, out, turn.moved)
         self._unfinished.close(turn.name, out)
         if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # it must not start from its old copy
@@ -524,7 +526,7 @@ class Runs(Service):
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
-        result = self._reviewed(ended, result, now, out)
+        result = self._reviewed(self._lender.drafts.of_run(run), ended, result, now, out)
         loan.room = result.room
         if result.lost or result.others_wait:
             self._backlogs.give_back(loan, now, out)
@@ -537,9 +539,12 @@ class Runs(Service):
         else:
             self._results.flush(now, out)
 
-    def _reviewed(self, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
+    def _reviewed(
+        self, draft: Draft | None, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
+    ) -> TaskResult:
         """Hand a change to this node's project to its owner."""
-        result = self._lender.reviews.turn_ended(ended, result, now, out)
+        if draft is not None:
+            result = self._lender.reviews.turn_ended(draft, ended, result, now, out)
         return result if result.proposal is None else _fitting(result)
 
     def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:

@@ -1,20 +1,22 @@
 """A change to the lender's project waits for her. She alone decides, and the borrower learns it."""
 
 import json
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
 
 from chaos.coding import MAINTAINER
-from mesh.protocol.agent_io import RunUsage
-from mesh.protocol.commands import GetStatus
+from mesh.protocol.agent_io import Change, RunUsage
+from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.borrower.submission import MAX_SENT_BACK
 from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskEvents, TaskRemove, TaskSay, TaskStop, TaskSubmit
+from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.lender.project import reviews
-from mesh.protocol.work.lender.project.drafts import SENT_BACK, Drafts
+from mesh.protocol.work.lender.project.drafts import ASKED_BEFORE, SENT_BACK, Drafts
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.messages import ReviewAck, ReviewDecision, ReviewState, TaskOrder
 from mesh.protocol.work.review_commands import (
@@ -343,3 +345,44 @@ def test_a_cancelled_turn_leaves_its_work_to_the_next_and_no_review(world):
     assert (waiting(sim), show(sim, task)["files"]) == ([], None)
     assert wait(sim, ask(sim, "alpha", TaskSay(task=task["id"], text="go on")))["review"]
     assert agents.runs[1].order.changes
+
+
+def test_a_run_name_that_is_used_again_reaches_no_other_conversation(world):
+    sim, _ = world
+    first = request(sim)
+    drafts = sim["beta"].machine.services.find(Drafts)
+    (before,) = drafts._of(sim["alpha"].peer)
+
+    def tamper(host, peer, effect):
+        kind, body = unpack_message(effect.message)
+        if kind != MessageType.TASK:
+            return effect.message
+        return pack_message(kind, cbor.encode_struct(replace(cbor.decode_as(body, TaskOrder), run=before.run)))
+
+    sim.world.run(SECOND)
+    sim.world.tamper = tamper
+    second = request(sim, "something else", wait_s=2)
+    assert [one["conversation"] for one in waiting(sim)] == [first["id"], second["id"]]
+
+
+def test_a_change_whose_check_has_not_run_gets_no_review(world, monkeypatch):
+    sim, _ = world
+    old = request(sim)
+    monkeypatch.setattr("chaos.coding.Change", partial(Change, check="pytest"))
+    assert wait(sim, ask(sim, "alpha", TaskSay(task=old["id"], text="skip the check")))["review"] is None
+    assert [one["task"] for one in waiting(sim)] == [old["id"]]
+
+
+def test_an_agent_without_its_history_hears_the_requests_before_a_comment(world):
+    sim, agents = world
+    request(sim)
+    sim["beta"].machine.services.find(Conversations)._kept.clear()
+    send_back(sim)
+    assert agents.runs[1].order.input == ASKED_BEFORE + b"add a field\n\n" + SENT_BACK + b"name it currency"
+
+
+def test_nobody_waits_for_an_owner_who_has_left(world):
+    sim, _ = world
+    task = request(sim)
+    ask(sim, "beta", Leave())
+    assert decided(sim, task)["review"]["state"] == "waiting"

@@ -19,8 +19,8 @@ from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.lender.conversations import Conversations
-from mesh.protocol.work.lender.roster import Roster, Run, run_name
+from mesh.protocol.work.lender.conversations import Conversation, Conversations
+from mesh.protocol.work.lender.roster import Roster, Run
 from mesh.protocol.work.messages import CONVERSATION_S, Checkpoint, Remark, TaskOrder, TaskResult
 from wire import cbor
 from wire.ids import PeerId
@@ -31,6 +31,7 @@ MAX_REQUEST = 16_000  # characters of one request that are kept
 MAX_REQUESTS = 64_000  # of all: the first one, and the newest
 LOOK_FOR_OLD = seconds(600)
 SENT_BACK = b"The owner of this project has reviewed your change, and sends it back with this comment:\n\n"
+ASKED_BEFORE = b"You have changed the files in your working tree, because of these requests:\n\n"
 ANEW = "it no longer had the earlier changes of this conversation, so this turn began from its project"
 
 
@@ -104,6 +105,15 @@ class Drafts(Service):
         """The conversations of a borrower that an agent works on."""
         return {one.conversation for one in self._of(borrower) if self._roster.has_turn(*one.key)}
 
+    def of_run(self, run: Run) -> Draft | None:
+        """The draft that a run works on. The name of a run cannot tell: its borrower may use it again."""
+        return self._drafts.get((run.borrower, run.order.conversation)) if run.order.works_on else None
+
+    def of_turn(self, turn: Conversation) -> Draft | None:
+        """As `of_run`, for a run that has lost its lease."""
+        draft = self._drafts.get((turn.borrower, turn.id))
+        return draft if draft is not None and (draft.type, draft.run) == (turn.type, turn.run) else None
+
     def prepare(self, borrower: PeerId, order: TaskOrder, pool: Pool, now: Instant, out: Outbox) -> TaskOrder:
         """Note the request of a run. Return its order with this node's files."""
         draft = self._drafts.get((borrower, order.conversation))
@@ -115,10 +125,13 @@ class Drafts(Service):
         turn = draft.turn + (order.task != draft.task)
         draft = replace(draft, task=order.task, run=order.run, turn=turn, coding_agent=pool.coding_agent)
         self._keep(draft, now, out)
-        is_comment = pool.coding_agent and draft.comment and order.input == draft.comment.encode()
+        prompt = order.input
+        if pool.coding_agent and draft.comment and prompt == draft.comment.encode():
+            asked = "".join(f"{one.text}\n\n" for one in draft.requests[:-1])  # a review may outlast the history
+            prompt = (b"" if has_history else ASKED_BEFORE + asked.encode()) + SENT_BACK + prompt
         return replace(
             order,
-            input=SENT_BACK + order.input if is_comment else order.input,
+            input=prompt,
             files=draft.base,
             repo=True,
             want_files=True,
@@ -129,7 +142,7 @@ class Drafts(Service):
 
     def told(self, run: Run, remarks: Iterable[Remark], out: Outbox) -> None:
         """Note what the borrower has said to a run."""
-        if (before := self._of_run(run.name)) is None:
+        if (before := self.of_run(run)) is None:
             return
         draft = before
         for remark in remarks:
@@ -138,11 +151,9 @@ class Drafts(Service):
             self._save(draft, out)
 
     def ended(
-        self, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
-    ) -> tuple[Draft | None, TaskResult]:
-        """Keep the work of a run. Return its draft, if it has one, and its result without this node's files."""
-        if (draft := self._of_run(ended.run)) is None:
-            return None, result
+        self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
+    ) -> tuple[Draft, TaskResult]:
+        """Keep the work of a run. Return the new draft, and the result without this node's files."""
         counts = draft.base is not None and (draft.coding_agent or not (result.error or result.lost))
         changes = ended.files if counts and ended.files is not None else draft.changes
         draft = replace(draft, changes=changes, usage=draft.usage + result.usage)
@@ -157,14 +168,11 @@ class Drafts(Service):
             self._keep(replace(draft, waits=waits, comment=comment or draft.comment), now, out)
 
     def _on_base(self, packed: BasePacked, now: Instant, out: Outbox) -> None:
-        if (draft := self._of_run(packed.run)) is not None and draft.base is None:
+        if (run := self._roster.runs.get(packed.run)) is not None and (draft := self.of_run(run)) is not None:
             self._save(replace(draft, base=packed.root), out)
 
     def _of(self, borrower: PeerId) -> list[Draft]:
         return [draft for draft in self._drafts.values() if draft.borrower == borrower]
-
-    def _of_run(self, name: str) -> Draft | None:
-        return next((one for one in self._drafts.values() if run_name(one.borrower, one.run) == name), None)
 
     def _make_room(self, borrower: PeerId, out: Outbox) -> None:
         drafts = self._of(borrower)

@@ -120,10 +120,11 @@ class Reviews(Service):
             return later(f"{MAX_WAITING} changes that you asked for wait for the review of {me}")
         return None
 
-    def turn_ended(self, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
+    def turn_ended(self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
         """Open the review of a good turn that worked on this node's project. Return what its borrower gets."""
-        draft, result = self._drafts.ended(ended, result, now, out)
-        if draft is None or draft.base is None or ended.files is None or result.error or result.lost:
+        draft, result = self._drafts.ended(draft, ended, result, now, out)
+        unchecked = ended.change is not None and ended.change.check and ended.check is None  # a plan was rejected
+        if draft.base is None or ended.files is None or result.error or result.lost or unchecked:
             return result
         earlier = [one for one in self._reviews.values() if one.draft.key == draft.key]
         new = None if ended.change is None else self._new(draft, ended.change, ended.files, result, now)
