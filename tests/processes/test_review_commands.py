@@ -168,12 +168,20 @@ def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes
         chat.enter("/diff")
         chat.shows("● begun")
         (review,) = alice.call("review/list")["reviews"]
-        assert submit(bob, "what next?", "--continue", review["task"], "--plan", "--wait")["state"] == "DONE"
-        assert alice.call("review/list")["reviews"] == [review]
         assert "binary contents\n" in typed(alice, "review", review["id"]).out
         typed(alice, "review", "accept", review["id"], "--branch", "chatted")
         chat.shows("alice has accepted the change, as the branch chatted")
     assert git(repo, "rev-parse", "chatted^") == git(repo, "rev-parse", "main^")
+
+
+def test_a_turn_in_plan_mode_leaves_the_review_as_it_is(nodes, tmp_path):
+    (alice, bob), repo = nodes, repository(tmp_path / "api", PROJECT)
+    agent = "--mode", "acp", "--", sys.executable, small_acp_agent.__file__
+    typed(alice, "lend", "planner", "--to", "bob", "--works-on", repo, *agent)
+    bob.wait_until(lambda _: "planner" in [row["type"] for row in bob.call("agents")["offers"]], "the offer")
+    first = submit(bob, "$ echo '# two' >> orders.py", "--type", "planner", "--wait")
+    assert submit(bob, "what next?", "--continue", first["id"], "--plan", "--wait")["state"] == "DONE"
+    assert alice.call("review/reject", {"review": first["review"]["id"]})["state"] == "rejected"
 
 
 @pytest.mark.parametrize(
