@@ -137,7 +137,7 @@ class Plans(Service):
 
     def has_dropped(self, task: Task) -> bool:
         """Return True if a task's change was made for a step that its plan no longer waits for."""
-        turns = {turn.id for turn in self._store.with_next_turns(task)}
+        turns = [turn.id for turn in self._store.with_next_turns(task)]
         steps = self._open.get(task.in_plan, {}).values()
         return bool(task.in_plan) and not any(step.change in turns for step in steps)
 
