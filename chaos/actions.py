@@ -28,7 +28,7 @@ class Action(Struct, frozen=True, kw_only=True, tag_field="do", forbid_unknown_f
 
 
 class Left(StrEnum):
-    """What a crash leaves of unsynced writes (see `chaos.disk`)."""
+    """The state of unsynced writes after a crash (see `chaos.disk`)."""
 
     KILL = "kill"
     POWER_CUT = "power-cut"

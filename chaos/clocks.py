@@ -23,7 +23,7 @@ class Clocks:
     _then: int = 1_000_000  # the monotonic reading at that time; it never starts at 0
 
     def monotonic(self, now: int) -> int:
-        """What CLOCK_BOOTTIME says at true time `now`."""
+        """Return CLOCK_BOOTTIME at true time `now`."""
         return self._then + (now - self._since) * (_PPM + self.drift_ppm) // _PPM
 
     def true_time_of(self, instant: int) -> int:
@@ -31,7 +31,7 @@ class Clocks:
         return self._since + -(-(instant - self._then) * _PPM // (_PPM + self.drift_ppm))
 
     def wall_ms(self, now: int) -> int:
-        """What the wall clock says at true time `now`."""
+        """Return the wall clock's reading at true time `now`."""
         if self.frozen_ms is not None:
             return self.frozen_ms
         return WALL_START_MS + self.wall_offset_ms + (self.monotonic(now) - 1_000_000) // 1_000

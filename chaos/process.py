@@ -69,7 +69,7 @@ _WALL_PERIOD = 1_000_000  # the daemon reads its wall clock once a second
 
 
 class Environment(Protocol):
-    """What a process needs of the world (`chaos.world`)."""
+    """The interface of the simulated world (`chaos.world`) that a process uses."""
 
     now: int
     scenario: Scenario
@@ -346,7 +346,7 @@ class Process:
                 pass  # the node tracks penalties itself
 
     def _archive(self, write: WriteArchive) -> None:
-        """The process may end before the write, and between the write and its acknowledgement."""
+        """Write to the task archive, and acknowledge it in a later step, so that a crash can come between the two."""
         disk = self.host.disk
         fails = disk.failing or disk.capacity is not None
         written = ArchiveWritten(error="the disk fails") if fails else self.host.archive.write(write)

@@ -26,7 +26,7 @@ Value = str | int | bool | None
 
 
 class Kind(StrEnum):
-    """What a record is about."""
+    """The kind of a trace record."""
 
     SENT = "sent"
     ARRIVED = "arrived"

@@ -197,7 +197,7 @@ def _bump(view: View, tx: TermBumpTx) -> Membership:
 
 
 def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
-    """Start a term that a single key ordered. Raise the rules version, so that nodes without this rule stop here."""
+    """Start a member's new term on one signature (`restorer`). Raise the rules version, so older nodes stop here."""
     standing = view.governed()
     restorer(view.voters, tx, view.federation, view.verify)
     version = RESTORED_ALONE if len(view.voters) == 1 else RESTORED_MEMBERS
@@ -207,8 +207,8 @@ def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
 def restorer(voters: ValidatorSet, tx: RestoreTx, federation: bytes, verify: keys.Verify) -> Validator:
     """Return the single signer of a RESTORE.
 
-    With two voters, it is the other one's queen, if that is no quorum alone. With one voter, it is the member's own
-    root key. Raises RemoteError in all other cases.
+    With two voters, the other voter's queen signs, unless she is a quorum alone. With one voter, the member's own
+    root key signs. Raises RemoteError in all other cases.
     """
     cert, _ = _open_bump(TermBumpTx(tx.statement), federation, verify)
     others = [voter for voter in voters.validators if voter.swarm != cert.swarm]

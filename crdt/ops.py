@@ -58,7 +58,7 @@ class Dot(NamedTuple):
 
 
 class OpKind(IntEnum):
-    """What an op does."""
+    """The kind of an operation."""
 
     PUT = 0
     DEL = 1

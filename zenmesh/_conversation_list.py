@@ -95,7 +95,7 @@ def is_noted_as_applied(turn: TaskInfo) -> bool:
 
 
 def _is_applied(session: Session, turn: TaskInfo) -> bool | None:
-    """A turn has something to apply if it changed files, or began with work that the user did not have."""
+    """Whether a turn's changes were applied. None if it has nothing to apply, or that is unknown."""
     from zenmesh._manifest import ManifestError, read_root
 
     if is_noted_as_applied(turn):

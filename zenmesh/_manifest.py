@@ -1,13 +1,13 @@
-"""The manifest of a directory: how files travel between nodes and lie in a chunk store.
+"""The manifest of a directory: the format of files in a chunk store and between nodes.
 
 Everything is a chunk of up to 1 MiB, named by its SHA-256. One chunk, the root, names the pages of the manifest; the
-pages name the chunks with the contents. So 32 bytes name a whole directory, and two directories share what is alike.
+pages name the chunks with the contents. So 32 bytes name a whole directory, and two directories share equal chunks.
 
     root = [version, entries, bytes, hashes of pages]           deterministic CBOR, as the pages
     page = [[path, kind, size, offset, content], …]             a part of the entries, in the order of their paths
 
-`content` is the target of a symbolic link, or the hashes of a file's chunks, one behind the other. Small files share
-a chunk: theirs begins at `offset`. Paths are bytes, because names on disk are; their parts are separated by `/`.
+`content` is the target of a symbolic link, or the hashes of a file's chunks, concatenated. Small files share
+a chunk, and each begins at its `offset`. Paths are bytes, like names on disk, with `/` as separator.
 
 Version 2 only appends fields, so one root serves old and new nodes. Entries gain a mode, a time and the exact target
 of a link. Entries that version 1 would refuse (deletions, links that lead out) have pages of their own, `Root.extra`.

@@ -200,7 +200,7 @@ def _parsed(path: Path, text: str) -> dict[str, Any]:
 
 
 def _real(start: Path, name: str) -> Path:
-    """`Path` would raise an error for an unknown user and for a loop of links."""
+    """Resolve `name` from `start`. Unlike `Path`, this accepts an unknown user and a loop of links."""
     return Path(os.path.realpath(start / os.path.expanduser(name)))
 
 

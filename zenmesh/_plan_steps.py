@@ -1,4 +1,4 @@
-"""From the steps of a plan file to those of `plan/run`: agent types, files, and the merges of each repository."""
+"""Converts the steps of a plan file for `plan/run`: agent types, files, and the merges of each repository."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From the arguments of `submit` and `map` to the fields of a request. Files and large inputs are uploaded here."""
+"""Converts the arguments of `submit` and `map` to the fields of a request, and uploads files and large inputs."""
 
 from __future__ import annotations
 

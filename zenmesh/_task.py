@@ -368,7 +368,10 @@ class Task:
         raise UsageError(f"task {short} ended, but it has no files: none came back, or they are older than 7 days")
 
     def _warn_of_later_work(self) -> None:
-        """`say` takes the id of any turn, so people go on using the first one."""
+        """Warn if a later turn has other files.
+
+        `say` takes the id of any turn, so people keep using the first one.
+        """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return
         with suppress(UsageError, Rejected):  # the socket of a task

@@ -55,7 +55,7 @@ def is_test_setting(path: str, check: str = "") -> bool:
 
 @lru_cache(maxsize=8)
 def _started_by(check: str) -> frozenset[str]:
-    """Return the paths that `check` may start as programs. The arguments of those programs are none of them."""
+    """Return the paths that `check` may start as programs, without the arguments of those programs."""
     paths = {f"{module}{end}" for module in _MODULE.findall(check) for end in (".py", "/__main__.py")}
     directory = ""
     for words in commands_in(check):

@@ -223,7 +223,7 @@ class TaskInfo(TypedDict):
 
 
 class TaskReview(TypedDict):
-    """What has become of a change to a lender's project."""
+    """The state of the review of a change to a lender's project."""
 
     task: Annotated[TaskInfo, _doc("the turn that counts")]
     open: Annotated[bool, _doc("it has not ended, or its change waits for the owner")]

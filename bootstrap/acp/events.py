@@ -178,7 +178,7 @@ class TurnView:
         return _Call(call, parts)
 
     def _diff(self, event: TaskEvent) -> list[Content]:
-        """An event has only hunks, so each becomes a diff of its own."""
+        """Return one diff for each hunk, because an event has only hunks."""
         path, text = local_path(self._directory, event["path"]), escaped(event["text"])
         if path is None or not text:
             return [text_content(f"{markdown.code(event['path'])}\n{text and markdown.block(text, 'diff')}")]

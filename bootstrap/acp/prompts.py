@@ -116,7 +116,7 @@ def _private_files(files: set[Path], directory: Path, sent: str | None) -> set[P
 
 
 def _sends(block: object, path: Path) -> bool:
-    """A mentioned directory is only named, unless the editor adds the text of its files."""
+    """Whether to send a mentioned path. A directory is only named, unless the editor adds the text of its files."""
     return isinstance(block, schema.EmbeddedResourceContentBlock) or not os.path.isdir(path)
 
 

@@ -90,7 +90,7 @@ class Session:
             self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
 
     async def steer(self, blocks: list[object]) -> bool:
-        """Give words to the turn that a prompt shows. Return False if there is none."""
+        """Send the user's message to the running turn. Return False if no turn runs."""
         await self._stopped()
         async with self._acting:
             if runs := self._showing.locked():
@@ -128,7 +128,10 @@ class Session:
         return self._listed
 
     def _follow_mode(self, plans: bool) -> None:
-        """The repository or the agent may begin plan mode too. The next message must not end it unasked."""
+        """Show the editor the turn's mode.
+
+        The repository or the agent may start plan mode, and the next message must not end it.
+        """
         if self.options.mode != (mode := PLAN if plans else DEFAULT):
             self.options.choose("mode", mode)
             self.editor.update(schema.CurrentModeUpdate(current_mode_id=mode))

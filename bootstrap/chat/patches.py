@@ -64,7 +64,7 @@ def _files(patch: str) -> Iterator[_File]:
 
 
 def _numbered(lines: list[str]) -> Iterator[RenderableType]:
-    """The numbers are those of the new file."""
+    """Render the lines of a diff, with the line numbers of the new file."""
     number = 0
     for index, line in enumerate(lines):
         if hunk := _HUNK.match(line):

@@ -125,7 +125,7 @@ class Talk:
         self._following = asyncio.create_task(self.follower.run())
 
     async def _pick(self) -> str | None:
-        """The conversations of this directory come first."""
+        """Let the user pick a conversation. Those of this directory come first."""
 
         def newest(directory: Path | None) -> dict[str, Option]:
             rows = {}

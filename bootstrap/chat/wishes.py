@@ -1,4 +1,4 @@
-"""The options of `zenmesh chat`, and the conversation that they mean."""
+"""The options of `zenmesh chat`. They start a new conversation or resume one."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ class Wishes:
         return Conversation(client, type=type_, **options)
 
     def resumed(self, client: Client, id_: str) -> Conversation:
-        """Return a conversation that exists. It keeps its own directory, unless the node no longer has its files."""
+        """Return an existing conversation.
+
+        If the node lost its files, send `directory`, provided that the names match.
+        """
         conversation = Conversation(client, id_, type=self.type, **self.options)
         info = conversation.info()
         if not info["last_turn"].get("sent_files") and info["repository"] == self.directory.name:

@@ -1,1 +1,1 @@
-"""What commands and programs share when they use a node."""
+"""Helpers for the commands and programs that use a node."""

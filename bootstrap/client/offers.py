@@ -45,7 +45,10 @@ def takes_only_words(client: Client, type_: str, to: Sequence[str] = ()) -> bool
 
 
 def _fits(offer: Offer, type_: str | None) -> bool:
-    """An agent on another's project must be asked for by its type."""
+    """Whether an offer has this type.
+
+    Without a type, any coding agent fits, unless it works on its lender's project.
+    """
     return offer.type == type_ if type_ else bool(offer.preset) and not offer.works_on
 
 

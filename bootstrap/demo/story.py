@@ -198,7 +198,7 @@ def _play(story: _Story, swarms: list[Swarm]) -> None:
 
 
 def _missing() -> list[str]:
-    """What a coding agent needs and this machine lacks, each with its remedy."""
+    """List the requirements of a coding agent that this machine lacks, each with its remedy."""
     sandbox = find_sandbox()
     remedy = sandbox.remedy.replace(", then run `zenmesh reload`", "").replace(" and `zenmesh reload`", "")
     return [f"{sandbox.problem}: {remedy}"] * bool(sandbox.problem) + [_NO_GIT] * (not shutil.which("git"))

@@ -177,7 +177,7 @@ class Requests:
         return self._node.submit(key=id_, **fields)
 
     def _plan_file(self, id_: str, request: Plan) -> PlanFile:
-        """The plan is named after the request, so a hive cannot replace one of its owner's."""
+        """Build a plan that is named after the request, so that a hive cannot replace a plan of its owner."""
         steps = json.loads(msgspec.json.encode(request.steps))
         for step in steps.values():
             if step.get("repo"):
@@ -230,7 +230,7 @@ class Requests:
         raise UsageError("a hive may propose only if it was attached with --vote")
 
     def _own_task(self, id_: str) -> Task:
-        """The owner's other tasks can hold other repositories."""
+        """Return a task only if this hive submitted it. The owner's other tasks can hold other repositories."""
         task = self._node.task(id_)
         if self._journal.get(task.info["key"]) is None:
             raise UsageError(f"this hive did not submit task {id_}")
@@ -251,7 +251,7 @@ def _parse(text: str) -> _Request:
 
 
 def _answer_of(task: Task, most: int = MAX_RESULT) -> Answer:
-    """The state and the result come first, because `claude-flow memory query` shows only 100 characters."""
+    """Build the answer with state and result first, because `claude-flow memory query` shows only 100 characters."""
     info = task.info
     answer: Answer = {"state": info["state"]}
     if info["state"] == "DONE":

@@ -92,7 +92,7 @@ def load_member(home: Home, raw: bytes) -> Member:
 
 
 def _backup_identity(home: Home) -> Identity:
-    """A backup has term 0 until the chain gives it one."""
+    """Return a backup's identity. It has term 0 until the chain gives it one."""
     request = read_request(home.backup_file)
     node, key = read_key(home.keys, NODE), read_key(home.keys, BACKUP)
     if (peer_id_of(node.public), key.public) != (request.peer, request.key):

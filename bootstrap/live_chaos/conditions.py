@@ -71,7 +71,9 @@ def segments(data: bytes, way: LinkConditions) -> list[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """The conditions of all links. Nothing passes between different `sides`, and `way` applies to `worse` nodes.
+    """The conditions of all links.
+
+    Links between different `sides` are cut. Links of the nodes in `worse` have the conditions `way`.
 
     A node on no side reaches all.
     """

@@ -52,7 +52,7 @@ class Swarm:
         return done.stdout.strip()
 
     def lend(self, kind: str, command: Sequence[str], count: int = 1) -> None:
-        """Give it a pool of agents in JSON lines, before it starts."""
+        """Add a pool of JSON-lines agents. Call this before the node starts."""
         pool = {"type": kind, "mode": "lines", "command": command, "count": count}
         with (self.path / "config.toml").open("a") as config:
             config.write("\n[[agents]]\n" + "".join(f"{name} = {json.dumps(pool[name])}\n" for name in pool))

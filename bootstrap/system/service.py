@@ -49,7 +49,7 @@ class Service(ABC):
 
     @property
     def command(self) -> list[str]:
-        """The command that the manager starts. The shell execs the node, and Python's path survives an upgrade."""
+        """The command that the manager starts: a shell loads `service.env`, then execs the node."""
         node = [sys.executable, "-P", "-m", "bootstrap.cli", "run", "--home", str(self.home)]
         return ["/bin/sh", "-c", _START, str(self.home / FILE), *node]
 
@@ -64,7 +64,7 @@ class Service(ABC):
                     yield service
 
     def write(self) -> None:
-        """Write the service's file. Raises UsageError if somebody else's has its name."""
+        """Write the service's file. Raises UsageError if a foreign file has that name."""
         self.check_own()
         self.file.parent.mkdir(parents=True, exist_ok=True)
         replace_file(self.file, [self.content()])
@@ -143,5 +143,5 @@ def manage(command: Sequence[str], *, check: bool = True) -> subprocess.Complete
 
 
 def _is_this_python(path: str) -> bool:
-    """Compare the directories. The program itself is a link, whose target all environments share."""
+    """Whether `path` is this environment's Python. Compares directories, as all environments link to one program."""
     return os.path.realpath(os.path.dirname(path)) == os.path.realpath(os.path.dirname(sys.executable))

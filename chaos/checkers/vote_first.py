@@ -37,7 +37,7 @@ from wire.types import REGISTRY, ContentType, MessageType
 
 @dataclass(slots=True)
 class _Kept:
-    """What one process has on its disk."""
+    """The records that one process has on its disk."""
 
     votes: dict[bytes, None] = field(default_factory=dict)
     ballots: dict[bytes, None] = field(default_factory=dict)

@@ -17,6 +17,8 @@ Start with `replica.py`. `normal_case.py` has the three phases. `views.py` and `
 | lock | the latest prepared certificate at the open height, with its block |
 | forced block | the block that a new leader must propose again |
 | decided | committed |
+| statement | any signed vote, view change or ballot |
+| state sync | state transfer: a replica far behind loads a snapshot in place of the blocks |
 
 An envelope is a signed COSE_Sign1 message, and to seal is to sign one. A ballot is not a PBFT vote: ballots and the
 proposals that they answer are governance transactions (`consensus.governance`).

@@ -2,7 +2,7 @@
 
 | on | the replica | if |
 |---|---|---|
-| PRE_PREPARE of this view | sends PREPARE | it is the leader's first, the block is valid, and its time is near |
+| PRE_PREPARE of this view | sends PREPARE | it is the first in its slot, and the block and its time are valid |
 | PREPARE quorum or certificate | locks and sends COMMIT | it is still in that view and has the block |
 | COMMIT quorum or certificate, of any view | decides the block | it has the block; otherwise it fetches it |
 """
@@ -101,7 +101,8 @@ class NormalCase:
     def _acceptable(self, core: Core, block: bytes, now: Instant, wall_ms: int) -> bool:
         """Whether this replica may PREPARE the block. Raises RemoteError if no honest leader would propose it.
 
-        A forced block may be decided already, so it skips the local checks of time, replays and growth.
+        A forced block may be decided already, so it skips the checks on which replicas can differ: the block's time,
+        replayed proposals (`Chain.replays`), and each member's hourly byte limit (`consensus.growth`).
         """
         state = self._state
         forced = state.forced()
@@ -213,7 +214,10 @@ class NormalCase:
         return opened.block
 
     def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
-        """Draft the next block if one is due. A block that closes a proposal or needs no ballots is due at once."""
+        """Draft the next block if one is due.
+
+        It is due at once if it closes a governance proposal or needs no ballots.
+        """
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)
         if len(state.pool) == 0 and not state.chain.state.overdue(time_ms):

@@ -5,8 +5,8 @@
 T0 is four times the slowest recent round, at most `slow` and at least `floor`. The upper bound stops a faulty leader
 from answering just in time to inflate the timeout, and then stalling the others for a minute.
 
-Both bounds grow with the validators (`scale`). A round takes longer among many, and a needless view change costs
-each of them a message to every other, which would make the next round slower still.
+Both bounds grow with the number of validators (`scale`). A round takes longer among many, and a needless view change
+costs each of them a message to every other, which would make the next round slower still.
 """
 
 from __future__ import annotations

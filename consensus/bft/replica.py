@@ -129,7 +129,7 @@ class Replica:
         return [*self._views.change_of(peer), *self._state.votes.of(peer)][:MAX_HEARD]
 
     def remembers(self, statement: bytes) -> bool:
-        """Whether this replica knows its own signed vote or view change, or the statement no longer binds it.
+        """Whether `statement`, which this replica signed, is in its journal or is obsolete (see `vote_recovery`).
 
         Raises RemoteError if the statement is forged or of another kind.
         """
@@ -202,7 +202,7 @@ class Replica:
 
     @property
     def _position(self) -> tuple[int, int, bool]:
-        """The replica's position. It alone decides which held messages can be processed."""
+        """(decided height, view, whether it has started). Held messages are tried again only when this changes."""
         return self._state.chain.height, self._state.view, self._state.entered
 
     def _dispatch(self, sender: SwarmId, kind: MessageType, body: bytes, now: Instant, wall_ms: int) -> None:
@@ -241,7 +241,7 @@ class Replica:
         return state.take()
 
     def _follow(self, now: Instant, wall_ms: int) -> None:
-        """Drop the state of decided heights if the chain has grown. Start a new epoch if the chain has."""
+        """Drop the state of decided heights if the chain has grown. Follow the chain into a new epoch."""
         state = self._state
         if self._height == state.chain.height:
             return
@@ -283,7 +283,7 @@ class Replica:
         """Retransmit this replica's messages when nothing has been decided for a while.
 
         Also forward overdue transactions to the leader. Otherwise a replica with a transaction that no other has
-        would leave the view alone, and its vote would be missing there.
+        would be the only one to time out, and the view would lose its vote.
 
         A VIEW_CHANGE can carry a block, and every replica sends one to every other. The leader needs it to start the
         view, and gets every retransmission. The others only count it, and get it at growing intervals. With many

@@ -1,6 +1,6 @@
 """The state that the parts of a replica share: its position, the received votes and the pending effects.
 
-`NormalCase` and `Views` read and write it. Each field has one writer: one of those two, or `Replica`.
+`NormalCase` and `Views` read and write it. `Replica` resets it at each new height and epoch.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ class Views:
             state.pacemaker.deadline = now + state.pacemaker.timeout()
 
     def _voted_here(self) -> bool:
-        """Whether this replica voted in its view and then restarted, with no VIEW_CHANGE of its own.
+        """Whether this replica has no VIEW_CHANGE of its own: it joined the view by NEW_VIEW, voted, and restarted.
 
         The view has started then, but perhaps no replica still has its NEW_VIEW. The others wait for this replica's
         VIEW_CHANGE to a higher view.

@@ -1,8 +1,8 @@
 """Detects votes that this replica signed and that are missing from its journal.
 
 A disk that was rolled back, for example by a hypervisor, looks intact. Nothing on it shows that votes are missing, so
-the replica could vote twice. Therefore each peer that connects first sends it its own statements about undecided
-heights (HEARD). They carry the replica's signature and cannot be forged, so one unknown statement proves the loss.
+the replica could vote twice. So each peer that connects sends back what the replica signed about undecided
+heights (HEARD). These carry the replica's signature and cannot be forged, so one unknown statement proves the loss.
 Statements about decided heights or earlier epochs no longer bind the replica.
 """
 

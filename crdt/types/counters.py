@@ -40,7 +40,10 @@ class GCounter:
         return sum(self.totals.counters.values())
 
     def add(self, actor: Actor, amount: int) -> GCounter:
-        """Delta: `amount` more, at least 1; raises UsageError when the actor's total leaves 63 bits."""
+        """Return the delta that adds `amount` (at least 1).
+
+        Raises UsageError if the actor's total exceeds 63 bits.
+        """
         fit(amount, Counter)
         total = ActorDot(actor, self.totals[actor] + amount)
         fit(total, ActorDot)
@@ -61,7 +64,7 @@ class GCounter:
 
 @dataclass(frozen=True, slots=True)
 class PNCounter:
-    """A number that goes up and down: what was added less what was taken."""
+    """A number that goes up and down: all increments minus all decrements."""
 
     up: GCounter = field(default_factory=GCounter)
     down: GCounter = field(default_factory=GCounter)
@@ -71,7 +74,7 @@ class PNCounter:
         return self.up.value - self.down.value
 
     def add(self, actor: Actor, amount: int) -> PNCounter:
-        """Delta: `amount` more, or fewer when negative, but not 0; raises UsageError as `GCounter.add`."""
+        """Return the delta that adds `amount`, which may be negative but not 0. Raises as `GCounter.add` does."""
         if amount < 0:
             return PNCounter(down=self.down.add(actor, -amount))
         return PNCounter(up=self.up.add(actor, amount))
@@ -102,7 +105,7 @@ class ORCounter(Causal[DotFun[int]]):
         return sum(self.store.values.values())
 
     def add(self, actor: Actor, amount: int) -> ORCounter:
-        """Delta: `amount` more, or fewer when negative; raises UsageError when it leaves 64 bits."""
+        """Return the delta that adds `amount`, which may be negative. Raises UsageError if it exceeds 64 bits."""
         fit(amount, Amount)
         dot = self.context.next_dot(actor)
         return self._delta(DotFun({dot: amount}), [dot])

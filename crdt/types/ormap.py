@@ -66,7 +66,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         return type_(type_.parse_store([]) if inner is None else inner, self.context)
 
     def update(self, key: bytes, type_: type[CausalT], change: Callable[[CausalT], CausalT]) -> ORMap:
-        """Delta: `change`, which makes a delta of the value at `key`, applied inside this map."""
+        """Return the delta that applies `change` at `key`. `change` returns a delta of the value there."""
         view = self.at(key, type_)
         delta = change(view)
         # A nested state's full context would mark every dot in this map as seen, and so remove its other fields.
@@ -76,7 +76,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         return ORMap(DotMap(inner), delta.context)
 
     def remove(self, key: bytes, type_: type[Causal[Any]]) -> ORMap:
-        """Delta: remove all that is observed at `key`. Concurrent writes stay."""
+        """Return the delta that removes all observed writes at `key`. Concurrent writes stay."""
         return self.update(key, type_, lambda value: value.reset())
 
     def plain_store(self) -> list[Any]:

@@ -35,13 +35,13 @@ class ORSet(Causal[DotMap[bytes, DotSet]]):
         return sorted(self.store.entries)
 
     def add(self, actor: Actor, element: bytes) -> ORSet:
-        """Delta: add `element` under a new dot, which replaces the observed ones."""
+        """Return the delta that adds `element` under a new dot, which replaces the observed ones."""
         fit(element, Value)
         dot = self.context.next_dot(actor)
         return self._delta(DotMap({element: DotSet(frozenset({dot}))}), [dot, *self._observed(element).dots()])
 
     def remove(self, element: bytes) -> ORSet:
-        """Delta: remove the observed additions of `element`, if there are any."""
+        """Return the delta that removes the observed additions of `element`, if there are any."""
         return self._delta(DotMap(), self._observed(element).dots())
 
     def _observed(self, element: bytes) -> DotSet:

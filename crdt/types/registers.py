@@ -47,7 +47,7 @@ class LWWRegister(Causal[DotFun[Write]]):
         return None if found is None else found[1]
 
     def write(self, actor: Actor, value: bytes, *, term: int, hlc: int) -> LWWRegister:
-        """Delta: write `value` under (term, hlc). It shows when its stamp is the greatest."""
+        """Return the delta that writes `value` under (term, hlc). The write with the greatest stamp wins."""
         write = Write(term, hlc, value)
         fit(write, Write)
         dot = self.context.next_dot(actor)
@@ -76,7 +76,7 @@ class MVRegister(Causal[DotFun[bytes]]):
         return sorted(dict.fromkeys(self.store.values.values()))
 
     def write(self, actor: Actor, value: bytes) -> MVRegister:
-        """Delta: replace all observed values by `value`."""
+        """Return the delta that replaces all observed values by `value`."""
         fit(value, Value)
         dot = self.context.next_dot(actor)
         return self._delta(DotFun({dot: value}), [dot, *self.store.dots()])

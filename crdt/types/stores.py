@@ -169,7 +169,7 @@ class Causal(ABC, Generic[StoreT]):
         return type(self)(store, self.context.join(other.context))
 
     def reset(self) -> Self:
-        """Delta: remove all that is observed here. What others add meanwhile stays."""
+        """Return the delta that removes all observed writes. Concurrent writes stay."""
         return self._delta(type(self.store)(), self.store.dots())
 
     def encode(self) -> bytes:

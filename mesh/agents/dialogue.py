@@ -188,7 +188,7 @@ class Dialogue:
         self._given = None
 
     async def cancel(self) -> None:
-        """Ask it to end its task."""
+        """Ask the agent to end its task."""
         if self._run is not None:
             self.say("cancel", task=self._run.order.task)
 
@@ -213,7 +213,7 @@ class Dialogue:
             self._ask(key)
 
     def drain(self, within_s: float) -> None:
-        """Ask it to exit."""
+        """Ask the agent to exit."""
         self.leaving = True
         self.say("drain", within_s=within_s)
         self.process.close_input()

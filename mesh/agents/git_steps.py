@@ -94,5 +94,5 @@ class GitSteps:
 
 @cache
 def _program() -> str:
-    """Return its source, since the sandbox does not show this package."""
+    """Return the source of `git_program.py`, since the sandbox does not show this package."""
     return Path(__file__).with_name("git_program.py").read_text()

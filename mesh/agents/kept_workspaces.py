@@ -174,7 +174,10 @@ class KeptWorkspaces:
                     self._trash.take(copy)
 
     async def _copy(self, source: Path, size: int, quota: int) -> Path | None:
-        """`cp` keeps modes, times, hard links and holes, follows no link, and shares blocks where the disk can."""
+        """Copy with `cp`.
+
+        It keeps modes, times, hard links and holes, follows no link, and shares blocks if it can.
+        """
         copy = self._directory / ".partial" / os.urandom(8).hex()
         try:
             copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

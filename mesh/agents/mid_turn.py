@@ -36,7 +36,7 @@ async def save_meanwhile(
 
 
 async def _still_history(files: RunFiles) -> bytes | None:
-    """A history counts only if two copies in a row are equal. Then it is what a kill at one moment would leave."""
+    """Pack the agent's history until two copies in a row are equal, and so consistent. Return None if none are."""
     last = await in_thread(files.pack_state, LOGGER.debug)
     for _ in range(SAVE_TRIES - 1):
         if (state := await in_thread(files.pack_state, LOGGER.debug)) == last:

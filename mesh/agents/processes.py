@@ -184,18 +184,18 @@ class Process:
             self._more.set()
 
     async def terminate(self) -> None:
-        """Ask it to end (SIGTERM to its process group)."""
+        """Send SIGTERM to the process group."""
         await self._order(supervisor.TERM)
 
     async def pause(self) -> bool:
-        """Stop it and all that it started. Return False if it has ended instead. Only on Linux, while `wait` runs."""
+        """Pause the process and its descendants. Return False if it has ended. Only on Linux, while `wait` runs."""
         if not self._stands.is_set():
             await self._order(supervisor.PAUSE)
             await self._stands.wait()
         return self.is_paused
 
     async def resume(self) -> None:
-        """Let it go on, if it is paused."""
+        """Resume the process, if it is paused."""
         if self.is_paused:
             self.is_paused, self._stands = False, trio.Event()
             await self._order(supervisor.RESUME)
@@ -205,7 +205,7 @@ class Process:
             await self._control.send_all(word)
 
     def kill(self) -> None:
-        """End it and all that it started, now."""
+        """Kill the process and its descendants."""
         with suppress(OSError):
             self._control.socket.shutdown(socket.SHUT_WR)
 
@@ -225,7 +225,7 @@ class Process:
         return Ended(**marshal.loads(bytes(self._told)))
 
     async def close(self) -> None:
-        """End it, if it still runs, and let go of its pipes."""
+        """Kill the process if it still runs, and close its pipes."""
         with trio.CancelScope(shield=True):
             self._drop_input()
             await trio.aclose_forcefully(self._control)

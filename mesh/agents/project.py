@@ -71,7 +71,7 @@ class ProjectSteps:
         return await self._run("check", self.commands.check)
 
     async def name_of_setup(self) -> str:
-        """Name all that the result of the set-up depends on. Empty if there is none."""
+        """Return the cache key of the set-up's result, made from all its inputs. Empty without a set-up."""
         return await in_thread(self._name_of_setup) if self.commands.setup else ""
 
     def _name_of_setup(self) -> str:
@@ -95,7 +95,7 @@ class ProjectSteps:
         return "" if saved else "its lender has no room for the result, or cannot read it"
 
     def _clear_tmp(self, before: list[bytes]) -> None:
-        """The first task must not have what later ones lack."""
+        """Remove what the set-up left in the temporary directory. Later tasks skip the set-up, and would lack it."""
         tmp = self._context.workspace.tmp
         for name in set(_names(tmp)).difference(before):
             self._context.host.trash.take(tmp / os.fsdecode(name))

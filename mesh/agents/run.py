@@ -95,22 +95,22 @@ class Run:
 
     @property
     def is_warm(self) -> bool:
-        """Whether it has ended, and its files wait in place for the next turn."""
+        """Whether the run has ended, and its files stay in the agent's directories for the next turn."""
         return self._files.hold is not None and not self._files.hold.is_recalled
 
     # ending the run
 
     def stop(self, reason: str = "it was stopped") -> None:
-        """End it, gracefully at first."""
+        """Ask the agent to end the run. The agent is killed if it does not stop in time."""
         self.reason = self.reason or reason
         self._context.changes.notify()
 
     def time_out(self) -> None:
-        """End it because its deadline has passed."""
+        """Stop the run because its deadline has passed."""
         self.stop(f"it took longer than {self.order.duration_s} s")
 
     def abort(self, reason: str) -> None:
-        """End it now, as lost."""
+        """Kill the run at once and report it as lost, so that the borrower can try again."""
         self.aborted = True
         self.stop(reason)
 
@@ -130,7 +130,7 @@ class Run:
         self.fail(f"it cannot begin: {self._context.workspace.without_paths(str(error))}", lost=True)
 
     def limit(self, max_tokens: int | None, quota: Quota | None = None) -> None:
-        """Replace the number of tokens that it may spend, and its borrower's quota."""
+        """Replace the run's token limit and its borrower's quota."""
         self._limits = max_tokens, quota
         if self._context.shared.gateway is not None:
             self._context.shared.gateway.limit(self.order.run, max_tokens, quota)
@@ -145,7 +145,10 @@ class Run:
 
     @staticmethod
     async def recover(context: AgentContext) -> None:
-        """Report the run that was here when the node ended, with its work. No process lives."""
+        """Report the run that a node's exit interrupted, with its work.
+
+        Call this before the agent's process starts.
+        """
         noted = await in_thread(recovery.noted, context.workspace.side)
         if isinstance(noted, recovery.Running):
             run = Run(noted.order, context)
@@ -160,7 +163,7 @@ class Run:
             context.report(noted)
 
     async def restore(self, checkpoint: bytes, *, with_work: bool) -> None:
-        """Fill the directories with what the agent left elsewhere. No process lives."""
+        """Fill the directories from a checkpoint. Call this before the agent's process starts."""
         try:
             await in_thread(self._files.check_room, checkpoint)
             await in_thread(partial(self._context.workspace.restore, checkpoint, with_work=with_work))
@@ -169,7 +172,7 @@ class Run:
             self.cannot_begin(error)
 
     async def take_over(self, last: Run) -> bool:
-        """Take the files of a warm run, if this is its next turn. Else they must be put away."""
+        """Reuse the files of the warm run `last`, if this is its next turn. On False, call `last.put_away`."""
         try:
             await self._complete_order()
             if not await self._files.take_over(last._files):
@@ -182,7 +185,7 @@ class Run:
         return True
 
     async def put_away(self) -> None:
-        """Keep the files of a run that was finished in place. Its process has ended."""
+        """Store the files that a warm run left in the agent's directories. Its process must have ended."""
         await self._files.put_away()
 
     def release(self) -> None:
@@ -270,7 +273,7 @@ class Run:
         self.live.flush()
 
     async def finish(self, *, in_place: bool = False) -> None:
-        """Report the outcome, with the files and the state that go with it. `in_place`: its process is paused."""
+        """Report the outcome with its files and state. With `in_place`, the files stay for the paused process."""
         await self.close()
         ended = self.outcome
         assert ended is not None, "the mode has set it"
@@ -300,13 +303,13 @@ class Run:
         self.notes.append(sentence)
 
     def note(self, sentences: list[str]) -> None:
-        """Tell the borrower and the log, such as which files were left out."""
+        """Write sentences to the borrower's live output and to the log, such as which files were left out."""
         for sentence in map(self._context.workspace.without_paths, sentences):
             self._context.log.note(sentence)
             self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
 
     async def _complete_order(self) -> RunTask:
-        """Add the lender's own files and commands to an order for her project, once. Raises ZenmeshError."""
+        """If the task works on the lender's project, add its files and commands to the order. Raises ZenmeshError."""
         context = self._context
         if not self.order.works_on or self._is_complete:
             return self.order
@@ -364,7 +367,7 @@ class Run:
         return reported
 
     async def _save_changes(self, tell: Callable[[str], None]) -> bytes | None:
-        """No change goes back before a plan is approved: Codex and opencode only ask their model to make none."""
+        """Pack the changes so far, but none in plan mode: Codex and opencode do not enforce that mode."""
         return self.order.changes if self.talk.planning else await self._pack_changes(tell)
 
     async def _pack_changes(self, tell: Callable[[str], None]) -> bytes:
@@ -478,7 +481,10 @@ class Run:
         process.kill()
 
     async def _until_deadline(self, deadline: float) -> bool:
-        """Return False if it has passed, and True if the run ends or gets another deadline before."""
+        """Wait until `deadline`, and return False.
+
+        Return True earlier if the run is stopped or its deadline changes.
+        """
         left_s = deadline - trio.current_time()
         return await self._context.changes.within(left_s, lambda: self.reason or self.deadline != deadline)
 

@@ -148,7 +148,10 @@ class RunFiles:
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
 
     def _drop_installs(self) -> None:
-        """A state may have moved here from a hostile node, and the agent would run the programs in it."""
+        """Remove installed programs from the agent's state.
+
+        It may come from a hostile node, and the agent would run them.
+        """
         with opened(self._space.state) as home:
             for found in walk(home):
                 found.enter = found.path in (b".local", b".local/share") and found.is_directory
@@ -252,7 +255,7 @@ class RunFiles:
             )
 
     async def put_away(self) -> None:
-        """Move what is kept out of the agent's directories. No process lives."""
+        """Move the files worth keeping out of the agent's directories. The agent's process must have ended."""
         left, tree, self._left, self._tree = self._left, self._tree, None, None
         if self.hold is not None:
             await in_thread(recovery.take_left, self._space.side)
@@ -279,7 +282,7 @@ class RunFiles:
 
 
 async def keep_workspace(context: AgentContext, left: recovery.KeptPaths) -> None:
-    """Move a workspace from the agent's directories to the kept ones. No process lives."""
+    """Move a workspace from the agent's directories to the kept ones. The agent's process must have ended."""
     with suppress(OSError, ZenmeshError):
         await in_thread(context.workspace.set_aside, left.ignored, left.installed)
         context.host.workspaces.keep(left.key, context.workspace.kept, left.about)

@@ -112,7 +112,7 @@ class Standbys:
         return Standby(await context.start(ZENMESH_EPOCH="1"), context)
 
     async def _offer(self, standby: Standby) -> Ended | None:
-        """Let it load and wait. Return how it ended, or None once an agent has taken it."""
+        """Offer a standby to the agents. Return how it ended, or None once an agent has taken it."""
         self._waiting.append(standby)
         ended = None
         try:

@@ -349,7 +349,7 @@ def _listed(directory: str) -> list[str]:
 
 
 def _excess(memory: int, processes: int, disk: int) -> str:
-    """Name the limit that the agent has passed, if any. A limit of 0 is none."""
+    """Name the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
     if not (memory or processes or disk):
         return ""
     tree = _descendants(os.getpid())

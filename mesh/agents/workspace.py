@@ -168,7 +168,7 @@ class Workspace:
             os.symlink(attempt, self._attempt)
 
     def end_attempt(self) -> None:
-        """No other attempt needs these files. This is quick."""
+        """Mark the attempt as over: no later attempt needs its files. This is quick."""
         self._attempt.unlink(missing_ok=True)
 
     def keep_attempt(self, interrupted: Interrupted) -> None:

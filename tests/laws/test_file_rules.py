@@ -63,7 +63,7 @@ class World:
         self._untouched = False
 
     def apply(self) -> None:
-        """Maybe it is killed first. In the end the files are those that `git apply` makes of the diff."""
+        """Apply the result, sometimes after a killed attempt. The files must equal those that `git apply` makes."""
         turn, copy = self._turns[-1], self._here / "copy"
         patch = files.diff(*turn, self._store, ignore)
         files.remove(copy)

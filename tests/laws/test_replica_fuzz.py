@@ -126,7 +126,7 @@ def test_good_values_with_a_place_changed(name: str, data: st.DataObject) -> Non
 
 
 def same_state(raw: bytes, good: bytes) -> bool:
-    """The same head over the same entries, in whatever order."""
+    """Whether both have the same head and the same entries, in any order."""
     one, other = cbor.decode(raw), cbor.decode(good)
     assert isinstance(one, list)
     assert isinstance(other, list)

@@ -36,7 +36,7 @@ def receive(replica: Replica, batch: bytes) -> ReceiptStatus:
 
 
 def agree_where_equal(replicas: Sequence[Replica]) -> None:
-    """The same batch of a log that is not cut means the same state."""
+    """Assert that replicas at the same batch of an uncut log have the same state."""
     seen: dict[object, dict[bytes, bytes]] = {}
     for replica in replicas:
         for row in replica.rows():

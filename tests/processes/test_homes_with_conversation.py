@@ -22,7 +22,7 @@ ADDRESSES = {"alice": "/ip4/127.39.67.1/tcp/17431", "bob": "/ip4/127.39.67.2/tcp
 
 
 def assert_has(today: list[dict[str, Any]], before: list[dict[str, Any]]) -> None:
-    """The same rows, which may have more fields."""
+    """Assert that the earlier rows are still there. They may have more fields."""
     assert before
     assert [{name: new[name] for name in old} for old, new in zip(before, today, strict=True)] == before
 

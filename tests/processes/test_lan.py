@@ -43,7 +43,7 @@ def federation_on(lan: Lan, tmp_path: Path, version: int) -> Iterator[list[Home]
 
 
 def launch(lan: Lan, number: int) -> functools.partial[subprocess.Popen[bytes]]:
-    """The real command: a fork would not see in /sys which interfaces are bridges."""
+    """Start nodes with the real command, because a fork would not see in /sys which interfaces are bridges."""
     return functools.partial(lan.exec, number)
 
 

@@ -30,7 +30,7 @@ BYTES_A_ROUND = 50  # less than one id in a list
 
 
 def work(world: World, rounds: int) -> dict[str, int]:
-    """Return the size of each node afterwards. The archive is a disk, and the verifier is shared by all."""
+    """Run `rounds` of work and return each node's size, without the archive (a disk) and the shared verifier."""
     for _ in range(rounds):
         at_ms = world.now // 1_000
         for name in world.hosts:

@@ -101,7 +101,7 @@ class Branch(TypedDict):
 
 
 class Branched(TypedDict):
-    """What `--branch` made of a task."""
+    """The branch that `--branch` made from a task."""
 
     id: str
     branch: Branch

@@ -57,7 +57,7 @@ class Earlier:
         return {"cwd": self.place, "env": {**os.environ, "PYTHONPATH": str(self.packages)}}
 
     def launch(self, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
-        """As `Popen`, with a command of today's tests."""
+        """Start the earlier version like `Popen`, from a command written for the current one."""
         env = {**(options.pop("env", None) or os.environ), "PYTHONPATH": str(self.packages)}
         return subprocess.Popen(command, **options, cwd=self.place, env=env)
 

@@ -31,7 +31,7 @@ class _Page(NamedTuple):
 
 
 class Index:
-    """Serves while it is entered. `host` is for --allow-host."""
+    """A package index that serves inside a `with` block. `host` is for --allow-host."""
 
     def __init__(self) -> None:
         self.downloads: Counter[str] = Counter()  # of archives, by package

@@ -1,4 +1,4 @@
-"""What the protocol's documents must say, worked out from the code: tables, layouts of messages, a worked example.
+"""Generates parts of the protocol's documents from the code: tables, layouts of messages, a worked example.
 
 A document holds tables between two comments, wholly from `protocol_tables` and its neighbours:
 
@@ -70,7 +70,7 @@ _CALLED: dict[type, str] = {  # what has no name of its own
 
 
 def name_of(struct: type) -> str:
-    """What the documents call a struct."""
+    """Return a struct's name in the documents."""
     return _CALLED.get(struct, struct.__name__)
 
 
@@ -142,7 +142,7 @@ def rewritten(text: str) -> str:
 
 
 def words(text: str) -> tuple[str, dict[str, str]]:
-    """What the author of a layout wrote: about the struct, and about each field."""
+    """Return the descriptions of a struct and of each field, from the text of its layout."""
     head, _, rest = text.partition("\n")
     note = head.partition("  ")[2].strip()
     told: dict[str, str] = {}

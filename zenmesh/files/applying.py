@@ -173,7 +173,7 @@ def _tell_branch(conversation: Conversation, tell: Tell) -> None:
 
 
 def _tell_what_git_sees(place: Path, done: list[Change], report: Report) -> None:
-    """A change of the ignore rules can hide new files, and uncover the user's own."""
+    """Report the new files that a changed .gitignore hides, and the user's own files that it uncovers."""
     if any(os.path.basename(path or "") == ".gitignore" for one in done for path in (one.path, one.old_path)):
         added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
         for path in git.ignored_among(place, added):

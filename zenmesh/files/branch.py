@@ -1,6 +1,6 @@
 """Makes a branch of a task's result, in the repository that it was sent from.
 
-    her commit - her uncommitted changes - the agent's commits - what the agent left uncommitted
+    the user's commit - her uncommitted changes - the agent's commits - what the agent left uncommitted
 
 Each commit is built anew from its message and its files, in her name. Her index and her working tree are not touched.
 """
@@ -211,7 +211,7 @@ class _Builder:
             check(tip)
 
     def _commit_hers(self, commits: list[Changes]) -> str:
-        """Commit her uncommitted changes, except those that the agent was asked to commit."""
+        """Commit the user's uncommitted changes, except those that the agent was asked to commit."""
         hers, final = dict(self._files.hers), {path: blob for changes in commits for path, blob in changes.items()}
         for changes in commits:
             if all(path in self._files.hers and final[path] == self._files.hers[path] for path in changes):

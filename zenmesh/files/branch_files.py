@@ -26,7 +26,11 @@ Changes = dict[bytes, Blob | None]  # None deletes
 
 
 class BranchFiles:
-    """`tracked` has the mode of each path in the commit where the branch starts. `hers` turns it into the base."""
+    """Chooses the files of a branch's commits.
+
+    `tracked` has the mode of each path in the commit where the branch starts. `hers` has the user's uncommitted
+    changes.
+    """
 
     def __init__(
         self, conversation: Conversation, tree: BaseTree, tracked: Mapping[bytes, bytes], report: Report
@@ -74,7 +78,10 @@ class BranchFiles:
         return self._taken({path: final(path) for path in committed}, _EVEN_IGNORED) | self._taken(others, include)
 
     def _unstaged_secrets(self, new: Iterable[bytes]) -> list[bytes]:
-        """A branch gets pushed, so it must not have a secret that only lay in her working tree."""
+        """Return the secrets that were only in the user's working tree.
+
+        A branch gets pushed, so it must not have them.
+        """
         found = {path for path in new if (blob := self._tree.base(path)) and looks_secret(path, blob.size, blob.read)}
         staged = git.names(git.run(self._conversation.place, "ls-files", "-z").stdout) if found else ()
         return sorted(found.difference(staged))
@@ -112,7 +119,7 @@ class BranchFiles:
         return [path for path, found in others.items() if not private.isdisjoint(found)]
 
     def _in_the_way(self, path: bytes) -> list[bytes]:
-        """Return her files that git would drop to make room for `path`."""
+        """Return the user's files that git would drop to make room for `path`."""
         below = under([path], self._tracked) if path in self._directories else []
         return [*self._tracked.keys() & parents(path), *below]
 

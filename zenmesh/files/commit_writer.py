@@ -95,7 +95,7 @@ class CommitWriter:
         return commit
 
     def _write(self, blobs: Mapping[bytes, Blob]) -> dict[bytes, str]:
-        """Store contents. Her filters run in her working tree, and never among files that the agent named."""
+        """Store contents. The user's git filters run in her working tree, never among files that the agent named."""
         files, with_returns = dict[bytes, Path](), set[bytes]()
         for number, (path, blob) in enumerate(blobs.items()):
             files[path] = self._scratch / str(number)

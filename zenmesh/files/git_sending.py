@@ -165,7 +165,8 @@ class _NextTurn:
         return files | {WORK: [msgspec.json.encode(work)]}
 
     def _rebased(self, work: Work, committed: Container[bytes], *, moved: bool) -> Work:
-        """Take the files that she has committed out of the agent's current branch, and drop commits that get empty.
+        """Remove the files that the user has committed from the agent's current branch, and drop commits that get
+        empty.
 
         Nothing is lost: what she did not take of such a file is in the working tree.
         """

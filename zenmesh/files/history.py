@@ -89,7 +89,7 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
 
 
 def hidden_files(top: Path, sent: Container[bytes]) -> list[bytes]:
-    """Return the tracked files that the agent's git would take for changed, because it lacks her settings."""
+    """Return the tracked files that the agent's git would show as changed without the borrower's settings."""
     rows = git.names(_run(top, "ls-files", "-z", "-t"))
     hidden = [row[2:] for row in rows if row.startswith(b"S ") and row[2:] not in sent]
     return hidden + sorted(git.filtered_among(top, (row[2:] for row in rows)))

@@ -88,7 +88,7 @@ def receive(root: bytes, store: Chunks, directory: Path, repo: bool = False, cap
 def receive_repository(
     root: bytes, store: Chunks, directory: Path, caps: Caps | None = None, used: UsedTree | None = None
 ) -> tuple[Baseline, Inventory]:
-    """As `receive` with `repo`. What `used` has already is moved from there."""
+    """Like `receive` with `repo`, but move files that `used` already has from there."""
     try:
         with filling(directory) as top:
             checkout = read_root(store.get(root)).checkout or Checkout()

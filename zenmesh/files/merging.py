@@ -127,7 +127,7 @@ class Merge:
         return Blob.of(ours.kind, merged.stdout)
 
     def _check_place(self, path: bytes, renames: Mapping[bytes, bytes]) -> None:
-        """A new file needs directories above it, and no files below it."""
+        """Record a conflict if a new file has a file among its parents, or files below its path."""
         for other in (*parents(path), *self._ours.below(path)):
             if self.writes.get(other, self._ours.get(other)) is not None:
                 self.conflicts[path] = f"{shown(other)} is in the way"

@@ -122,7 +122,7 @@ def _check_name(repository: OwnRepository, name: str) -> None:
 
 
 def _message(request: str) -> str:
-    """The request is quoted, so that none of its lines passes for a trailer."""
+    """Build the commit message. The request is quoted, so that git takes none of its lines as a trailer."""
     text = plain_message(request.encode(errors="replace"))
     subject = subject_of(text)
     return (

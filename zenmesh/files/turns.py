@@ -83,7 +83,7 @@ def send_next_turn(
 
 
 def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tuple[str, ...]:
-    """Without a note the excludes are unknown, so hold back every file that the agent has not seen."""
+    """Return the files that the agent has not seen. They are held back if the first turn's excludes are unknown."""
     seen, survey = set(conversation.sent.base_paths()), conversation.survey
     assert survey is not None
     with working_tree(survey.place) as tree, opened(survey.place) as top:

@@ -101,7 +101,7 @@ def _check_repository(
 
 
 def _remove(top: int, path: bytes) -> None:
-    """A directory stays if it holds ignored files."""
+    """Remove a path. A directory stays if it holds ignored files."""
     try:
         with parent_of(top, path) as (parent, name):
             _unlink(parent, name)

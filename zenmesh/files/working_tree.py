@@ -201,7 +201,10 @@ class WorkingTree:
 
 
 def _order(writes: Mapping[bytes, Blob | None]) -> Callable[[tuple[int, bytes]], int]:
-    """A deletion comes last, so that a renamed file always exists somewhere, unless it is in the way."""
+    """Return the sort key of writes.
+
+    Deletions come last, so that a renamed file always exists, unless they block a write.
+    """
     gone = [path for path, blob in writes.items() if blob is None]
     new = {path.lower() for path, blob in writes.items() if blob} if gone else set()
     needed = new | {parent for path in new for parent in parents(path)}

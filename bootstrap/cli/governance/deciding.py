@@ -42,7 +42,7 @@ class Asked:
         deadline_s: int,
         credentials: str | None = None,
     ) -> Asked:
-        """Propose it. Raises ZenmeshError."""
+        """Submit a proposal. Raises ZenmeshError."""
         client = node_of(home, credentials)
         fields = {"subject": subject, "action": action, "details": details, "deadline_s": deadline_s}
         taken = client.call("propose", fields)

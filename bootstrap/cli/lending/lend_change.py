@@ -114,7 +114,10 @@ def remove_pool(home: Home, type_: str) -> Lent:
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """A key, headers and prices are dropped with their server: at another they would leak, or void the quota."""
+    """Return the pool's table with the `given` fields changed.
+
+    A new model server drops the old key, headers and prices: they would leak to it, or make the quota wrong.
+    """
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
     changed = {name for name in given if given[name] != old.get(name)}
@@ -150,7 +153,7 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 
 
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
-    """The vendor does not know an agent's short names. Another server may have models that are called so."""
+    """Refuse an agent's short model names if the server is the vendor's. Other servers may have such names."""
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:
             if name in PRESETS[pool.preset].aliases or (pool.preset == "opencode" and "/" in name):

@@ -211,7 +211,7 @@ def _agents(subject: _Subject) -> Iterator[Check]:
 
 
 def _pool(subject: _Subject, pool: Pool) -> Check:
-    """Only the running node knows whether the agents start, and whether a cluster answers and has room."""
+    """Check a pool. Only the running node knows whether its agents start, and whether a cluster has room."""
     found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
     rows = _ask(subject.home, "agents")["agents"] if subject.status else []
     rows = [row for row in rows if row["type"] == pool.type]

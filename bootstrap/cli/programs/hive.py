@@ -107,7 +107,7 @@ def _namespaces(names: Sequence[str]) -> list[str]:
 
 
 def _lend(home: Home, roles: Sequence[str], given: Mapping[str, object]) -> None:
-    """A lent role is an ordinary pool, which is tried before it is offered."""
+    """Lend each role as an ordinary pool, which is tried before it is offered."""
     from bootstrap.cli.lending.lend_change import change_pool
 
     if given and not roles:

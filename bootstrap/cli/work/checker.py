@@ -34,7 +34,7 @@ _DOWNLOAD = re.compile(
 
 
 def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> None:
-    """Each task is its repository and its options. Nothing is known about a node on another machine."""
+    """Warn if the local sandbox lacks what the checks of `tasks` need. A node on another machine is skipped."""
     if not (tasks and is_home(home)):
         return
     with suppress(ZenmeshError):  # the tasks are submitted, so this must not fail the command

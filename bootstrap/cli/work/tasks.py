@@ -337,7 +337,7 @@ def _show_removed(result: Result) -> None:
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
-    """A plain program's log is better than its events: it lacks the result, and has the lender's notes."""
+    """Return `events`, or none if the task is a plain program with a log. The log also has the lender's notes."""
     return (
         events
         if any(event["kind"] in ("tool_start", "todos", "said", "question", "plan") for event in events)
@@ -400,7 +400,7 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
 
 
 def _on_screen(result: object, last_words: str) -> bool:
-    """A coding agent's result is its last words. Standard error has just shown them."""
+    """Whether standard error has just shown the result, as the last message of a coding agent."""
     return (
         streams.share_a_file()
         and isinstance(result, str)

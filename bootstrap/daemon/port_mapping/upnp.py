@@ -60,7 +60,7 @@ class Upnp(Router):
         self._renew_at = 0.0
 
     async def outside_address(self) -> IPv4Address:
-        """A router may list several connections: idle ones, broken ones, one for television. A public one wins."""
+        """Return the router's outside address. If it lists several connections, prefer a public one."""
         self._services = self._services or await self._discover()
         addresses: list[IPv4Address] = []
         failures: list[RouterError] = []
@@ -77,7 +77,10 @@ class Upnp(Router):
         return max(addresses)
 
     async def map(self, wanted: int) -> Mapping:
-        """The fallback ports are the same at each start, so that tickets stay valid and a stale mapping is reused."""
+        """Map a port.
+
+        The fallback ports are the same at each start, so that tickets stay valid and a stale mapping is reused.
+        """
         others = random.Random(f"{self.route.local}:{self.port}").sample(range(10_000, 60_000), OTHER_PORTS)
         refusal = _Fault(718)
         for port in dict.fromkeys([wanted, *others]):
@@ -233,7 +236,7 @@ def _key(port: int) -> dict[str, object]:
 
 
 def _parsed(answer: bytes) -> ElementTree.Element:
-    """Entities can make a small document huge. They need a DOCTYPE, which UPnP never has."""
+    """Parse XML, and refuse a DOCTYPE: its entities could make a small document huge, and UPnP never has one."""
     text = answer.decode("utf-8-sig", "replace").strip("\0 \t\r\n")
     if "<!DOCTYPE" not in text and "\0" not in text:
         with suppress(ElementTree.ParseError, ValueError):

@@ -12,7 +12,7 @@ RECORD = ".zenmesh-conversation.json"
 
 
 class Record(msgspec.Struct):
-    """Older adapters know the first four fields, and drop the others."""
+    """The state of a conversation between turns. Older adapters know the first four fields, and drop the others."""
 
     session: str = ""
     turns: int = 0  # that have ended

@@ -126,7 +126,7 @@ class Session:
     async def request_permission(
         self, tool_call: schema.ToolCallUpdate, options: list[schema.PermissionOption], **_: Any
     ) -> schema.RequestPermissionResponse:
-        """Nothing may run between two turns."""
+        """Pass a permission request to the running turn. Between turns, deny it."""
         if self.listener is None:
             return schema.RequestPermissionResponse(outcome=schema.DeniedOutcome(outcome="cancelled"))
         return await self.listener.permit(tool_call, options)

@@ -148,7 +148,7 @@ class ToolCall:
         self.close()
 
     def _diff(self, edit: schema.FileEditToolCallContent) -> Diff:
-        """Hunks have no line numbers: Claude Code sends only a part of the file."""
+        """Convert an edit to a diff without line numbers, because Claude Code sends only a part of the file."""
         old, new = (edit.old_text or "").splitlines(), edit.new_text.splitlines()
         path = self._relative(edit.path)
         if len(old) + len(new) > MAX_COMPARED:

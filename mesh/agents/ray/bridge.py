@@ -137,7 +137,7 @@ def _copy_to_node(handle: Any, node: socket.socket) -> None:
 
 
 def _summary(error: Exception) -> str:
-    """Ray's errors have many lines. Those that begin with a tab are ids."""
+    """Shorten a Ray error to one line. Lines that begin with a tab are ids, and are dropped."""
     lines = [line.strip() for line in str(error).splitlines() if not line.startswith("\t")]
     if "Traceback (most recent call last):" in lines:  # of Ray Client's server
         lines = list(filter(None, lines))[-1:]

@@ -1,4 +1,4 @@
-"""The files that go to a Ray worker with an agent: what its command names in `agents/` of the node's home."""
+"""Packs an agent's programs for a Ray worker. They are the files in the home's `agents/` that its command names."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zenmesh import files
 
 
 def programs_of(place: AgentContext) -> dict[str, Path]:
-    """Return them by name. Raises RemoteError if one holds a secret, which a local sandbox would only cover."""
+    """Return the agent's programs by name. Raises RemoteError if one contains a secret, which must stay here."""
     paths = [path for path in map(Path, place.pool.readable) if path.parent == place.host.directory]
     found = {path.name: path.resolve() for path in paths if path.exists()}
     for name, path in found.items():
@@ -23,5 +23,5 @@ def programs_of(place: AgentContext) -> dict[str, Path]:
 
 
 def pack_programs(place: AgentContext) -> bytes:
-    """Store them, and return their root. This blocks. Raises OSError and ZenmeshError."""
+    """Store the agent's programs as chunks, and return their root. This blocks. Raises OSError and ZenmeshError."""
     return files.snapshot(programs_of(place), place.host.chunks, LOGGER.warning)

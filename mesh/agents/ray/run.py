@@ -62,7 +62,7 @@ class RemoteRun(Run):
         return None
 
     async def close(self) -> None:
-        """Cut its connections, and count their tokens. It can be repeated."""
+        """Close the run's connections, and count their tokens. A second call is harmless."""
         self.connections.close_all()
         if self._calls is not None:
             self._calls.cancel()

@@ -118,7 +118,7 @@ class Worker:
         self._orders.send_nowait(message)
 
     async def _follow_orders(self, agents: Agents) -> None:
-        """A run begins when its files are here. Later orders wait behind it."""
+        """Carry out the node's orders in turn. A run waits for its files, and later orders wait behind it."""
         async for order in self._due:
             if isinstance(order, RunTask) and (ended := await self._fetch(order)):
                 self._channel.send(ended)
@@ -144,7 +144,7 @@ class Worker:
         return RunEnded(run=order.run, error="it was stopped") if scope.cancel_called else None
 
     async def _send_log(self, path: Path) -> None:
-        """The file's limit bounds what an agent can send in a second."""
+        """Send the agent's log to the node periodically. The file's size limit bounds the rate."""
         while True:
             await trio.sleep(LOG_S)
             if not self._channel.congested and (text := _take_contents(path)):

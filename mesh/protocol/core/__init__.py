@@ -1,1 +1,1 @@
-"""What all services of a node share."""
+"""The code that all services of a node share."""

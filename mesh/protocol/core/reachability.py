@@ -122,7 +122,7 @@ def reach(context: Context, now: Instant) -> Reach:
 
 
 def common_reach(context: Context, now: Instant) -> Reach:
-    """Like `reach`, but report no quorum if too few reachable members reach one themselves."""
+    """Like `reach`, but report no quorum if too few of the reachable members can reach a quorum themselves."""
     voters, seen = context.chain.validators(), reach(context, now)
     heard = [v.swarm for v in voters.validators if in_reach(context, v.swarm, now)]
     links = ((swarm, context.links.of_swarm(swarm)) for swarm in heard)

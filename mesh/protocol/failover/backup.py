@@ -45,7 +45,7 @@ class BackupQueen(Service):
         self._next_look: Instant = context.started
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The chain may have made this node a backup, or the queen."""
+        """Start or stop watching the queen. The chain may have made this node a backup, or the queen."""
         if self._context.backup() is None:
             self._asked = None
         else:

@@ -175,7 +175,7 @@ class Detector(Service):
     # time
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """This node may have got its vote, or lost it."""
+        """Start or stop the detector. This node may have got its vote, or lost it."""
         if not self._context.chain.governed or self._me() is None:
             self._epoch = None
             self._context.timers.cancel(TIMER)

@@ -1,4 +1,4 @@
-"""Reports each member's health, since when it holds, and its accusers, for `status` and `members`.
+"""Reports each member's health state, the time of its last change, and its accusers, for `status` and `members`.
 
     active ──silent for `missed_probes` periods──► suspected, by this node
     suspected ──accused by more than half of the weight──► failed, wherever that is known

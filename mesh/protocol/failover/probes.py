@@ -88,7 +88,7 @@ class Probes(Service):
         return self._next
 
     def silence(self, swarm: SwarmId, now: Instant) -> int:
-        """For how long a swarm has not answered, microseconds; 0 when it does."""
+        """Return the microseconds since a swarm stopped answering; 0 if it answers."""
         since = self._silent_since.get(swarm)
         return 0 if since is None else max(0, now - since)
 

@@ -32,7 +32,7 @@ class EquivocationDetector:
         self._height = min(opened, default=context.chain.height + 1) - 1
 
     def of(self, voter: SwarmId) -> list[bytes]:
-        """The ballots of a voter on what is not decided yet, the latest first."""
+        """Return a voter's ballots on undecided proposals, the latest first."""
         chain = self._context.chain
         open_ones = {place: ballot for place, ballot in self._first.items() if place[2] == voter and ballot}
         return [

@@ -51,7 +51,7 @@ class Expiry(Service):
         self._context.timers.set("expiry", min((at for at, _ in self._due(now)), default=None), self._expire)
 
     def _due(self, now: Instant) -> list[tuple[Instant, Member]]:
-        """When this node is to submit EXPIRE for each voter."""
+        """Return the time at which this node submits EXPIRE for each voter."""
         if not self._driver.voting:
             return []
         surely_ms = self._context.chain_ms(now) - CLOCKS_APART_MS

@@ -92,7 +92,7 @@ class Handover(Service):
             out.send(link.peer, Channel.MESH, MessageType.SUPPORT, self._own())
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """This swarm may have got its weight, or the last one that was not ready may have left."""
+        """Try the handover again. This swarm may have got its weight, or the last unready member may have left."""
         if not self._context.chain.governed:
             for link in self._context.links.members():
                 self.linked(link, now, out)
@@ -142,7 +142,7 @@ class Handover(Service):
         order(context, encode_tx(GovernTx(tuple(self._supports[swarm].raw for swarm in ready))), now, out)
 
     def wait(self) -> Wait | None:
-        """What the handover waits for, as far as this node knows; None once the queens govern."""
+        """Return the reason why the handover waits, as far as this node knows; None once the queens govern."""
         context = self._context
         chain, creator = context.chain, context.chain.creator
         if chain.governed:

@@ -106,7 +106,7 @@ class Node:
         return out.effects
 
     def _deliver(self, now: Instant, out: Outbox) -> None:
-        """Blocks come first, so that no service handles a notice by an old view of the chain."""
+        """Deliver new blocks and then notices, so that no service handles a notice with an outdated chain."""
         while out.grew or out.notices:
             if out.grew:
                 out.grew = False

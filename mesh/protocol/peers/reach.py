@@ -20,7 +20,7 @@ REMEDIES = (
 
 
 class Reach(StrEnum):
-    """From the narrowest to the widest."""
+    """The networks that can dial an address, from the narrowest to the widest."""
 
     MACHINE = "machine"
     PRIVATE = "private"

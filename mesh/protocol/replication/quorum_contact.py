@@ -42,7 +42,7 @@ class QuorumContact(Service):
         }
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Writes may depend on the first answer, so the first ping does not wait for its turn."""
+        """Ping a queen as soon as she is linked, because writes may wait for her first answer."""
         if link.queen and self.until(now) is not None:
             self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
 

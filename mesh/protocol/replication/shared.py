@@ -132,7 +132,7 @@ class SharedMemory(Service):
         return {kind: _answered(handler) for kind, handler in table.items()}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """A policy may have taken `write` from a swarm, or given it back."""
+        """Apply the policies' write limits. A policy may have taken `write` from a swarm, or given it back."""
         chain = self._context.chain
         if chain.standing.policies:
             swarms = chain.state.membership.everyone

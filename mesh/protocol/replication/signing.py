@@ -58,7 +58,7 @@ class Signing(Service):
         self._replaced_in = 0  # the latest term of another queen that was traced
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The chain may have made this node queen, or another one in its place."""
+        """Update whether this node is its swarm's queen."""
         context = self._context
         member = context.chain.member(context.me.swarm)
         if member is None or not context.chain.anchored:

@@ -1,11 +1,12 @@
 """Decides with which peers to open sync sessions, and when.
 
-A session is *certain* after a gap, a claim, or a different root in answer to a request. Otherwise a different root is
-only a *doubt*, since it is normal while writes are in flight. A doubt calls for a session in three cases:
+A *root* is the Merkle hash of a node's shared memory. A session is *certain* if this node knows that it lacks writes,
+or if a peer answers a request with a different root. Otherwise a different root is only a *doubt*, since it is normal
+while writes are in flight. A doubt calls for a session in three cases:
 
 - HELLO shows the different root.
 - A peer's probes show different roots for half a probe period. Probes that arrive together do not suffice, because
-  they may have been queued behind a cut.
+  they may have been queued during a partition.
 - The same foreign root appears again, from any peer, after half a period in which our own root did not change.
 
 A root that was ours less than a period ago is no doubt, because the missing writes are on their way to the peer. A
@@ -130,7 +131,7 @@ class SyncScheduler:
         self._asked.pop(peer, None)
 
     def settled(self, own: bytes, now: Instant) -> list[PeerId]:
-        """Drop and return the peers whose root we have reached since. Patient doubts that are old become wanted."""
+        """Drop and return the peers whose root we have reached. Queue those that did not start a session in time."""
         self._hold(own, now)
         doubts = self._doubted | self._patient
         settled = [
@@ -155,7 +156,7 @@ class SyncScheduler:
         return 0 if self._certain else self._next_turn()
 
     def ripen(self) -> Instant | None:
-        """Return when the next patient doubt becomes wanted and may start, or None if there is none."""
+        """Return the earliest start of a session that we have left to a peer so far, or None if there is none."""
         first = next(iter(self._patient.values()), None)
         return None if first is None else max(first.old_at, self._next_turn())
 

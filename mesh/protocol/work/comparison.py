@@ -13,7 +13,7 @@ from mesh.protocol.work.check_io import Size
 
 
 class Verdict(StrEnum):
-    """What is known of one result."""
+    """The known facts about one result."""
 
     WORKING = "working"
     CHECKING = "checking"

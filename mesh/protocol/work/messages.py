@@ -273,7 +273,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
 
     @property
     def brings_files(self) -> bool:
-        """True if it has more than words: files, a wish for files, or commands."""
+        """True if the order has files, asks for files, or has commands."""
         files = self.files or self.input_files or self.checkpoint or self.attachments or changes_of(self.after)
         return bool(files or self.want_files or self.repo or self.history or self.project)
 

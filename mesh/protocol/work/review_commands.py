@@ -1,4 +1,4 @@
-"""What a local user may ask about reviews: as the owner of a project, or as the borrower who asked for a change."""
+"""The local commands for reviews: those of a project's owner, and those of the borrower who asked for a change."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class SendReviewBack(ServiceOperation):
 @operation("task/review")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskReview(ServiceOperation):
-    """What has become of the change that a task asked of another project. Waits up to `wait_s` for the decision."""
+    """Get the state of the review of a task's change. Waits up to `wait_s` for the decision."""
 
     task: Id
     follow: bool = True  # to the turns after a send-back

@@ -29,7 +29,7 @@ class MakeBranch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BranchMade(msgspec.Struct, frozen=True, kw_only=True):
-    """The branch is durable. With `error` there is none."""
+    """The branch is written to disk, unless `error` is set."""
 
     review: str
     branch: str = ""

@@ -44,7 +44,7 @@ from mesh.protocol.work.usage import Ledger
 
 
 def work_services(context: Context, memory: Mapping[type, OnCommand], archive: TaskArchive | None) -> list[Service]:
-    """`memory` has the operations on the shared memory, which tasks may call."""
+    """Return the services for tasks and lending. Tasks may call the operations of `memory`."""
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)

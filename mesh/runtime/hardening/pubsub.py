@@ -177,7 +177,10 @@ class MeshGossipSub(GossipSub):
             await super().handle_prune(prune_msg, sender_peer_id)
 
     async def flush_pending_messages(self, peer_id: ID) -> None:
-        """Drop them: the library writes them past the peer's queue, into the middle of what the queue is writing."""
+        """Drop the pending messages.
+
+        The library would bypass the peer's queue, and interleave them with its writes.
+        """
         self._pending_messages.pop(peer_id, None)
 
     async def send_recent_messages(self, peer_id: ID, topic: str) -> None:

@@ -75,7 +75,7 @@ async def test_a_node_that_does_not_keep_up_makes_its_members_wait(monkeypatch: 
 async def test_a_peer_that_reads_nothing_is_dropped_and_others_are_served_meanwhile(
     monkeypatch: pytest.MonkeyPatch, window: int
 ) -> None:
-    """It stops at a stream's window, or grants a huge one and lets TCP fill up."""
+    """The peer grants no more stream window, or grants a huge one and lets the TCP buffers fill up."""
     monkeypatch.setitem(tcp._PATIENCE, "TCP_USER_TIMEOUT", 2_000)
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address) as attacker:
@@ -166,7 +166,7 @@ async def test_gossip_in_the_name_of_thousands_does_not_pile_up() -> None:
 
 
 def weight(thing: object) -> int:
-    """Entries and bytes in the collections that hang on an object, two levels deep."""
+    """Count the entries and key bytes in an object's collections, two levels deep."""
     collections = [value for value in vars(thing).values() if isinstance(value, dict | set | list)]
     inner = [entry for outer in collections if isinstance(outer, dict) for entry in outer.values()]
     nested = [entry for entry in inner if isinstance(entry, dict | set | list)]

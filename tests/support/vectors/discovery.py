@@ -121,7 +121,7 @@ def _heard(name: str, received: bytes, about: str) -> Vector:
 
 
 def heard(found: Announcement) -> dict[str, object]:
-    """What a vector says of an announcement."""
+    """Return an announcement as a vector shows it."""
     return {
         "peer": found.peer,
         "addresses": [str(endpoint) for endpoint in found.endpoints],

@@ -35,7 +35,7 @@ class Vector:
 
     @property
     def json(self) -> Json:
-        """As it stands in a file."""
+        """Return the vector as JSON data."""
         assert (self.out is None) != (self.refused is None), f"{self.name} has one outcome"
         outcome = {"out": notation(self.out)} if self.refused is None else {"refused": str(self.refused)}
         return {"name": self.name, "about": self.about, "in": notation(self.given), **outcome}
@@ -51,7 +51,7 @@ class Section:
 
     @property
     def json(self) -> Json:
-        """As it stands in a file."""
+        """Return the section as JSON data."""
         names = [vector.name for vector in self.vectors]
         assert len(set(names)) == len(names), f"names in {self.name} are unique"
         return {"section": self.name, "about": self.about, "vectors": [vector.json for vector in self.vectors]}
@@ -67,7 +67,7 @@ class File:
 
     @property
     def text(self) -> str:
-        """Its text."""
+        """Return the text of the file."""
         content = {"about": self.about, "sections": [section.json for section in self.sections]}
         return "".join(_laid_out(content, "")) + "\n"
 

@@ -244,7 +244,7 @@ def _bodies() -> dict[MessageType, list[Struct]]:
 
 
 def _consensus_bodies() -> dict[MessageType, list[Struct]]:
-    """What one validator says at height 1: it proposes, votes, leaves view 0 with its lock, and begins view 1."""
+    """One validator's messages at height 1: it proposes, votes, leaves view 0 with its lock, and begins view 1."""
     block = raw("block", "block 1")
     core = Core(genesis().federation_id, 0, 0, 1, block_hash(block))
     alone = Validator(swarm=SWARM, term=1, key=QUEEN.public, weight=1)

@@ -24,7 +24,7 @@ def _core() -> Core:
 
 
 def transaction() -> Vector:
-    """Who is ready, in the order of their ids."""
+    """The vector of a TAKEOVER transaction. It lists the ready members in the order of their ids."""
     return Vector(
         name="TAKEOVER",
         about="The creator is ready to govern: the statement that it would send as SUPPORT.",
@@ -34,7 +34,7 @@ def transaction() -> Vector:
 
 
 def certificates() -> Sequence[Vector]:
-    """Of the block with that transaction alone, at height 1, one millisecond after nothing."""
+    """The certificate vectors of a block at height 1 that has only the TAKEOVER transaction."""
     core = _core()
     judged = {"validators": [ROOT.public], "federation": core.federation, "content_type": ContentType.TAKEOVER.value}
     signed = {content: sign_core(core, ROOT, content) for content in (ContentType.TAKEOVER, ContentType.COMMIT)}

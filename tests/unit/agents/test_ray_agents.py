@@ -1,4 +1,4 @@
-"""The node's side and the worker of agents on Ray, joined by a socket. tests/interop puts Ray between them."""
+"""Tests of Ray agents, with a plain socket between the node and the worker. tests/interop uses real Ray."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions",
 
 @pytest.fixture
 def on_workers(tmp_path, monkeypatch):
-    """Like `working`. `driver.actors` has the request and the scope of each worker so far."""
+    """Return a function that runs a pool on fake Ray workers.
+
+    `driver.actors` has each one's request and cancel scope.
+    """
     monkeypatch.setenv("ZENMESH_RAY_DIR", str(tmp_path / "ray"))
     actors = []
 

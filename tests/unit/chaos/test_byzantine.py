@@ -159,7 +159,7 @@ def test_what_she_keeps_to_herself_is_not_said(group: FaultyGroup) -> None:
 
 
 def headers(group: FaultyGroup, lie: ByzantineFault) -> list[ViewChangeHeader]:
-    """Return the headers of her VIEW_CHANGEs, after checking that she signed each."""
+    """Return the headers of the Byzantine queen's VIEW_CHANGEs, after checking that she signed each."""
     said = group.says(lie, group.change(group.rules(), locked=True))
     pairs = [open_view_change(opened(word, ViewChange).header, group.fed, keys.verify) for (word,) in said]
     assert {key for _, key in pairs} == {group.home.queen.public}

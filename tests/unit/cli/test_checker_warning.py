@@ -1,4 +1,4 @@
-"""What the borrower's own sandbox lacks is told at the submit."""
+"""A submit warns if the borrower's own sandbox lacks something."""
 
 import pytest
 

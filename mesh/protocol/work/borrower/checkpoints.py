@@ -24,7 +24,7 @@ from wire.time import Instant
 
 
 class Checkpoints:
-    """Fetches their directories, and saves them with their tasks."""
+    """Fetches the directories of checkpoints, and saves each checkpoint with its task."""
 
     def __init__(self, files: Files, store: TaskStore, tasks: Tasks) -> None:
         self._files = files

@@ -214,7 +214,7 @@ class TaskStore(Service):
         return [task for task in self._tasks.values() if not task.ended]
 
     def ancestors(self, task: Task) -> Iterator[Task]:
-        """Its parent, the parent of that, and so on, as far as they have not ended."""
+        """Return the task's parent, grandparent and so on, as far as they have not ended."""
         while (parent := self.active(task.parent)) is not None:
             yield (task := parent)
 

@@ -296,7 +296,7 @@ class Submission(Service):
             task.warning = task.warning or warning
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
-        """A conversation has one history, so only its last turn can be continued. Failed turns may be skipped."""
+        """Check that the task continues the last turn of its conversation. Failed turns may be skipped."""
         last = self._answers.find(task.continues)
         turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
         later = [turn for turn in turns if turn.number > last.number]

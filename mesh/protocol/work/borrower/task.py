@@ -61,7 +61,7 @@ class Line(Struct, frozen=True, array_like=True):
 
 
 class Review(Struct, frozen=True, array_like=True, kw_only=True):
-    """What the borrower knows of the review of a task's change (`mesh.protocol.work.messages.Proposal`)."""
+    """The borrower's record of the review of a task's change (`mesh.protocol.work.messages.Proposal`)."""
 
     id: Bytes16
     lender: str  # the peer that has it
@@ -201,7 +201,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def is_open(self) -> bool:
-        """True until it has ended, and its change no longer waits for a review."""
+        """True while the task runs or waits, or while its change waits for a review."""
         return not self.ended or (self.review is not None and self.review.state is ReviewState.WAITING)
 
     @property
@@ -272,7 +272,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def choices(self) -> Choices | None:
-        """Return its choices for its coding agent, if any."""
+        """Return the task's options for its coding agent, if any."""
         chosen = self.model, self.effort, self.plan, self.attachments
         return Choices(*chosen) if any(chosen) else None
 
@@ -403,7 +403,7 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 def judged_turn(turns: Sequence[Task]) -> Task:
-    """Of a task and its next turns, the one whose outcome counts: the last, or once that is done the last change."""
+    """Return the turn whose outcome counts: the last one or, once that is done, the last one with a review."""
     last = turns[-1]
     changes = [turn for turn in turns if turn.review is not None]
     return changes[-1] if changes and last.state is TaskState.DONE and not last.next_turn else last

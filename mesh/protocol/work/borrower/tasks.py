@@ -123,7 +123,7 @@ class Tasks(Service):
                 self._enqueue(task, now, self._context.config.profile.contact_window)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The queens may have decided how urgent a task is."""
+        """Apply the task priorities that the queens have decided."""
         for (kind, id_), named in self._context.chain.standing.priorities.items():
             task = self._store.active(id_) if kind == "task" else None
             if task is not None and task.priority != PRIORITIES.index(named):

@@ -172,7 +172,10 @@ class Conversations(Service):
             self._announce_later(borrower, pause, now)
 
     def _announce_later(self, borrower: PeerId, pause: Instant, now: Instant) -> None:
-        """A borrower cannot follow a conversation before it has the last turn's result from the source."""
+        """Announce again after `pause`.
+
+        The borrower may still wait for the last turn's result from the previous lender.
+        """
         again = partial(self._announce_all, borrower, 2 * pause)
         self._context.timers.set(("announce to", borrower), now + pause, again)
 

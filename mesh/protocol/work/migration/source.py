@@ -521,7 +521,7 @@ class Moves(Service):
         self._context.timers.set(("move", move.id), now + patience, look)
 
     def _served(self, move: Move) -> int:
-        """Bytes of its present copy that went to the destination."""
+        """Return how many bytes of the move's current copy went to the destination."""
         return 0 if move.destination is None else self._files.served(move.root, move.destination)
 
     def _served_in_all(self, move: Move) -> int:

@@ -135,7 +135,10 @@ class BestOf(Service):
     # the attempts
 
     def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
-        """They share its limits evenly. Its deadline becomes theirs, so that a slow one does not end the others."""
+        """Create the attempts.
+
+        They share the task's limits evenly. They take over its deadline, so that a slow one does not end the others.
+        """
         count, attempts = comparison.best_of, []
         lenders = {type_: cycle(self._lenders(task, type_)) for type_ in comparison.types}
         for number, type_ in enumerate(islice(cycle(comparison.types), count), 1):
@@ -268,7 +271,7 @@ class BestOf(Service):
 
 
 def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
-    """`checks` have ended: that of all its changes, and perhaps that without its changes of tests."""
+    """Set an attempt's verdict from its `checks`: one with all changes, and perhaps one without changed tests."""
     whole, one.check = checks[0], checks[0].check
     if whole.error.startswith(NO_SANDBOX):
         comparison.no_sandbox = whole.error.removeprefix(NO_SANDBOX)

@@ -239,7 +239,10 @@ class Dependencies(Service):
             raise Stopped(f"its check cannot be read: {error}") from error
 
     def _earlier(self, turn: Task, diff: bytes, room: int) -> Earlier:
-        """The answer may take half of the room, and what the diff leaves of the other half."""
+        """Return an earlier task's answer and diff, cut to `room` bytes.
+
+        Each gets half, and what the other leaves.
+        """
         try:
             whole = self._store.whole(turn)
         except StoreError as error:

@@ -250,7 +250,7 @@ def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced()
 
 
 def restart(sim: SimFederation, name: str) -> None:
-    """Return when it has all its links again, well before the first ping is due on them."""
+    """Restart a node. Return when it has all its links again, well before the first ping is due on them."""
     linked = sim.node(name).context.links.others(sim.node(name).context.me.swarm)
     sim.world.stop(sim[name])
     sim.world.start(sim[name])

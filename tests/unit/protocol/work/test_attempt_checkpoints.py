@@ -375,7 +375,7 @@ def kept_at(sim: SimFederation, lender: str) -> list[str]:
 
 
 def three_conversations(beta: Pool, gamma: Pool) -> tuple[SimFederation, SimulatedAgents, list[str]]:
-    """They are at beta, and each history has one MiB."""
+    """Start three conversations at beta, each with one MiB of history."""
     sim, agents = lenders(beta=beta, gamma=gamma)
     agents.takes, agents.shelf.size, agents.ends = 2 * SECOND, MIB, lambda run: {"state_size": MIB}
     return sim, agents, [ended(sim, start_at(sim, "beta"))["id"] for _ in range(3)]

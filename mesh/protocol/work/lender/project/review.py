@@ -77,7 +77,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return self.draft.requests[0].text.strip().partition("\n")[0][:200]
 
     def proposal(self, beside: TaskResult) -> Proposal:
-        """What the borrower gets. The diff takes the room that the answer leaves in the message."""
+        """Build the message for the borrower. The diff is cut to the room that the agent's answer leaves."""
         change, room = self.change, MAX_VALUE - len(beside.value or b"") - len(beside.output or b"")
         diff = clipped(change.diff, room)
         counts = change.files, change.added, change.removed
@@ -122,7 +122,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 def digest_of(change: Change, files: bytes) -> bytes:
-    """The same change has the same digest, although the times of its files differ."""
+    """Hash a change. The times of its files do not count."""
     return files if change.cut else sha256(change.diff.encode())
 
 
