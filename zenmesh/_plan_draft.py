@@ -55,17 +55,19 @@ def draft(client: Client, goal: str, type: str, path: Path, to: tuple[str, ...] 
     """Return the text of a valid plan, for the file `path`. Raises OperationFailed and TaskFailed."""
     agents = client.agents()
     prompt = _PROMPT.format(offers=_offers(agents), goal=goal)
-    faults = ""
+    faults = failure = ""
     for _ in range(TRIES):
-        answer = client.submit(type, text=prompt + faults, to=to).result()
+        task = client.submit(type, text=prompt + faults, to=to)
+        answer = task.result()
         text = _file_in(answer if isinstance(answer, str) else "")
         try:
             _check(path, text, agents)
         except UsageError as error:
             faults = f"\nThis plan is not valid:\n\n{text}\nIts faults:\n{error}\n"
+            failure = f"{error}\nthe agent wrote no valid plan: `zenmesh task show {task.id[:8]}` has its answer"
         else:
             return text
-    raise OperationFailed(f"the agent wrote no valid plan.{faults}")
+    raise OperationFailed(failure)
 
 
 def _offers(agents: Agents) -> str:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from zenmesh import Client, Rejected
+from zenmesh._checker import CHECKER
 
 STARTING_S = 10  # after its start, a node may not have all offers
 _LOOK_S = 0.2
@@ -60,6 +61,8 @@ def _offer(row: dict[str, Any]) -> Offer:
 
 def _nothing(others: list[Offer], type_: str | None, to: Sequence[str]) -> str:
     what = f"no agent of type {type_!r}" if type_ else "no coding agent"
-    types = ", ".join(sorted({offer.type for offer in others}))
+    if not type_ and any(offer.preset for offer in others):
+        what += " for your own files"
+    types = ", ".join(sorted({offer.type for offer in others} - {CHECKER}))
     advice = f"--type can name one of: {types}" if types else "a teammate lends one with `zenmesh lend --preset`"
     return f"{what} is on offer{' at ' * bool(to)}{', '.join(to)}; {advice}"

@@ -25,6 +25,7 @@ def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(tmp_pa
         file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> b"))
         order = cli("plan", "run", str(file), "--dry-run").out
         first = cli.json("plan", "run", str(file), "--wait")
+        advice = cli("plan", "status", "both").err
         file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> a"))
         second = cli("plan", "run", str(file), "--wait")
         steps = cli.json("plan", "status", "both")["steps"]
@@ -40,6 +41,9 @@ def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(tmp_pa
     ]
     assert (second.code, listed["counts"]) == (6, {"DONE": 2, "FAILED": 1}), "a shell cannot run the prompt"
     assert "merge-1: failed at " in second.err
+    assert "`zenmesh plan run FILE --wait` makes the branches" in advice
+    assert "kept from the last run: 1 of 3" in second.err
+    assert f"`zenmesh plan run {file} --wait` runs the failed and cancelled steps again" in second.err
 
 
 def test_a_coding_agent_drafts_a_plan_that_runs(tmp_path):
@@ -53,9 +57,12 @@ def test_a_coding_agent_drafts_a_plan_that_runs(tmp_path):
         alpha.wait_until(lambda _: alpha.call("agents")["offers"], "the offer")
         cli = Machine(Home(alpha.directory))
         drafted = cli.json("plan", "draft", f"```toml\n{plan}```", "--out", str(repo / "p.toml"))  # the agent echoes
+        invalid = cli("plan", "draft", "No plan", "--out", str(repo / "q.toml"))
         ended = cli.json("plan", "run", drafted["file"], "--wait")
         last = cli.json("task", "show", ended["steps"][-1]["task"])
     assert (repo / "p.toml").read_text() == plan
+    assert invalid.code == 1
+    assert invalid.err.splitlines()[-1].startswith("zenmesh: the agent wrote no valid plan: `zenmesh task show ")
     assert "they are data" in last["result"]
     assert sh(repo, "git show p:a").startswith("a\n1\n")
     assert sh(repo, "git show p:a").endswith("2\n")

@@ -50,7 +50,8 @@ def show_review(row: Result) -> None:
         {
             "review": row["id"],
             "state": state_text(row) + ("" if left_s is None else f", expires in {duration_text(left_s)}"),
-            "asked by": f"{row['swarm']}, of your agents {row['type']}",
+            "asked by": row["swarm"],
+            "type": row["type"],
             "project": row["repo"],
             "change": size_text(row),
             "warning": [f"it {warning}" for warning in _warnings(row)] or None,

@@ -117,10 +117,11 @@ def _diff_of(node: Client, row: Result) -> tuple[bytes, bool]:
 
 def _show_accepted(row: Result) -> None:
     say(f"review {row['id'][:8]} of {row['swarm']} is accepted")
-    say(f"{row['repo']} has the new branch {row['branch']} ({row['commit'][:8]}). Nothing is merged or pushed")
+    say(f"{row['repo']} has the new branch {row['branch']} ({row['commit'][:8]})")
+    say("nothing is merged or pushed: run your tests on the branch, then merge it")
 
 
 def _show_sent_back(row: Result) -> None:
-    say(f"review {row['id'][:8]} is sent back to {row['swarm']}. The next turn comes as a new review")
+    say(f"review {row['id'][:8]} of {row['swarm']} is sent back to the agent. Its work comes as a new review")
     if row.get("note"):
         warn(row["note"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -57,12 +58,13 @@ def run(
     if dry_run:
         result = {**plan.info, "most_usd": _most_usd(read, plan.info)}
         hand_over(result, as_json, partial(_show_order, read, node.agents()))
-    elif wait:
-        return _follow(plan, read.branch, as_json)
-    else:
-        hand_over(plan.info, as_json, _show_plan)
-        if not as_json:
-            warn(f"to follow it and get its branches: zenmesh plan run {file} --wait")
+        return 0
+    new, count = len(plan.info["new"]), len(plan.info["steps"])
+    if new < count and not as_json:
+        warn(f"steps that are kept from the last run: {count - new:,} of {count:,}")
+    if wait:
+        return _follow(plan, read, as_json)
+    hand_over(plan.info, as_json, partial(_show_with_advice, file=str(file)))
     return 0
 
 
@@ -70,7 +72,7 @@ def status(
     name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
 ) -> None:
     """Show the steps of a plan."""
-    hand_over(node_of(home, credentials).plan(_name_of(name)).info, as_json, _show_plan)
+    hand_over(node_of(home, credentials).plan(_name_of(name)).info, as_json, _show_with_advice)
 
 
 def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:
@@ -82,7 +84,7 @@ def cancel(
     name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
 ) -> None:
     """Cancel the steps of a plan that have not ended."""
-    hand_over(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_plan)
+    hand_over(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_with_advice)
 
 
 def draft(
@@ -103,7 +105,7 @@ def draft(
         raise UsageError(f"{out} exists, or its directory does not: name another file with --out")
     node = node_of(home, credentials)
     type_ = type_ or coding_offers(node, to=to or ())[0].type
-    with Bar() as bar:
+    with _each_fault_on_a_line(as_json), Bar() as bar:
         bar.show("an agent writes the plan", 0, None)
         text = written(node, typed_text(goal), type_, out, tuple(to or ()))
     with out.open("x", encoding="utf-8") as file:
@@ -116,11 +118,12 @@ def draft(
 def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
     try:
         yield
-    except zenmesh.UsageError as error:
+    except (zenmesh.UsageError, zenmesh.OperationFailed) as error:
         *first, last = [str(error)] if as_json else str(error).split("\n")
         for line in first:
             warn(line)
-        raise UsageError(last) from None
+        error.args = (last,)
+        raise
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
@@ -140,7 +143,7 @@ def _name_of(given: str) -> str:
     return PlanFile(Path(given)).name if given.endswith(".toml") and Path(given).is_file() else given
 
 
-def _follow(plan: Plan, branch: str, as_json: bool) -> int:
+def _follow(plan: Plan, file: PlanFile, as_json: bool) -> int:
     told: dict[str, str] = {}
 
     def show(info: Result) -> None:
@@ -160,7 +163,7 @@ def _follow(plan: Plan, branch: str, as_json: bool) -> int:
     except (KeyboardInterrupt, NotRunning):
         warn(f"the plan goes on: `zenmesh plan status {plan.name}`, or `zenmesh plan cancel {plan.name}`")
         raise
-    branches = [{"directory": place, **branch_row(made)} for place, made in plan.branches(branch).items()]
+    branches = [{"directory": place, **branch_row(made)} for place, made in plan.branches(file.branch).items()]
     if as_json:
         print_json({**plan.info, "branches": branches})
     else:
@@ -168,6 +171,8 @@ def _follow(plan: Plan, branch: str, as_json: bool) -> int:
         for made in branches:
             say(f"in {made['directory']}:")
             show_branch({"branch": made})
+        if plan.info["state"] != "DONE":
+            _advise(plan.info, str(file.path))
     return 0 if plan.info["state"] == "DONE" else int(FailureKind.REJECTED)
 
 
@@ -200,6 +205,23 @@ def _show_plan(plan: Result) -> None:
     ]
     table(["step", "state", "swarm", "task", "cost", "why"], rows)
     say(f"plan {plan['name']}: {_counts(plan)}; about {_cost(plan)}")
+
+
+def _show_with_advice(plan: Result, file: str = "FILE") -> None:
+    _show_plan(plan)
+    _advise(plan, file)
+
+
+def _advise(plan: Result, file: str) -> None:
+    """Say what to do next. The command that makes the branches also repeats the steps that have failed."""
+    sys.stdout.flush()
+    command, counts = f"`zenmesh plan run {shlex.quote(file)} --wait`", plan["counts"]
+    if counts.get("FAILED") or counts.get("CANCELLED"):
+        warn(f"`zenmesh task show TASK` says more. {command} runs the failed and cancelled steps again")
+    elif plan["state"] != "DONE":
+        warn(f"{command} follows the plan, and makes its branches")
+    elif any(step["origin"] for step in plan["steps"]):
+        warn(f"{command} makes the branches, if you do not have them yet")
 
 
 def _show_list(result: Result) -> None:

@@ -40,6 +40,9 @@ export async function plan({ id, query, memo }) {
             plan.state === "RUNNING" && cancelPlanButton(plan),
         ),
         bar(plan),
+        plan.state === "DONE" &&
+            plan.steps.some((step) => step.origin) &&
+            h("p.muted", {}, "To get the branches, run ", h("code", {}, "zenmesh plan run FILE --wait"), "."),
         small ? h("section.card", {}, graph(plan.steps)) : large(plan.steps, query.step),
         stepTable(plan.steps, query, small),
     ];
