@@ -285,7 +285,8 @@ def _run(swarm: Swarm, line: str, *, aloud: bool = False, status: int = 0) -> No
         text=True,
     )
     if ran.returncode != status:
-        raise Unavailable(f"`{line}` ended with exit status {ran.returncode}\n{ran.stdout or ''}".strip())
+        ended = f"`{line}` ended with exit status {ran.returncode}"
+        raise Unavailable("; ".join([ended, *(ran.stdout or "").splitlines()]))
 
 
 def _last_task(borrower: Swarm) -> str:
