@@ -52,7 +52,7 @@ class Rng:
         return items[self._random.randrange(len(items))]
 
     def sample(self, items: Sequence[T], count: int) -> list[T]:
-        """`count` distinct positions of `items` (all of them when there are fewer), in random order."""
+        """Return `count` of `items`, without replacement and in random order; all of them if there are fewer."""
         return self._random.sample(items, min(count, len(items)))
 
     def shuffled(self, items: Sequence[T]) -> list[T]:

@@ -181,7 +181,7 @@ class PlanFile:
         return [steps[name] for name in order]
 
     def _check_repositories(self) -> None:
-        """The steps of one repository share their changes, so they must all get the same files."""
+        """Check that the steps of one repository select the same files, because they share their changes."""
         first: dict[Path, Step] = {}
         for step in self.steps:
             other = step if step.repo is None else first.setdefault(step.repo, step)
@@ -205,7 +205,7 @@ def _real(start: Path, name: str) -> Path:
 
 
 def suggestion(word: str, known: Iterable[str], listing: str = "") -> str:
-    """Return the end of a sentence that names the word that was probably meant, or else lists all."""
+    """Return a hint to append to an error: the closest known word, or else `listing` and all known words."""
     names = list(known)
     if meant := difflib.get_close_matches(word.lower(), names, 1):
         return f": did you mean {meant[0]}?"

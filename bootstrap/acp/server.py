@@ -122,7 +122,7 @@ class Agent:
             session.cancel()
 
     async def ext_method(self, method: str, params: dict[str, Any]) -> dict[str, Any]:
-        """Steer as the agents of Claude Code and Codex do."""
+        """Handle `session/steering`, the ACP extension of Claude Code and Codex for messages to a running turn."""
         if method != "session/steering":
             raise acp.RequestError.method_not_found(f"_{method}")
         request = schema.PromptRequest.model_validate(params)

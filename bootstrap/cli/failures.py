@@ -8,7 +8,7 @@
 | 4 | not_member | this home belongs to no federation |
 | 5 | no_quorum | too few members are reachable |
 | 6 | rejected | the federation said no |
-| 7 | storage | the disk did not keep its promise |
+| 7 | storage | the disk failed, or stored data is damaged |
 | 8 | busy | a temporary obstacle: another process, or a network that is not up yet |
 
 A person reads the sentence on standard error. With `--json` it is one object on standard output instead, so that a

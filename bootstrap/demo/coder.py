@@ -49,7 +49,7 @@ def answer(prompt: str) -> None:
 
 
 def _change_service() -> None:
-    """Add the field. After a send-back, describe it."""
+    """Add the field `currency` to the orders. If the review sends the change back, document the field."""
     if "currency" not in Path("orders.py").read_text():
         _say("I am scripted: no model is behind me. My edits and commands are real.")
         _edit("orders.py", "    total: int\n", '    total: int\n    currency: str = "EUR"\n')

@@ -1,4 +1,4 @@
-"""Reads the two kinds of hive: their memory, their agents and their decisions."""
+"""Reads the memory, agents and decisions of a hive: a Hive Mind project of claude-flow 2 or of ruflo 3."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ class _Tasks(Struct):
 
 
 class Ruflo(Hive):
-    """ruflo 3 keeps them in JSON files."""
+    """A hive of ruflo 3, which keeps agents and decisions in JSON files."""
 
     kind = "ruflo 3"
     MAIN = ".claude-flow/hive-mind/state.json"

@@ -1,4 +1,4 @@
-"""Gives an agent the outcomes of the tasks that its task ran after. Other agents wrote them, so they stay data.
+"""Gives an agent the results of the tasks that its task depends on. Other agents wrote them: they are untrusted.
 
 Every agent finds them as JSON in the file `$ZENMESH_AFTER`, and never in its input: a shell would run that.
 """
@@ -24,7 +24,7 @@ def write(after: After | None, sockets: Path) -> None:
 
 
 def notes(after: After) -> list[str]:
-    """Return what a coding agent reads before its prompt. No text can end its block: the tag is new each time."""
+    """Return the earlier results as prompt text. Each is in a block with a random tag, which it cannot close."""
     tag, room = f"earlier-task-{os.urandom(6).hex()}", MAX_NOTE // max(1, len(after.earlier))
     blocks = [f"<{tag}>\n{_shortened(one, room)}\n</{tag}>" for one in after.earlier]
     if after.conflicts:

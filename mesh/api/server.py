@@ -95,7 +95,7 @@ async def serve(
 
     Raises:
         ConfigError: the metrics address cannot be bound.
-        Busy: it cannot now, or the socket is in use.
+        Busy: the metrics address is unavailable for now, or the socket is in use.
     """
     limits = limits or Limits()
     listeners = await _tcp_listeners(metrics_tcp) if metrics_tcp else []

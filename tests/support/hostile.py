@@ -3,9 +3,9 @@
     async with connected_attacker(address, seed=9) as attacker:
         await MALFORMED["graft-topic-not-utf8"].strike(attacker)
 
-It speaks below py-libp2p's own interfaces where those are too polite: raw Yamux frames, streams without a protocol,
-gossip RPCs as bytes. Nothing in here knows what the victim is. `MALFORMED` is the table of messages that kill a
-host as the library comes, or look as if they could; floods and stalls are methods, since they take parameters.
+It bypasses py-libp2p's interfaces where those allow only valid input: raw Yamux frames, streams without a protocol,
+gossip RPCs as bytes. Nothing in here knows what the victim is. `MALFORMED` is the table of messages that crash an
+unpatched py-libp2p host, or might do so; floods and stalls are methods, since they take parameters.
 """
 
 from __future__ import annotations

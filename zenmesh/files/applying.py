@@ -1,7 +1,7 @@
-"""Applies the result of a task to the directory that it was sent from, and takes it back.
+"""Applies the result of a task to the directory that it was sent from, and undoes that.
 
-An apply starts from the user's files without what the journal of its task has written there. So one path serves the
-first run, the run after a kill, and a result that has grown since its checkpoint was applied.
+An apply first undoes, in memory, any earlier apply of the same task (`journal`). So the same code handles the first
+run, the run after a kill, and a result that has grown since its checkpoint was applied.
 """
 
 from __future__ import annotations

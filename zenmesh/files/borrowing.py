@@ -78,7 +78,7 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
 
 
 def note(root: bytes, survey: Survey, rules: Rules) -> None:
-    """Remember where `root` came from. What is noted about the same root stays: it can only be stricter."""
+    """Remember the directory and rules of `root`. An earlier note keeps its rules, which can only be stricter."""
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else git.branch_of(survey.place)
     origins.remember(root, origin)

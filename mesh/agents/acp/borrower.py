@@ -21,7 +21,7 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class Borrower:
-    """Begins with the node's `task` line. `on_planning` tells the node whether changes wait for an approval."""
+    """The borrower's choices and messages. `on_planning` tells the node whether changes wait for an approval."""
 
     def __init__(self, order: Mapping[str, Any], on_planning: Callable[[bool], None] = lambda _: None) -> None:
         self.model: str = order.get("model", "")
@@ -39,7 +39,7 @@ class Borrower:
             self.tell({"words": words})
 
     def tell(self, order: Mapping[str, Any]) -> None:
-        """Take a `tell` line. A reply is followed by words with its id, which count if the question was closed."""
+        """Handle a `tell` line. Each reply also comes as a message, which is used only if its question is closed."""
         if "reply" in order:
             self.approval = ""
         if (approves := order.get("words", {}).get("approves")) is not None:

@@ -1,7 +1,7 @@
 """Work out what a request can cost, and what it did cost.
 
-A server reports the tokens of a whole answer. Those of a cut answer are estimated from what is known: its text, the
-share of the cache in the run's last prompt, and how fast this server has written before.
+A server reports the tokens of a complete answer. For an interrupted answer they are estimated from its text, the
+cached share of the run's last prompt, and this server's earlier output rate.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Billing:
         return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
 
     def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
-        """The usage of a request that the server accepted. If it was `cut`, the model may have written unseen."""
+        """Return the usage of an accepted request. If it was `cut` (interrupted), estimate the unseen output too."""
         unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
         usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
         if not meter.has_counts:

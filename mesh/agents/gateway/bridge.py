@@ -1,4 +1,4 @@
-"""Inside the sandbox: lead a port of its own loopback to the gateway's Unix socket, and become the agent.
+"""Runs inside the sandbox: forwards a loopback port to the gateway's Unix socket, then execs the agent.
 
     python -I -S bridge.py PORT[,HOST:PORT…] SOCKET COMMAND…
 
@@ -18,7 +18,7 @@ from contextlib import suppress
 
 
 def main(port: str, path: str, *command: str) -> None:
-    """The ports listen before the agent starts. The bridge is not the agent's child, and ends with the sandbox."""
+    """Listen on the ports, detach the forwarding process, and exec the agent. Forwarding ends with the sandbox."""
     own, *hosts = port.split(",")
     listeners = {socket.create_server(("127.0.0.1", int(own))): ""}
     for host in hosts:
@@ -65,7 +65,7 @@ def _connect(agent: socket.socket, path: str, host: str) -> None:
 
 
 def _tunnel(gateway: socket.socket, host: str) -> bool:
-    """Read no byte beyond the gateway's answer: the server may speak first."""
+    """Ask the gateway for a tunnel to `host`. Read only its answer, since the server's data may follow at once."""
     gateway.sendall(f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
     answer = b""
     while not answer.endswith(b"\r\n\r\n") and (byte := gateway.recv(1)):

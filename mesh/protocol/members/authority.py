@@ -1,8 +1,7 @@
 """The interface through which a swarm gets its transactions ordered.
 
-The queens do (`mesh.protocol.members.queens_rule`). Old federations begin under their creator, whose rule
-(`mesh.protocol.legacy.creator_rule`) stands in for the queens until it hands over. Joining and terms know only this
-interface.
+Normally the queens order them (`mesh.protocol.members.queens_rule`). In an old federation the creator orders them
+until it hands over (`mesh.protocol.legacy.creator_rule`). The code for joining and terms uses only this interface.
 """
 
 from __future__ import annotations

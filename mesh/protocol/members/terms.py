@@ -1,8 +1,8 @@
 """This swarm's membership: promotion from learner to active member, new terms, renewal and leaving.
 
-A learner that is in sync submits PROMOTE: its signature over a recent block proves that it is alive. So do a
-suspended member and a backup that took over. On the operator's command a swarm submits LEAVE, or RENEW with another
-certificate. Each transaction is repeated until the chain has it.
+A learner (a new member without a vote), a suspended member, and a backup that took over each submit PROMOTE once they
+are in sync. Its signature over a recent block proves that they are alive. On the operator's command a swarm submits
+LEAVE, or RENEW with another certificate. Each transaction is repeated until the chain has it.
 
 A home may have a certificate of a newer term than the chain (`zenmesh recover --new-term`, a restored archive). It
 asks every member how far the old term's log goes, fetches it, and submits TERM_BUMP. That closes the old term there,
@@ -66,7 +66,10 @@ class Terms(Service):
         self._context.timers.set("terms", now if self._pending() else None, self._submit)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Any message may make this node ready, or show that another member knows that this swarm left."""
+        """Submit a blocked transaction if this node is ready now.
+
+        Answer a LEAVE once another member has its block.
+        """
         if self._blocked:
             self._submit(now, out)
         if self._requests and self._context.has_left() and self._others_know():

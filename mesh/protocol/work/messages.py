@@ -278,7 +278,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
         return bool(files or self.want_files or self.repo or self.history or self.project)
 
     def may_wait(self) -> bool:
-        """Return True if it is small and plain enough to be sent ahead."""
+        """Whether the order is small and simple enough to be queued at the lender, behind a running task."""
         extras = self.files or self.input_files or self.want_files or self.conversation or self.calls
         return (
             not (extras or self.checkpoint or self.project or self.choices or self.remarks)
@@ -334,7 +334,7 @@ class Proposal(Struct, frozen=True, array_like=True):
 
 
 class TaskResult(Struct, frozen=True, array_like=True):
-    """A run has ended. `lost`: the agent did not answer to the end; another attempt may."""
+    """A run has ended. `lost` means that the agent gave no final answer, so the borrower may try again."""
 
     run: Run
     value: Value | None
@@ -382,7 +382,7 @@ class TaskSteer(Struct, frozen=True, array_like=True):
 
 
 class ReviewState(StrEnum):
-    """Where a change to the lender's project is."""
+    """The state of the review of a change to the lender's project."""
 
     WAITING = "waiting"
     ACCEPTING = "accepting"
@@ -482,7 +482,7 @@ class CallAnswer(Struct, frozen=True, array_like=True):
 
 class TaskMoved(Struct, frozen=True, array_like=True):
     """Tells the borrower that a run, or the conversation whose last turn it was, has moved to the sender. The highest
-    `epoch` for a run counts. The source may be switched off by the time the borrower wakes.
+    `epoch` for a run counts. The new lender sends it, since the old one may be off when the borrower returns.
     """
 
     permit: SealedPermit

@@ -157,7 +157,7 @@ class ReceivedOffers:
         return want.choices.unmet(offer.abilities, offer.models, offer.efforts)
 
     def why_unmet(self, want: Requirements) -> str:
-        """Say what is on offer, if lenders have agents of the type, and none has what a task has chosen."""
+        """Explain why no offered agent of the type fits the task's options. Empty if one fits, or none is offered."""
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
             others = self.matching(want._replace(works_on=True, choices=None, needs=(), budget_milli=None))
             if others and not self._away_with(want):
@@ -173,7 +173,10 @@ class ReceivedOffers:
         return "; ".join(lacks)
 
     def coding_agent(self, peer: PeerId, type_: str) -> str:
-        """The coding agent that a lender offers under this type; empty if it is none, or the lender is too old."""
+        """Return the coding agent that a lender offers under this type.
+
+        Empty for other agents and for old lenders.
+        """
         offer = self.of(peer, type_)
         return "" if offer is None else offer.coding_agent
 
@@ -220,7 +223,7 @@ class ReceivedOffers:
         return lender not in ranks or any(candidates[peer].free and ranks[peer] < ranks[lender] for peer in ranks)
 
     def terms(self, peer: PeerId, type_: str) -> tuple[int, int, int]:
-        """Sort key: cheap before idle before near."""
+        """Return a lender's sort key: by cost, then by the share of busy agents, then by round-trip time."""
         offer, link = self._offers[peer][type_], self._context.links.get(peer)
         busy = 1000 - 1000 * offer.free // max(1, offer.total)
         return offer.cost_milli, busy, 0 if link is None else link.rtt or 0

@@ -91,7 +91,7 @@ class Steering(Service):
         return {Attached: self._on_attached, RunMoved: lambda notice, now, out: self._tell(notice.task, now, out)}
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Create the next turns that a crash lost, although it kept the end of their tasks."""
+        """At startup, create each next turn that an ended task names and that a crash has lost."""
         for task in self._store.unarchived():
             if task.next_turn:
                 self._carry_over(task, now, out)
@@ -211,7 +211,7 @@ class Steering(Service):
             self._tell(task, now, out)
 
     def _tell(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Send all remarks. They are repeated, since the run may not have arrived yet, or an attachment."""
+        """Send all remarks to the lender. Repeat until they are heard: the run or an attachment may arrive later."""
         attached_s = self._tasks.attendance.left_s(task, now)
         if task.state is not TaskState.RUNNING or not (task.remarks or attached_s):
             return
