@@ -103,6 +103,15 @@ async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, 
     assert (told.count("failed with exit status 1"), "Go on with" in told) == (tries, False)
 
 
+@pytest.mark.parametrize(("check", "left"), [("mkdir out; cp work out; cp work a.out", "work"), ("mv work b", "b")])
+async def test_files_that_a_check_builds_are_no_changes(tmp_path, check, left):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        ended = await driver.work(
+            "test-1", "$ echo x > work", **order(driver, tmp_path, project=Project(check=check))
+        )
+        assert contents(driver, ended.files, tmp_path) == {left: "x"}
+
+
 async def test_an_agent_hears_of_a_set_up_that_fails_in_a_later_turn(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         first = await driver.work("test-1", "hello", **order(driver, tmp_path))
