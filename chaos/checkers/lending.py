@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from chaos.cheats import FORGED
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.convergence import forked
 from chaos.checkers.demands import allowed
@@ -80,6 +81,8 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
         hostile = any(one.byzantine for one in world.instances(PeerId(task.keeper)))
         if hostile or not task.has_history:
             lenders = [one for one in lenders if one.peer == task.keeper]
+    if task is not None and task.checkpoint and task.checkpoint.coding_agent == FORGED:
+        return []  # a hostile lender's checkpoint can name an agent that nobody has; the task says so, and waits
     return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
 
 
