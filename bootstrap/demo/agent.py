@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 _WORD = re.compile(r"[^\W\d_]{2,}")
-_LONG = 12  # letters of a word worth showing
+_LONG = 12  # the least length of a word in the list of common long words
 
 Lines = list[list[str]]  # the words of each line of a file
 
@@ -54,7 +54,7 @@ def index(directory: Path, tell: Callable[[float, str], None], kept: Path | None
 
 
 def _words_of(path: Path, kept: Path | None) -> Lines:
-    """The words of a file, read now or found by an earlier process."""
+    """Return the words of each line of a file. `kept` is a cache file, which an earlier process may have written."""
     if kept is not None and kept.exists():
         found: Lines = json.loads(kept.read_text())
         return found

@@ -16,12 +16,12 @@ from pathlib import Path
 
 SESSION = "demo"
 HISTORY = Path.home() / "requests"
-PAUSE_S = 2  # in the steps of the plan, so that a person can watch them
+PAUSE_S = 2  # the pause between the agent's actions in the plan, so that a person can watch them
 CLIENTS = ("checkout.py", "invoices.py")
 
 
 def answer(prompt: str) -> None:
-    """Take one turn. The request is the prompt's last line: the node's notes come before it."""
+    """Run one turn of the script. The request is the prompt's last line: the node's notes come before it."""
     request = prompt.splitlines()[-1]
     if Path("orders.py").exists():
         _change_service()

@@ -18,7 +18,7 @@ _LONG_LINES = 40
 
 
 def format_quotes(path: Path) -> list[str]:
-    """Give simple strings double quotes. Return one sentence for each change."""
+    """Change single quotes to double quotes in simple strings. Return one sentence for each change."""
     with path.open(encoding="utf-8") as file:
         lines = list(file)
     changed = []

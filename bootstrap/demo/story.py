@@ -32,7 +32,7 @@ NAMES = ("bob", "alice", "carol", "dave", "erin", "frank", "grace", "heidi")
 STEP_S = 60.0
 POLL_S = 0.05
 TURN_S = 1.5
-AGAIN_TURNS = 10  # until a plan that has stopped runs again
+AGAIN_TURNS = 10  # the polls to wait before a stopped plan runs again
 LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns")
 _SCRIPTED = "--mode acp -- python3 ../scripted.py"
 _RUN_PLAN = f"zenmesh plan run {projects.PLAN}.toml"
@@ -47,20 +47,20 @@ class _Story:
     steps: list[dict[str, Any]] = field(default_factory=list)
 
     def say(self, text: str, **style: Any) -> None:
-        """One line."""
+        """Print one line if `aloud`."""
         if self.aloud:
             typer.secho(text, **style)
 
     @contextlib.contextmanager
     def step(self, text: str) -> Iterator[None]:
-        """One step, and how long it took."""
+        """Print the heading of a step, and record how long the step takes."""
         self.say(f"\n# {text}", fg=typer.colors.CYAN, bold=True)
         began = time.monotonic()
         yield
         self.steps.append({"step": text, "seconds": round(time.monotonic() - began, 3)})
 
     def type(self, swarm: Swarm, line: str, *, quiet: bool = False, status: int = 0) -> None:
-        """Show a command, and run it as the person of `swarm`. Raises Unavailable if it has another exit status."""
+        """Show a command and run it as the user of `swarm`. Raises Unavailable if its exit status is not `status`."""
         self.say(f"{swarm.name}$ {line}", bold=True)
         _run(swarm, line, aloud=self.aloud and not quiet, status=status)
 
@@ -78,7 +78,7 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
 def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
     """Keep the swarms at work, and serve two pages until a signal comes. `ready` gets the login links.
 
-    The first swarm runs a plan. The second owns the service that the plan changes, and the person reviews for her.
+    The first swarm runs a plan. The second owns the service that the plan changes, and the user reviews the change.
     """
     story = _Story(aloud)
     if not shutil.which("git"):
@@ -123,7 +123,7 @@ def _prepare_plan(story: _Story, swarms: list[Swarm]) -> bool:
 
 
 def _follow_plan(story: _Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
-    """Look at the plan once in each turn. Run it again after a rejection, and make the branches at its end."""
+    """Poll the plan once per iteration. Run it again if it fails or is cancelled. Show the branches at its end."""
     while (state := bob.ask("plan/show", name=projects.PLAN).get("state")) != "DONE":
         if state in ("FAILED", "CANCELLED"):
             yield from [None] * AGAIN_TURNS
@@ -148,7 +148,7 @@ def _make_repository(owner: Swarm, directory: str, files: Mapping[str, str], sub
 
 @contextlib.contextmanager
 def _swarms(story: _Story, count: int, keep: bool) -> Iterator[tuple[list[Swarm], Path]]:
-    """Swarms in a new directory. Unless they are kept, they are stopped and removed at the end."""
+    """Yield `count` swarms and their temporary directory. Unless `keep` is set, stop and remove them at the end."""
     directory = Path(tempfile.mkdtemp(prefix="zenmesh-demo-"))
     names = [NAMES[i % len(NAMES)] + (str(i // len(NAMES)) if i >= len(NAMES) else "") for i in range(count)]
     swarms = [Swarm(name, directory / name, LISTEN) for name in names]
@@ -205,7 +205,7 @@ def _missing() -> list[str]:
 
 
 def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
-    """Two turns of one conversation. Its lender is killed between them."""
+    """Run two turns of one conversation with the coding agent, and kill its lender's node between them."""
     shutil.copyfile(coder.__file__, _shop(bob).with_name("scripted.py"))
     _make_repository(bob, ".", shop.FILES, "Add the cart")
     lend = f"zenmesh lend coder --to bob {_SCRIPTED}"
@@ -227,7 +227,7 @@ def _code(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
 
 
 def _index(story: _Story, bob: Swarm, alice: Swarm, others: list[Swarm]) -> None:
-    """The part that needs neither git nor a sandbox."""
+    """Run the fallback demo with the indexing agent, which needs neither git nor a sandbox."""
     lend = "zenmesh lend indexer --to bob --open --mode lines -- python3 -m bootstrap.demo.agent"
     submit = "zenmesh task submit --type indexer --dir . --wait --quiet"
     with story.step("alice lends a program that indexes texts, and bob sends it his files"):
@@ -264,7 +264,7 @@ def _shop(swarm: Swarm) -> Path:
 
 
 def _run(swarm: Swarm, line: str, *, aloud: bool = False, status: int = 0) -> None:
-    """Run a command in the repository. The user's own settings of git and zenmesh stay out of it."""
+    """Run a command in the demo's repository, without the user's own settings of git and zenmesh."""
     program, *arguments = shlex.split(line)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("GIT_", "ZENMESH_"))}
     environment |= {

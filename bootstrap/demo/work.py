@@ -18,8 +18,8 @@ from zenmesh.errors import ZenmeshError
 
 PROMPTS = {"formatter": "Use double quotes in {}", "reviewer": "Find long functions in {}"}
 PACKAGES = ("json", "http", "ctypes", "wsgiref", "urllib", "dbm", "logging")  # of Python's library
-_MOVE_EVERY = 12  # turns
-_MAX_OPEN = 3  # tasks of the first swarm; each other has one
+_MOVE_EVERY = 12  # turns of the loop between two agent moves
+_MAX_OPEN = 3  # the most unfinished tasks of the first swarm; each other swarm has at most one
 
 
 def lend(swarms: list[Swarm]) -> None:
@@ -30,7 +30,7 @@ def lend(swarms: list[Swarm]) -> None:
 
 
 def turns(swarms: list[Swarm], directory: Path) -> Iterator[None]:
-    """Do a little at each turn, for ever. The viewer may drain or kill a node: its turns then fail quietly."""
+    """Submit a few tasks per iteration, forever. Errors are ignored, because the user may drain or kill a node."""
     for name in PACKAGES:
         subprocess.run(["git", "init", "--quiet", directory / name], check=True)
         for path in (Path(os.__file__).parent / name).glob("*.py"):
@@ -59,7 +59,7 @@ def _submit(swarm: Swarm, most: int, directory: Path) -> None:
 
 
 def _move(swarms: list[Swarm]) -> None:
-    """Move the agent of the viewer's newest running task."""
+    """Move the agent of the first swarm's newest running task."""
     for task in swarms[0].ask("task/list", state="RUNNING", limit=1).get("tasks", ()):
         for swarm in swarms:
             if swarm.name == task["swarm"]:
@@ -67,7 +67,7 @@ def _move(swarms: list[Swarm]) -> None:
 
 
 def _propose(swarm: Swarm) -> None:
-    """Open a proposal that waits for the viewer's vote."""
+    """Open a proposal that waits for the user's vote on the page."""
     details = {"name": "admission", "value": "vote"}
     made = swarm.call(
         "propose", subject="FEDERATION_POLICY", action="set_parameter", details=details, deadline_s=86_400

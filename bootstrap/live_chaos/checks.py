@@ -14,7 +14,7 @@ MAX_RSS = 100_000_000  # bytes of memory that a node may take
 BLAME = ("banned", "fork_found", "damage")  # trace records that never occur if all nodes are honest
 
 Status = Mapping[str, Any]
-Finding = tuple[str, str]  # swarm, what is wrong
+Finding = tuple[str, str]  # the swarm, and a description of the violation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,8 +68,8 @@ class Evidence:
     ended: Sequence[Finding] = ()  # nodes that exited on their own
     stuck: Sequence[Finding] = ()  # waits that timed out
     left_out: Sequence[str] = ()  # faults that this network cannot inject
-    writing_s: float = 0.0  # how long users wrote
-    working_s: float = 0.0  # how long they submitted tasks
+    writing_s: float = 0.0  # how long the writers ran
+    working_s: float = 0.0  # how long the submitters ran
 
     @property
     def honest(self) -> list[str]:
@@ -82,18 +82,18 @@ def caught(status: Status) -> set[str]:
 
 
 def told(evidence: Evidence) -> Iterator[Finding]:
-    """No wait of the story timed out."""
+    """Check that no wait of the story timed out."""
     yield from evidence.stuck
 
 
 def alive(evidence: Evidence) -> Iterator[Finding]:
-    """No node ends by itself, and all answer in the end."""
+    """Check that no node exits by itself, and that all honest nodes answer at the end."""
     yield from evidence.ended
     yield from ((swarm, "does not answer") for swarm in evidence.honest if swarm not in evidence.final)
 
 
 def converged(evidence: Evidence) -> Iterator[Finding]:
-    """In the end all are operational and hold the same state."""
+    """Check that all honest nodes are operational and have the same state root at the end."""
     final = {swarm: status for swarm, status in evidence.final.items() if swarm in evidence.honest}
     for swarm, status in final.items():
         if status["lifecycle"] != "OPERATIONAL":
@@ -104,7 +104,7 @@ def converged(evidence: Evidence) -> Iterator[Finding]:
 
 
 def durable(evidence: Evidence) -> Iterator[Finding]:
-    """In the end, every honest node reads every acknowledged write."""
+    """Check that every honest node reads every acknowledged write at the end."""
     written = [write for write in evidence.written if write.swarm in evidence.honest]
     for reader in evidence.honest:
         if reader not in evidence.read:
@@ -117,7 +117,7 @@ def durable(evidence: Evidence) -> Iterator[Finding]:
 
 
 def worked(evidence: Evidence) -> Iterator[Finding]:
-    """Every task that a node accepted ends, with the right result; a liar's agents may answer anything."""
+    """Check that every accepted task ends with the right result. Tasks that a Byzantine swarm ran are exempt."""
     for swarm in evidence.honest:
         own = (task for task in evidence.tasks if task.swarm == swarm)
         tasks = [task for task in own if task.row.get("swarm") not in evidence.hostile]
@@ -129,14 +129,14 @@ def worked(evidence: Evidence) -> Iterator[Finding]:
 
 
 def once(evidence: Evidence) -> Iterator[Finding]:
-    """No task ran twice."""
+    """Check that no task ran twice."""
     twice = [key for key, times in Counter(evidence.worked).items() if times > 1]
     if twice:
         yield "", f"{len(twice)} tasks were done more than once, first {min(twice)}"
 
 
 def forward(evidence: Evidence) -> Iterator[Finding]:
-    """No node's chain, and no node's copy of a swarm's log, ever gets shorter."""
+    """Check that no node's chain, and no node's copy of a swarm's log, ever gets shorter."""
     highest: dict[tuple[str, str], int] = {}
     for seen in _honest_sightings(evidence):
         lengths = {f"log of {row['swarm']}": row["seq"] for row in seen.status["members"]}
@@ -148,7 +148,7 @@ def forward(evidence: Evidence) -> Iterator[Finding]:
 
 
 def one_chain(evidence: Evidence) -> Iterator[Finding]:
-    """All nodes report the same members for the same chain height."""
+    """Check that all honest nodes report the same members for the same chain height."""
     known: dict[int, tuple[str, list[str]]] = {}
     for seen in _honest_sightings(evidence):
         if seen.status["role"] == "applicant":
@@ -161,7 +161,7 @@ def one_chain(evidence: Evidence) -> Iterator[Finding]:
 
 
 def unblamed(evidence: Evidence) -> Iterator[Finding]:
-    """No honest node's trace blames an honest node or reports disk damage."""
+    """Check that no honest node's trace blames an honest node or reports disk damage."""
     liars = {*evidence.hostile, *_peers(evidence, evidence.hostile)}
     for swarm in evidence.honest:
         for line in evidence.traced.get(swarm, ()):
@@ -170,14 +170,14 @@ def unblamed(evidence: Evidence) -> Iterator[Finding]:
 
 
 def exposed(evidence: Evidence) -> Iterator[Finding]:
-    """Every honest node that answers counts each liar's offences under the liar's name."""
+    """Check that every honest node that answers has penalized each Byzantine swarm."""
     for swarm in evidence.honest:
         unknown = set(evidence.hostile) - caught(evidence.final[swarm]) if swarm in evidence.final else ()
         yield from ((swarm, f"never caught {liar} lying") for liar in sorted(unknown))
 
 
 def lean(evidence: Evidence) -> Iterator[Finding]:
-    """A node takes less memory than `MAX_RSS`."""
+    """Check that every honest node uses less memory than `MAX_RSS`."""
     for swarm in evidence.honest:
         most = max((seen.status["rss_bytes"] for seen in evidence.sightings if seen.swarm == swarm), default=0)
         if most >= MAX_RSS:
@@ -218,7 +218,7 @@ def _honest_sightings(evidence: Evidence) -> Iterator[Sighting]:
 
 
 def _peers(evidence: Evidence, swarms: Sequence[str]) -> set[str]:
-    """The peer ids of swarms, as anybody saw them."""
+    """Return the peer ids of `swarms`, from all recorded status answers."""
     rows = (row for seen in evidence.sightings for row in seen.status["members"])
     return {row["peer_id"] for row in rows if row["swarm"] in swarms}
 

@@ -31,11 +31,11 @@ Tell = Callable[[str], None]
 
 
 class Stuck(ZenmeshError):
-    """A wait of the story failed."""
+    """A condition that the story waited for did not come true."""
 
 
 class LiveCluster:
-    """Swarms in processes. `tell` gets a sentence for each step."""
+    """The swarms of a live run, each a real process. `tell` is called with a description of each step."""
 
     def __init__(self, names: Sequence[str], ground: FaultyNetwork, directory: Path, tell: Tell) -> None:
         self.swarms = [Swarm(name, directory / name) for name in names]
@@ -72,7 +72,7 @@ class LiveCluster:
         self.agree()
 
     def write(self, pause_s: float) -> None:
-        """From now on every swarm writes, one value every `pause_s`."""
+        """Start a writer for each swarm. Each writes one value every `pause_s`."""
         self.say(f"every swarm writes {60 / pause_s:.0f} times a minute")
         self.writers = [Writer(swarm, pause_s) for swarm in self.swarms]
         self._began_writing = time.monotonic()
@@ -80,7 +80,7 @@ class LiveCluster:
             writer.start()
 
     def work(self, pause_s: float) -> None:
-        """From now on every second swarm submits a task every `pause_s`."""
+        """Start a submitter for every second swarm. Each submits a task every `pause_s`."""
         self.say(f"every second swarm has {60 / pause_s:.0f} tasks a minute for the agents of all")
         self.submitters = [Submitter(swarm, pause_s) for swarm in self.swarms[::2]]
         self._began_working = time.monotonic()
@@ -88,7 +88,7 @@ class LiveCluster:
             submitter.start()
 
     def finish_working(self) -> None:
-        """No more tasks; wait until those that were accepted have ended."""
+        """Stop submitting tasks, and wait until the accepted tasks have ended."""
         if self._began_working is not None:
             self.evidence.working_s = time.monotonic() - self._began_working
             self._began_working = None
@@ -111,7 +111,7 @@ class LiveCluster:
             time.sleep(min(1.0, max(0.0, end - time.monotonic())))
 
     def partition(self, *groups: Sequence[int]) -> None:
-        """Cut the swarms into groups of their numbers, and wait until nobody has a link across."""
+        """Partition the network into groups of swarm numbers, and wait until no node reports a link across it."""
         cut = tuple(tuple(self.swarms[number].name for number in group) for group in groups)
         self.say(f"cut: {' | '.join(map(' '.join, cut))}", cut=cut)
         self._network.partition(*groups)
@@ -173,7 +173,7 @@ class LiveCluster:
             self.say(f"left out on {self._network.name}: {text}")
 
     def worsen(self, numbers: Sequence[int], way: LinkConditions, seconds: float, text: str) -> None:
-        """Apply `way` to all links of some swarms for `seconds`."""
+        """Apply the link conditions `way` to all links of some swarms for `seconds`."""
         self.say(text, worse=tuple(self.swarms[number].name for number in numbers), way=way)
         self._network.worsen(numbers, way)
         self.last(seconds)
@@ -191,7 +191,7 @@ class LiveCluster:
         self.say("on each LAN mDNS shows the swarms that are there, and no others")
 
     def start_all(self) -> None:
-        """Start every process from its disk."""
+        """Start every node again, with the state on its disk."""
         self.say("all start again from their disks")
         for swarm in self.swarms:
             self._start(swarm)
@@ -210,7 +210,7 @@ class LiveCluster:
         self._start(swarm)
 
     def wait_for_blame(self) -> None:
-        """Wait until every honest node has caught each hostile one lying."""
+        """Wait until every honest node has penalized every Byzantine swarm."""
         self.until(lambda looks: not self._uncaught(looks), "every honest node has caught the liar", self.honest)
 
     def agree(self) -> None:
@@ -257,7 +257,7 @@ class LiveCluster:
     def until(
         self, holds: Callable[[Mapping[str, Status]], bool], what: str, swarms: Sequence[Swarm] | None = None
     ) -> None:
-        """Wait until all of them answer and `holds`. Raises Stuck."""
+        """Wait until all `swarms` answer and `holds` is true of their statuses. Raises Stuck."""
         asked = swarms or self.swarms
         end = time.monotonic() + PATIENCE_S
         while len(looks := self.look(asked)) < len(asked) or not holds(looks):
@@ -327,12 +327,12 @@ def _agreed(looks: Mapping[str, Status], honest: Sequence[str], count: int) -> b
 
 
 def _across(name: str, sides: Mapping[str, int], look: Status) -> bool:
-    """Whether a swarm still has a link to the other side."""
+    """Return True if the swarm `name` still has a link across the partition."""
     return any(row["connected"] and sides.get(row["swarm"]) != sides.get(name) for row in look["members"])
 
 
 def _lines(file: Path) -> Iterator[dict[str, Any]]:
-    """The records of a trace file; the last line of a killed process may be torn."""
+    """Yield the records of a trace file. Skip invalid lines: a killed process may leave a partial last line."""
     for line in file.read_text("utf-8", errors="replace").splitlines() if file.exists() else ():
         try:
             yield json.loads(line)

@@ -49,7 +49,7 @@ class Line:
         self._last = 0.0  # when the previous segment is delivered
 
     def due(self, size: int, arrived: float, way: LinkConditions) -> float | None:
-        """Return when to deliver a segment that came in at `arrived`, or None if the connection must be reset."""
+        """Return the delivery time of a segment received at `arrived`, or None if the connection must be reset."""
         lost = 0
         while self._random.random() < way.loss:
             lost += 1
@@ -75,7 +75,7 @@ class Network:
 
     Links between different `sides` are cut. Links of the nodes in `worse` have the conditions `way`.
 
-    A node on no side reaches all.
+    A node that is in none of the `sides` reaches all nodes.
     """
 
     sides: tuple[frozenset[int], ...] = ()

@@ -24,7 +24,7 @@ class Lag:
 
 
 def lags(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str]) -> dict[str, Lag]:
-    """Return the lag of each writer among `swarms` that has a batch that reached all others."""
+    """Return the median and longest lag by writer. Omit writers of which no batch reached all other swarms."""
     found = waits(traced, swarms)
     return {writer: Lag(median=round(median(took)), longest=max(took)) for writer, took in found.items() if took}
 
@@ -49,7 +49,7 @@ def waits(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str]) -> dict[s
 
 
 def _first_had(lines: Iterable[Line]) -> dict[str, dict[tuple[int, int], int]]:
-    """Return when a node first had each batch, by owner."""
+    """Return the time at which a node first had each batch, by owner and then by (term, seq)."""
     had: dict[str, dict[tuple[int, int], int]] = {}
     for line in lines:
         if line["kind"] in ("batch_applied", "snapshot_installed"):

@@ -27,7 +27,7 @@ _FAMILIES = ("ip", "ip6")  # as nftables calls them
 
 
 class Lans:
-    """A LAN for each group of node numbers; all have IPv4 and IPv6. Used as a context, or ended by `close`."""
+    """One LAN with IPv4 and IPv6 for each group of node numbers. Use it as a context manager, or call `close`."""
 
     def __init__(self, groups: Sequence[Sequence[int]]) -> None:
         self._lans = [Lan(len(group), site=site) for site, group in enumerate(groups)]
@@ -85,7 +85,7 @@ class Lans:
         self._route(rules.table("inet", "cut", rules.cut(groups, self._hops)))
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Apply `way` to all links of these nodes, replacing any earlier degradation."""
+        """Apply the conditions `way` to all links of these nodes, replacing any earlier degradation."""
         pairs = [pair for pair in itertools.combinations(self._places, 2) if set(pair) & set(nodes)]
         for site, lan in enumerate(self._lans):
             here = [pair for pair in pairs if all(self._at(node, site) for node in pair)]
@@ -102,7 +102,7 @@ class Lans:
         return self._places[node][0] == site
 
     def _hops(self, one: int, other: int) -> list[str]:
-        """Return the router's matches for packets from one node to another. There are none within a LAN."""
+        """Return the router's nftables matches for packets from one node to another, or [] within one LAN."""
         if self._places[one][0] == self._places[other][0]:
             return []
         ends = zip(_FAMILIES, self.addresses(one), self.addresses(other), strict=True)

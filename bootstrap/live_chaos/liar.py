@@ -28,7 +28,7 @@ from wire.types import Channel
 if TYPE_CHECKING:
     from mesh.runtime.loop import Network
 
-RATE = 0.3  # of all messages
+RATE = 0.3  # the share of outgoing messages that are corrupted
 
 
 @dataclass(frozen=True, slots=True)

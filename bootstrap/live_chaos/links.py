@@ -25,7 +25,7 @@ CHUNK = 1 << 14
 MOST_CHUNKS = 128  # queued per direction; beyond that the sender gets backpressure
 _RESET = struct.pack("ii", 1, 0)  # SO_LINGER: close with a reset
 
-Queue = queue.Queue[tuple[bytes, float]]  # bytes, and when they came
+Queue = queue.Queue[tuple[bytes, float]]  # data, and its time of arrival
 
 
 class Board:
@@ -127,7 +127,7 @@ class Link:
         try:
             sink.sendall(segment)
         except OSError:
-            self._hang_up()  # the readers see it, and end
+            self._hang_up()  # the reader threads then get EOF and end
 
     def _hang_up(self) -> None:
         if not self._was_reset:

@@ -33,7 +33,7 @@ _SERIAL = itertools.count()
 _STOP_S = 3.0
 _COMMAND_S = 20.0
 _NAMESPACES = Path("/run/netns")
-_NAME = r"zm(\d+)x\d+(?:n\d+|sw|rt)"  # of a namespace, with the id of the process that made it
+_NAME = r"zm(\d+)x\d+(?:n\d+|sw|rt)"  # matches a namespace's name; the group is its creator's pid
 
 FIRST_SUBNET = 77
 
@@ -51,7 +51,7 @@ def command(*argv: str, stdin: str = "") -> str:
 
 @functools.cache
 def missing() -> str | None:
-    """Why no `Lan` can be made here, or None when it can."""
+    """Return why no `Lan` can be created on this machine, or None if one can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     for tool in ("ip", "nft"):
@@ -66,7 +66,7 @@ def missing() -> str | None:
 
 
 def sweep(run: int | None = None) -> None:
-    """Remove the namespaces of processes that are dead, and of `run`, with all that still runs in them."""
+    """Remove the namespaces that dead processes or the process `run` created, and kill every process in them."""
     for file in _NAMESPACES.glob("zm*"):
         maker = re.fullmatch(_NAME, file.name)
         if maker is None or (int(maker[1]) != run and Path("/proc", maker[1]).exists()):
@@ -81,9 +81,9 @@ def sweep(run: int | None = None) -> None:
 class Lan:
     """`count` namespaces on one bridge, each with an IPv4 address (10.77.0.0/16) and an IPv6 one (fd77::/64).
 
-    The LAN at another `site` has 10.78.0.0/16 and fd78::/64, and so on: `lans` joins several.
+    The LAN at another `site` has 10.78.0.0/16 and fd78::/64, and so on: `Lans` joins several LANs.
     With `ipv4=False` only IPv6 is configured; with `ipv6=False` the kernel's IPv6 is off, link-local included. With
-    `dhcp=False` nobody gives addresses, as on a cable between two laptops: only link-local IPv6 is there.
+    `dhcp=False` nodes have only link-local IPv6 addresses, as on a cable between two laptops.
     Processes started by `exec` are ended, and everything is removed, on leaving the context.
     """
 
@@ -147,7 +147,7 @@ class Lan:
         return f"fd{self._subnet}::{self._generation[index]:x}:{index + 1:x}"
 
     def argv(self, index: int, argv: Sequence[str]) -> list[str]:
-        """`argv` wrapped so that it runs in the namespace of node `index` (under the same pid: `ip` execs it)."""
+        """Wrap `argv` so that it runs in the namespace of node `index`. The pid stays the same: `ip` execs it."""
         return ["ip", "netns", "exec", self.names[index], *argv]
 
     def exec(self, index: int, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
@@ -157,7 +157,7 @@ class Lan:
         return process
 
     def run(self, index: int, argv: Sequence[str], timeout_s: float = _COMMAND_S) -> subprocess.CompletedProcess[str]:
-        """Run `argv` in node `index` to its end, output captured as text."""
+        """Run `argv` in node `index`, wait for it to exit, and capture its output as text."""
         return subprocess.run(self.argv(index, argv), capture_output=True, text=True, timeout=timeout_s)
 
     def partition(self, *groups: Sequence[int]) -> None:
@@ -165,7 +165,7 @@ class Lan:
         self._nft(rules.table("bridge", "cut", rules.cut(groups, rules.ports)))
 
     def worsen(self, pairs: Iterable[tuple[int, int]], way: LinkConditions) -> None:
-        """Apply `way` to the links between these pairs of nodes, replacing any earlier degradation."""
+        """Apply the conditions `way` to the links between these pairs of nodes, replacing any earlier degradation."""
         self._nft(rules.table("bridge", "worse", rules.worse(pairs, way, rules.ports)))
 
     def isolate(self, index: int) -> None:

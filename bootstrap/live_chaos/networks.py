@@ -39,7 +39,7 @@ class FaultyNetwork(Protocol):
         """Partition the network into groups."""
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Apply `way` to all links of these swarms, replacing any earlier degradation."""
+        """Apply the conditions `way` to all links of these swarms, replacing any earlier degradation."""
 
     def heal(self) -> None:
         """End the partition and all degradation."""
@@ -81,7 +81,7 @@ class LanNetwork:
         self.close = self._lans.close
 
     def lacks(self, way: LinkConditions) -> str:
-        """nftables can drop frames, but cannot delay them."""
+        """Return a reason if the conditions include a delay, else "". nftables can only drop frames."""
         return "nothing there delays frames (use --no-root)" if way.delay_ms or way.jitter_ms else ""
 
     def settle(self, number: int, swarm: Swarm) -> None:
@@ -115,7 +115,7 @@ class LoopbackNetwork:
         swarm.arguments += ("--no-mdns", "--listen", self._relays.listen(number))
 
     def launch(self, number: int) -> Launch:
-        """Start the node, and register its process id with the relays."""
+        """Return a function that starts the node and registers its process id with the relays."""
 
         def start(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
             process: subprocess.Popen[bytes] = subprocess.Popen(command, **options)

@@ -29,12 +29,12 @@ WORSE = {
     FaultKind.LOSS: LinkConditions(loss=0.1),
     FaultKind.NARROW: LinkConditions(bytes_per_s=4_000),
 }
-LAN_SIZE = 2  # swarms, at least
+LAN_SIZE = 2  # the fewest swarms on one LAN
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One fault of some swarms, by number. `quiet_s` is the pause before it."""
+    """One fault, applied to the swarms with these numbers. `quiet_s` is the pause before it."""
 
     trouble: FaultKind
     swarms: tuple[int, ...]
@@ -59,7 +59,7 @@ class Plan:
     lans: tuple[tuple[int, ...], ...] = ()
 
     def told(self, fault: Fault) -> str:
-        """A fault in words."""
+        """Describe a fault for the user."""
         everyone = len(fault.swarms) == len(self.names)
         who = "everyone" if everyone else " ".join(self.names[number] for number in fault.swarms)
         return f"{who} {fault.trouble.value} for {fault.for_s:g} s"
@@ -76,14 +76,13 @@ def one_after_another(random: Random, count: int, seconds: float) -> tuple[Fault
 
 
 def all_ways_worse(random: Random, count: int, seconds: float) -> tuple[Fault, ...]:
-    """Apply delay, loss and low bandwidth to all links, in random order and for equal times."""
+    """Return one fault each of delay, loss and low bandwidth on all links, in random order and of equal length."""
     kinds = random.sample(list(WORSE), len(WORSE))
     for_s = round(seconds / len(kinds), 1)
     return tuple(Fault(trouble=kind, swarms=tuple(range(count)), quiet_s=0.0, for_s=for_s) for kind in kinds)
 
 
 def no_faults(random: Random, count: int, seconds: float) -> tuple[Fault, ...]:
-    """Return no faults."""
     return ()
 
 
@@ -94,11 +93,11 @@ def spread(order: list[int]) -> tuple[tuple[int, ...], ...]:
 
 
 def split(order: list[int]) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """The two sides of a partition."""
+    """Split the swarms into the two sides of a partition. Return the larger side first."""
     few = minority(len(order))
     return tuple(sorted(order[few:])), tuple(sorted(order[:few]))
 
 
 def minority(count: int) -> int:
-    """How many are cut off: 7 become 5|2, 5 become 3|2, 3 become 2|1."""
+    """Return the size of a partition's smaller side: 7 swarms split into 5|2, 5 into 3|2, and 3 into 2|1."""
     return max(1, min(2, (count - 1) // 2))

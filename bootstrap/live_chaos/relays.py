@@ -24,7 +24,7 @@ from bootstrap.live_chaos.links import Board, Link
 
 RELAY_HOST = "127.0.0.1"
 NODE_HOST = "127.0.0.2"  # dialers use ports on RELAY_HOST, so none can take a stopped node's port
-_LOOKS = 5  # reads of the kernel's table, which may skip a row while it changes
+_LOOKS = 5  # tries to read the kernel's socket table; a read may skip a row while the table changes
 
 
 class Relays:
@@ -50,7 +50,7 @@ class Relays:
         self._board.show(replace(self._board.network, sides=tuple(map(frozenset, groups))))
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Apply `way` to all links of these nodes, replacing any earlier degradation."""
+        """Apply the conditions `way` to all links of these nodes, replacing any earlier degradation."""
         self._board.show(replace(self._board.network, worse=frozenset(nodes), way=way))
 
     def heal(self) -> None:

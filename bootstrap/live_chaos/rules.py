@@ -29,19 +29,19 @@ def no_table(family: str, name: str) -> str:
 
 
 def ports(one: int, other: int) -> list[str]:
-    """Frames from one port of a bridge to another."""
+    """Return the nftables match for frames from one port of a bridge to another."""
     return [f'iifname "p{one}" oifname "p{other}"']
 
 
 def cut(groups: Sequence[Sequence[int]], match: Match) -> Iterator[str]:
-    """Drops everything between different groups."""
+    """Yield the rules that drop all traffic between different groups."""
     for ones, others in itertools.permutations(groups, 2):
         for one, other in itertools.product(ones, others):
             yield from (f"{frames} drop" for frames in match(one, other))
 
 
 def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -> Iterator[str]:
-    """Yield the rules that apply `way` between the pairs, in both directions."""
+    """Yield the rules that apply the conditions `way` between the pairs, in both directions."""
     for one, other in pairs:
         for frames in [*match(one, other), *match(other, one)]:
             if way.loss:

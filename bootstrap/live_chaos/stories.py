@@ -27,10 +27,10 @@ from wire.errors import UsageError
 MIN_SWARMS, MAX_SWARMS = 2, 16
 WRITES_PER_MINUTE = 120  # of each swarm, unless the story says otherwise
 KILLED_WRITES_PER_MINUTE = 600  # per swarm in `recovery`: enough that some are in flight when all are killed
-BUSY_WRITES_PER_MINUTE = 1000  # of all swarms of `high-load`
+BUSY_WRITES_PER_MINUTE = 1000  # in total over all swarms, in `high-load`
 AGENTS = 2  # of each swarm
-TASKS_PER_MINUTE = 30  # of each swarm that has work
-BUSY_AGENTS, BUSY_TASKS_PER_MINUTE = 10, 1000  # of each swarm, and of all swarms, of `high-load`
+TASKS_PER_MINUTE = 30  # per swarm that submits tasks
+BUSY_AGENTS, BUSY_TASKS_PER_MINUTE = 10, 1000  # in `high-load`: agents per swarm, and tasks in total
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,15 +25,15 @@ AGAIN_S = 0.1  # the pause before a retry
 
 
 class Submitter:
-    """The work of one swarm: a task every `pause_s`, each of which takes its agent up to some seconds."""
+    """Submits a task to one swarm every `pause_s`, and collects the results. Each task takes a few seconds."""
 
     def __init__(self, swarm: Swarm, pause_s: float) -> None:
         self.name = swarm.name
-        self.tasks: list[Task] = []  # that have ended
+        self.tasks: list[Task] = []  # filled as the tasks end
         self._swarm = swarm
         self._pause_s = pause_s
         self._accepted: queue.Queue[tuple[int, str] | None] = queue.Queue()
-        self._enough = threading.Event()  # no more work
+        self._enough = threading.Event()  # stop submitting tasks
         self._over = threading.Event()  # stop waiting for results
         self._threads = [threading.Thread(target=each, daemon=True) for each in (self._submit, self._collect)]
 

@@ -25,7 +25,7 @@ from zenmesh._transport import SocketTransport
 
 ZENMESH = (sys.executable, "-m", "bootstrap.cli")
 LIAR = (sys.executable, "-m", "bootstrap.live_chaos.liar")
-INVITES = ("--invites", "1000")  # of `federation create`: the first swarm brings in all others, and each votes
+INVITES = ("--invites", "1000")  # for `federation create`: lets the first swarm invite all others as voters
 ANSWER_S = 10.0
 STOP_S = 10.0
 
@@ -58,7 +58,7 @@ class Swarm:
             config.write("\n[[agents]]\n" + "".join(f"{name} = {json.dumps(pool[name])}\n" for name in pool))
 
     def start(self) -> None:
-        """Start the node in the background; its log lies beside the home."""
+        """Start the node in the background. Its log file is next to the home directory."""
         command = [*self.command, "--home", str(self.path), *self.arguments]
         with self.path.with_suffix(".log").open("ab") as log:
             self.process = self.launch(
@@ -105,7 +105,7 @@ class Swarm:
         return [key for file in sorted(self.path.glob(f"agents/*/work/{DONE}")) for key in file.read_text().split()]
 
     def end(self, how: signal.Signals) -> None:
-        """Stop the process, or kill it; one that does not stop is killed."""
+        """Send the process the signal `how` and wait for it to exit. Kill it after `STOP_S`."""
         if self.process is not None:
             self.process.send_signal(how)
             try:

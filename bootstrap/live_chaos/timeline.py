@@ -38,7 +38,7 @@ class StoryStep:
     worse: tuple[str, ...] = ()
     way: LinkConditions = CLEAR
     healed: bool = False
-    lies: str = ""  # the swarm that lies from now on
+    lies: str = ""  # the swarm that is Byzantine from now on
     killed: tuple[str, ...] = ()
     started: tuple[str, ...] = ()
     paused: tuple[str, ...] = ()
@@ -72,7 +72,7 @@ def live_page(
 def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
     for deed in deeds:
         at = (deed.wall_ms - begin) * MILLISECOND
-        if not deed.started:  # the mark on its lane says so
+        if not deed.started:  # a start already shows as a mark on the swarm's lane
             kind = "cut" if deed.cut else "link" if deed.worse else "lie" if deed.lies else "step"
             yield Record(at, "", Kind.FAULT, (kind, deed.text))
         yield from (Record(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)

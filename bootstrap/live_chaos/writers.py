@@ -56,7 +56,7 @@ class Writer(threading.Thread):
                 self._grown.notify_all()
 
     def wait_for(self, more: int, timeout_s: float) -> bool:
-        """Whether `more` writes are acknowledged within the time."""
+        """Wait for `more` additional acknowledged writes. Return False on timeout."""
         with self._grown:
             wanted = len(self.acknowledged) + more
             return self._grown.wait_for(lambda: len(self.acknowledged) >= wanted, timeout_s)
