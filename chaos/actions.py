@@ -36,7 +36,7 @@ class Left(StrEnum):
 
 
 class Crash(Action, frozen=True, kw_only=True, tag="crash"):
-    """End a process after `steps` more calls to its disk or effects released (0: at once)."""
+    """Crash a process after `steps` more disk calls or released effects (0: at once)."""
 
     host: str
     leaves: Left = Left.KILL
@@ -63,7 +63,7 @@ class Pause(Action, frozen=True, kw_only=True, tag="pause"):
 
 
 class Lag(Action, frozen=True, kw_only=True, tag="lag"):
-    """A busy machine: every event is handled `ms` later."""
+    """Simulate a busy machine: the host handles every event `ms` later."""
 
     host: str
     ms: Millis
@@ -167,7 +167,7 @@ class Silence(Action, frozen=True, kw_only=True, tag="silence"):
 
 
 class Lie(Action, frozen=True, kw_only=True, tag="lie"):
-    """A host sends mutated, replayed and oversized messages at this rate per message of its own."""
+    """A host corrupts, replays or inflates its outgoing messages, each with the probability `rate`."""
 
     host: str
     rate: Probability
@@ -207,7 +207,7 @@ class Deceive(Action, frozen=True, kw_only=True, tag="deceive"):
 
 
 class Trick(StrEnum):
-    """How a member may cheat about work (see `chaos.cheats`)."""
+    """The kinds of forged message about tasks (see `chaos.cheats`)."""
 
     FALSE_RESULTS = "false-results"
     STOLEN_EFFECTS = "stolen-effects"
@@ -242,7 +242,7 @@ class Remove(Action, frozen=True, kw_only=True, tag="remove"):
 
 
 class Task(Action, frozen=True, kw_only=True, tag="task"):
-    """A user gives a task to a free agent: of `targets` if it names some, and within its `budget`."""
+    """A user submits a task. If they are set, `targets` limits its lenders and `budget` limits its cost."""
 
     host: str
     priority: Priority = Priority.NORMAL
@@ -251,7 +251,7 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):
-    """A user submits `count` tasks in one call. Most take milliseconds, so they are sent ahead to their lenders."""
+    """A user submits `count` tasks in one call. Most take milliseconds, so they are queued at their lenders."""
 
     count: Annotated[int, Meta(ge=1, le=1_000)] = 50
 
@@ -260,12 +260,12 @@ class Turn(Task, frozen=True, kw_only=True, tag="turn"):
     """A user sends the next turn of a conversation to a coding agent, as soon as the last one has ended."""
 
     conversation: Name = "talk"
-    takes_ms: Millis = 2_000  # each attempt
+    takes_ms: Millis = 2_000  # the duration of each attempt
     asks: bool = False  # the user is attached, and the agent asks before it ends
 
 
 class Say(Action, frozen=True, kw_only=True, tag="say"):
-    """A user answers the open question of a conversation, or else says something to its agent."""
+    """A user answers the open question of a conversation. If there is none, the user steers its agent."""
 
     host: str
     conversation: Name = "talk"
@@ -285,7 +285,7 @@ class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
 
 
 class Step(Action, frozen=True, kw_only=True, tag="step"):
-    """A user submits a task that runs `after` his earlier steps. With `other`, it changes that host's project."""
+    """A user submits a task that waits for the steps in `after`. With `other`, it changes that host's project."""
 
     host: str
     name: Name = "step"
@@ -294,7 +294,7 @@ class Step(Action, frozen=True, kw_only=True, tag="step"):
 
 
 class Amend(Action, frozen=True, kw_only=True, tag="amend"):
-    """A user says something to the agent of a step, whose change may wait for its review already."""
+    """A user sends a message to the agent of a step, possibly while the step's change already waits for review."""
 
     host: str
     name: Name = "step"
@@ -309,7 +309,7 @@ class Verdict(StrEnum):
 
 
 class Judge(Action, frozen=True, kw_only=True, tag="judge"):
-    """An owner decides on the oldest change that waits for her. She waits a little if there is none."""
+    """An owner decides on her oldest waiting review. If there is none, she waits a few seconds for one."""
 
     host: str
     verdict: Verdict = Verdict.ACCEPT

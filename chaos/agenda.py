@@ -19,7 +19,7 @@ class Agenda:
     """A queue of entries, ordered by time and then by number."""
 
     def __init__(self) -> None:
-        self._near: list[Entry] = []  # a heap of what is due before `_border`
+        self._near: list[Entry] = []  # a heap of the entries that are due before `_border`
         self._border = 0
         self._slots: dict[int, list[Entry]] = {}
         self._order: list[int] = []  # a heap of the slots

@@ -154,7 +154,7 @@ def opposite(body: BallotBody) -> BallotBody:
 
 
 def heavy(body: BallotBody) -> BallotBody:
-    """A ballot that claims to weigh more than all others."""
+    """Return the ballot with a false weight that exceeds all others."""
     return replace(body, weight=BOAST)
 
 
@@ -201,7 +201,7 @@ def _block_at(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, b
 
 
 def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim a lock on a block that nobody prepared, with whatever certificate is at hand."""
+    """Claim a lock on a block that nobody prepared, with an unrelated certificate or with none."""
     change, header = _open_change(message)
     block, certificate = _block_at(liar) or (None, None)
     digest = sha256(header.committed_hash) if block is None or rng.random() < 0.5 else block_hash(block)

@@ -1,4 +1,4 @@
-"""Members that cheat about work: as lender, as borrower, or as bystander.
+"""Members that forge messages about tasks: as lender, as borrower, or as a member with no part in the task.
 
 A cheat knows every recent task with its run and lease, because ids are not secret. It has a task's permit only if the
 task was sent to it. Its node runs the real code, and the forged messages are sent in addition.
@@ -46,7 +46,7 @@ _Forged = Iterator[tuple[PeerId, MessageType, Struct]]
 
 
 def false_result(swarm: str) -> bytes:
-    """The result that a cheat makes up, as JSON."""
+    """Return the result that a cheating swarm forges, as JSON."""
     return f'"made up by {swarm}"'.encode()
 
 
@@ -119,7 +119,7 @@ def _false_checkpoints(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _false_words(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Steer the agent and approve its plan, where it began and where it may have moved to."""
+    """Send forged steering and a plan approval to the run's lender, and to a third node that it may have moved to."""
     id_ = question_of(victim.order.run)
     remarks = work.Remark(rng.bytes(4).hex(), FORGED), work.Remark(id_, FORGED, reply=Reply(id_, (), FORGED, True))
     for lender in (victim.lender, victim.third):

@@ -22,7 +22,7 @@ _PLACE = Path("/chunks")
 
 
 class SimulatedChunks:
-    """The chunks of one process."""
+    """The chunk store of one process."""
 
     def __init__(self, disk: SimulatedDisk) -> None:
         self._store = ChunkStore(_PLACE, disk, clock=lambda: 0.0)
@@ -62,7 +62,7 @@ class SimulatedChunks:
         return names
 
     def pack(self, files: Mapping[str, bytes]) -> bytes:
-        """Store a directory and return its root. Raises StoreError."""
+        """Store a directory and return its root hash. Raises StoreError."""
         rows = [
             [path.encode(), int(Kind.FILE), len(files[path]), 0, self._store.put(files[path])]
             for path in sorted(files)
@@ -74,7 +74,7 @@ class SimulatedChunks:
         return root
 
     def unpack(self, root: bytes) -> dict[str, bytes]:
-        """The files of a directory. Raises MissingChunk, DecodeError and StoreError."""
+        """Return the files of a directory, by path. Raises MissingChunk, DecodeError and StoreError."""
         return {entry.path.decode(): self.content(entry) for entry in self.entries(root)}
 
     def entries(self, root: bytes) -> list[Entry]:

@@ -27,7 +27,7 @@ class Clocks:
         return self._then + (now - self._since) * (_PPM + self.drift_ppm) // _PPM
 
     def true_time_of(self, instant: int) -> int:
-        """The first true time at which the monotonic clock has reached `instant`."""
+        """Return the first true time at which the monotonic clock has reached `instant`."""
         return self._since + -(-(instant - self._then) * _PPM // (_PPM + self.drift_ppm))
 
     def wall_ms(self, now: int) -> int:

@@ -25,13 +25,13 @@ Lines = tuple[str, ...]
 
 @dataclass(slots=True)
 class Work:
-    """The directories of one run."""
+    """The history and the edits of one run of a coding agent."""
 
     run: str
     history: Lines = ()
     edits: Lines = ()
     ended: RunEnded | None = None
-    works_on: bool = False  # on the project of its host
+    works_on: bool = False  # True if the run changes its host's own project
 
     @classmethod
     def of(cls, run: str, files: Mapping[str, bytes]) -> Work:
@@ -50,12 +50,12 @@ class Workspaces:
     """The work of a host's coding agents. It outlives the node's process."""
 
     last: dict[str, Work] = field(default_factory=dict)  # by agent
-    packed: dict[bytes, Lines] = field(default_factory=dict)  # by root, for checkers: they must not use a disk
+    packed: dict[bytes, Lines] = field(default_factory=dict)  # by root hash; checkers must not read a disk
     branches: dict[str, MakeBranch] = field(default_factory=dict)  # of the host's project, by name
-    reverts: bool = False  # its agents leave the project as it was
+    reverts: bool = False  # True if the host's agents leave the project unchanged
 
     def open(self, order: RunTask, shelf: SimulatedChunks) -> Work:
-        """Begin with the directories that the order names. Raises as `SimulatedChunks.unpack` does."""
+        """Load a run's work from the directories that the order names. Raises as `SimulatedChunks.unpack` does."""
         roots = filter(None, (order.changes, order.state, order.checkpoint))
         files = {name: data for root in roots for name, data in shelf.unpack(root).items()}
         work = self.last[order.agent] = Work.of(order.run, files)
@@ -63,7 +63,7 @@ class Workspaces:
         return work
 
     def pack(self, work: Work, shelf: SimulatedChunks) -> tuple[bytes, bytes]:
-        """Return the roots of its edits and of its history. Raises StoreError."""
+        """Store the edits and the history of `work`, and return their root hashes. Raises StoreError."""
         files = work.files()
         edits, history = (shelf.pack({name: files[name]}) for name in (EDITS, HISTORY))
         self.packed |= {edits: work.edits, history: work.history}
@@ -82,7 +82,7 @@ class Workspaces:
         return work.ended
 
     def make_branch(self, order: MakeBranch) -> BranchMade:
-        """Make the branch of a review, or find the one that it has."""
+        """Create the branch of a review, or return the existing one."""
         name = next((name for name, made in self.branches.items() if made.review == order.review), None)
         name = name or order.branch or f"zenmesh/{order.review[:8]}"
         if self.branches.setdefault(name, order).review != order.review:
@@ -91,10 +91,10 @@ class Workspaces:
 
 
 def step_at(host: str, now: int) -> str:
-    """The line of one step."""
+    """Return the line that an agent adds to its work in one step."""
     return f"{host} at {now}"
 
 
 def host_of(line: str) -> str:
-    """The host that made a step."""
+    """Return the host in a line from `step_at`."""
     return line.partition(" ")[0]

@@ -19,7 +19,7 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import MoveAgent, TaskAnswer, TaskSay, TaskStop, TaskSubmit
 
-_LOOK_MS, _PATIENCE_MS = 200, 10_000  # while a user waits for the last turn to end
+_LOOK_MS, _PATIENCE_MS = 200, 10_000  # the poll interval and timeout of waiting for the last turn to end
 _TURNS = 1_000  # the most turns searched on one host
 
 
@@ -56,7 +56,7 @@ def _turn(world: World, action: Turn) -> None:
 
 
 def sayings_in(text: str) -> list[str]:
-    """The texts of `Say` actions in a prompt or a remark. No two actions have the same."""
+    """Return the texts of the `Say` actions in a prompt or a remark. Each action's text is unique."""
     return re.findall(r"<said \S+>", text)
 
 

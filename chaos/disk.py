@@ -47,7 +47,7 @@ class Inode:
 
     @property
     def safe(self) -> bool:
-        """Whether a power cut would leave the file unchanged."""
+        """True if a power cut would leave the file unchanged."""
         return not self.emptied and self.platter == self.data
 
     def empty(self) -> None:
@@ -202,26 +202,26 @@ class SimulatedDisk:
         return sum(len(inode.data) for inode in self.entries.values())
 
     def image(self) -> dict[str, bytes]:
-        """Every file, as the kernel sees it."""
+        """Return the content of every file, including unsynced writes."""
         return {name: bytes(inode.data) for name, inode in self.entries.items()}
 
     def volatile(self) -> list[str]:
-        """The files that a power cut would take away or change."""
+        """Return the names of the files that a power cut would remove or change."""
         durable = self.durable_entries
         return [name for name, inode in self.entries.items() if durable.get(name) is not inode or not inode.safe]
 
     def after_kill(self) -> SimulatedDisk:
-        """The disk as the next process finds it when only the process died."""
+        """Return the disk after a kill of the process. Unsynced writes are still readable, and still not durable."""
         entries, durable, renamed = deepcopy((self.entries, self.durable_entries, self._renamed))
         return SimulatedDisk(rng=self.rng, entries=entries, durable_entries=durable, _renamed=renamed)
 
     def after_power_cut(self) -> SimulatedDisk:
-        """The disk when nothing but what was synced survived."""
+        """Return the disk after a power cut. Only synced data survives."""
         files = {name: bytes(inode.platter) for name, inode in self.durable_entries.items()}
         return SimulatedDisk.holding(files, self.rng)
 
     def after_tear(self, rng: Rng) -> SimulatedDisk:
-        """The disk when each unsynced name change, and a part of each unsynced append, may have survived."""
+        """Return the disk after torn writes. Each unsynced name change, and part of each append, may survive."""
         files = {}
         for name in sorted({**self.durable_entries, **self.entries}):
             inode = rng.choice([self.durable_entries, self.entries]).get(name)

@@ -13,12 +13,12 @@ from chaos.actions import AnyAction, ByzantineFault, Crash, Cut, Deceive, Left, 
 from chaos.scenario import spares_of
 from wire.rng import Rng
 
-MEAN_PAUSE_MS = 4_000  # between two lies of one queen
+MEAN_PAUSE_MS = 4_000  # between two Byzantine faults of one queen
 LONGEST_MS = 40_000
 RATES = (0.1, 0.5, 1.0)
 RARE = {ByzantineFault.ACCUSES: 0.2}  # an accusation with every ping would hide all other faults
 NAMED = 0.5  # the share of eligible governed seeds that have backups
-MOST_BACKED = 2  # queens
+MOST_BACKED = 2  # the most queens that have backups
 FAILS_MS = (12_000, 30_000)  # a queen's downtime: the minimum, and the most added to it
 _MEANWHILE_MS = 14_000  # the usual time until a queen is replaced
 WORDS = 6  # writes per backup; they succeed only while it is queen
@@ -59,7 +59,7 @@ def backed(rng: Rng, hosts: Sequence[str]) -> tuple[str, ...]:
 
 
 def moments(rng: Rng, backups: Sequence[str], faults_s: int) -> list[tuple[str, int]]:
-    """Draw the queens with backups that fail, and the times."""
+    """Draw the failures of queens that have backups, as (host, time) pairs."""
     latest = max(1, faults_s * 1_000 - 5_000)
     return [(host, rng.randbelow(latest)) for host in dict.fromkeys(backups) for _ in range(1 + rng.randbelow(2))]
 

@@ -48,7 +48,7 @@ from mesh.protocol.work.migration.source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
 _USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *REVIEWING, *GOVERNANCE_ACTIONS)
-_LOOK_MS, _PATIENCE_MS = 50, 10_000  # while an operator waits for an agent to start work
+_LOOK_MS, _PATIENCE_MS = 50, 10_000  # the poll interval and timeout of waiting for an agent to start work
 
 
 def perform(world: World, action: AnyAction) -> None:

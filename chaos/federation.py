@@ -79,7 +79,7 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the verified chain if the disk has exactly its blocks. On None, the node verifies its own."""
+        """Return the verified chain if the disk has exactly its blocks. Otherwise the node must verify its own."""
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
 
@@ -115,7 +115,7 @@ def found(
 
 
 def _by_creator(chain: Chain, homes: Sequence[Home], others: Sequence[Home]) -> None:
-    """A block with all admissions and one with all promotions."""
+    """Append one block with all admissions and one with all promotions, signed by the creator."""
     for make in (_admission, _promotion) if others else ():
         txs = [make(chain, home) for home in others]
         chain.append(*chain.propose(txs, _FOUNDED_MS + 1, homes[0].queen))

@@ -56,25 +56,25 @@ NAME = "random"
 MEAN_PAUSE_MS = 1_500  # between two faults
 WRITES_PER_S = 2
 KEYS = 12  # per swarm; few, so that writes collide
-MEMOLESS = 16  # one in so many seeds verifies every signature anew
-WITH_AGENTS = 0.98  # of the seeds have swarms that lend agents to each other
+MEMOLESS = 16  # one seed in this many runs without the shared signature cache
+WITH_AGENTS = 0.98  # the share of seeds in which swarms lend agents to each other
 TASKS_PER_S = 0.5
 DEMANDING_PER_S = 0.2  # tasks that name their lenders, or a budget
 BATCHES_PER_S = 0.05  # at most
-BATCH_LEAD_MS = 400  # before a fault, at most
-COSTLY = 0.3  # of the lenders
+BATCH_LEAD_MS = 400  # the longest time by which a batch precedes a fault
+COSTLY = 0.3  # the share of lenders whose agents have a cost
 MOST_MOVES_PER_S = 1.0
-WITH_CODERS = 0.7  # of the seeds with agents also have coding agents
-WITH_OWNERS = 0.5  # of the seeds with agents also have steps and reviews
-PRIVATE = 0.25  # of the hosts that have those
+WITH_CODERS = 0.7  # the share of seeds with agents that also have coding agents
+WITH_OWNERS = 0.5  # the share of seeds with agents that also have steps and reviews
+PRIVATE = 0.25  # the share of hosts with coding agents that keep their histories private
 MOST_CONVERSATIONS = 3
-STEERED = 0.3  # of the turns
-ASKS = 0.3  # of those
-CANCELLED = 0.3  # of the turns
+STEERED = 0.3  # the share of turns that a user steers
+ASKS = 0.3  # the share of steered turns in which the agent asks a question
+CANCELLED = 0.3  # the share of turns that a user cancels
 LONG = 0.2  # the share of turns that may outlast the timeout for a lost lender
 MOST_HAND_ONS = 12
-GOVERNED = 0.95  # of the seeds have a federation that governs itself
-SCATTERED = 0.4  # of the seeds have hosts that nobody can dial, and that move
+GOVERNED = 0.95  # the share of seeds in which the queens govern
+SCATTERED = 0.4  # the share of seeds with hosts that cannot be dialled, and addresses that change
 MOST_ADDRESSES = 4  # the most address changes of one host
 SETTLE_S, GOVERNED_SETTLE_S = 60, 180  # failed views lengthen the later ones
 _HOSTILE_SHARE = 3  # fewer than one host in this many is hostile
@@ -215,7 +215,7 @@ def tasks(rng: Rng, hosts: list[str], faults_s: int, per_s: float = TASKS_PER_S)
 
 
 def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Work for certain swarms only, or within a budget."""
+    """Draw tasks that are limited to certain lenders or to a budget."""
     return [
         Task(
             at_ms=rng.randbelow(faults_s * 1_000),
@@ -244,14 +244,14 @@ def batches(
 
 
 def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Users send turn after turn. They cancel some, and then often go on at once. Operators move conversations."""
+    """Draw conversations and their moves. Some turns are cancelled, and the next turn then often follows at once."""
     actions: list[AnyAction] = [
         MoveConversations(at_ms=rng.randbelow(faults_s * 1_000), host=rng.choice(coders))
         for _ in range(rng.randbelow(MOST_HAND_ONS + 1))
     ]
     for number in range(1 + rng.randbelow(MOST_CONVERSATIONS)):
         host, name, at = rng.choice(hosts), f"talk{number}", rng.randbelow(10_000)
-        others = tuple(coder for coder in coders if coder != host)  # its own agents would go first
+        others = tuple(coder for coder in coders if coder != host)  # it would prefer its own agents
         while at < faults_s * 1_000:
             takes = 100 + rng.randbelow(25_000 if rng.random() < LONG else 4_000)
             actions.append(Turn(at_ms=at, host=host, targets=others, conversation=name, takes_ms=takes))
@@ -265,7 +265,7 @@ def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: i
 
 
 def steered(rng: Rng, actions: list[AnyAction], hostile: list[str], faults_s: int) -> list[AnyAction]:
-    """Users talk into some turns, often just as they end, and answer questions. Hostile members try the same."""
+    """Add steering messages and answers to some turns, often just as they end. Hostile members forge them too."""
     drawn: list[AnyAction] = [
         Cheat(at_ms=rng.randbelow(faults_s * 1_000), host=host, trick=Trick.FALSE_WORDS, for_ms=rng.randbelow(30_000))
         for host in hostile
@@ -306,7 +306,7 @@ def moves(rng: Rng, lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
 
 
 def moved(rng: Rng, hosts: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Some hosts get another address, once or several times."""
+    """Draw one or more address changes for some of the hosts."""
     return [
         Roam(at_ms=rng.randbelow(faults_s * 1_000), host=host)
         for host in rng.sample(hosts, rng.randbelow(len(hosts) + 1))

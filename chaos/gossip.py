@@ -49,7 +49,7 @@ class _Subscriber:
 
 
 class Gossip:
-    """Every topic of a world (there is one per federation)."""
+    """The gossip network of a world. It has one topic per federation."""
 
     def __init__(self, world: Simulation, links: Links) -> None:
         self._links = links
@@ -81,7 +81,7 @@ class Gossip:
         host, linked = subscriber.host, self._links.linked
         for name, neighbour in subscriber.mesh.items():
             other = self._subscribers.get(name)
-            has = other is not None and letter.number in other.seen  # then it says IDONTWANT
+            has = other is not None and letter.number in other.seen  # it would have sent IDONTWANT
             if name != source and not has and linked(host, neighbour):
                 self._pass(host, neighbour, letter)
 

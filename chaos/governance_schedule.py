@@ -14,7 +14,7 @@ from chaos.fault_schedule import backed
 from chaos.scenario import Policy
 from wire.rng import Rng
 
-MEAN_PAUSE_MS = 2_500  # between two motions
+MEAN_PAUSE_MS = 2_500  # between two proposals
 VOTES_PER_S = 1
 LEAST_TO_SPARE = 4  # no swarm leaves a smaller federation
 _MEANWHILE_MS = 14_000  # the usual time from a queen's failure to its replacement
@@ -66,7 +66,7 @@ def governance_fields(rng: Rng, hosts: list[str]) -> GovernanceFields:
 
 
 def _ends(rng: Rng, hosts: list[str]) -> tuple[tuple[str, int], ...]:
-    """Draw the certificates that expire within a minute. One federation in four has some, up to all of them."""
+    """Draw the certificates that expire within a minute. In one seed in four, some or all of them do."""
     few = rng.sample(hosts, 1 + rng.randbelow(len(hosts))) if rng.random() < 0.25 else []
     return tuple((host, 1 + rng.randbelow(60)) for host in sorted(few))
 
@@ -88,7 +88,7 @@ def motions(
 
 
 def questions(rng: Rng, hosts: list[str], faults_s: int) -> list[AnyAction]:
-    """Proposals that change nobody's membership, and ballots on whatever is open."""
+    """Draw proposals that leave the membership unchanged, and ballots on open proposals."""
     actions: list[AnyAction] = []
     kinds = rng.sample(list(MOTIONS), 1 + rng.randbelow(len(MOTIONS)))
     at = 0
@@ -113,7 +113,7 @@ def _motion(rng: Rng, hosts: list[str], name: str, at: int) -> Propose:
 
 
 def _departure(rng: Rng, hosts: list[str], length: int, failures: Sequence[int]) -> list[AnyAction]:
-    """One swarm leaves, or is expelled and perhaps let in again."""
+    """Draw a swarm's departure: it leaves, or others propose to expel it and later to reinstate it."""
     gone, at = rng.choice(hosts), rng.randbelow(length)
     if failures:
         at = min(length - 1, failures[at % len(failures)] + at % _MEANWHILE_MS)

@@ -51,15 +51,15 @@ class Host:
     clocks: Clocks = field(default_factory=Clocks)
     process: Running | None = None
     boots: int = 0
-    height: int = 0  # of its chain, after its last step
+    height: int = 0  # the height of its chain after its last step
     lag: int = 0  # microseconds by which every event is handled late
     leaves: Left = Left.KILL  # what the next crash leaves of unsynced writes
     robbed: bool = False  # its disk was lost or rolled back, so it may have forgotten what it signed
     rotten: bool = False  # bits on its disk were flipped: the only copy of something may be lost
     byzantine: bool = False  # it lies or has a twin, and is exempt from the invariants
     image: dict[str, bytes] = field(default_factory=dict)
-    archive: MemoryArchive = field(default_factory=MemoryArchive)  # of ended tasks: a write is atomic and durable
-    archive_image: MemoryArchive | None = None  # at the last start
+    archive: MemoryArchive = field(default_factory=MemoryArchive)  # ended tasks; writes are atomic and durable
+    archive_image: MemoryArchive | None = None  # the archive at the last start
     workspaces: Workspaces = field(default_factory=Workspaces)
     asked: dict[int, str] = field(default_factory=dict)
     replies: dict[int, Outcome] = field(default_factory=dict)

@@ -75,7 +75,7 @@ def _link(world: World, action: Link) -> None:
 
 
 def _set(link: Conditions, to: Conditions) -> None:
-    """Copy the delay, bandwidth and error rates of `to`. Cuts and clogs stay."""
+    """Copy the delay, bandwidth and error rates of `to` into `link`. Its cuts and clogs are unchanged."""
     link.delay, link.jitter, link.bytes_per_s = to.delay, to.jitter, to.bytes_per_s
     link.loss, link.corrupt, link.duplicate, link.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
 

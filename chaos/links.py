@@ -37,7 +37,7 @@ _LOSSLESS = (Channel.SYNC, Channel.BULK, Channel.JOIN)  # these lanes drop nothi
 
 @dataclass(slots=True)
 class Conditions:
-    """One direction between two hosts; times in microseconds, probabilities per message."""
+    """The conditions of one direction between two hosts. Times are microseconds, probabilities are per message."""
 
     delay: int = 300
     jitter: int = 400
@@ -118,7 +118,7 @@ class Links:
         return other.peer in self._trusted[host.name]
 
     def neighbours(self, host: Host) -> Iterator[Host]:
-        """Hosts that gossip may pass to and from: linked and trusted at both ends."""
+        """Yield the hosts that `host` can gossip with: they are linked, and both ends trust each other."""
         for connection in self.of(host).values():
             other = connection.other(host)
             if other is not None and self.trusts(host, other) and self.trusts(other, host):
@@ -139,7 +139,7 @@ class Links:
         return connection is not None and connection.other(host) is other
 
     def disturbed(self, host: Host, peer: PeerId) -> int | None:
-        """Return until when probes between `host` and `peer` were disturbed, or None if they never were."""
+        """Return the last time at which a fault affected probes between `host` and `peer`, or None if none did."""
         connection = self.of(host).get(peer)
         return self._world.now if connection is None or not connection.whole else connection.disturbed
 
@@ -165,7 +165,7 @@ class Links:
     # messages
 
     def send(self, host: Host, peer: PeerId, channel: Channel, message: bytes) -> None:
-        """Send on a link, if there is one."""
+        """Send a message to `peer`. Do nothing if `host` has no link to it."""
         world, name = self._world, host.name
         connection = self._links[name].get(peer)
         if connection is None:
@@ -297,7 +297,7 @@ class Links:
         if stale is not None:
             better = bool(stale.below) and carrier is None
             if stale.other(target) is host and not better:
-                return  # two dials crossed: the first stays
+                return  # both hosts dialled at once: the first connection stays
             if stale.other(target) not in (host, None):
                 self._failed(host, target.peer, address, "reset", [])  # its twin is connected
                 return
@@ -323,7 +323,7 @@ class Links:
             target.process.feed(PeerUp(peer=host.peer, address=theirs, inbound=True))
 
     def disconnect(self, host: Host, peer: PeerId, reason: str) -> None:
-        """Close the link, on this side at once."""
+        """Close the link to `peer`. It ends at once for `host`, and later for the peer."""
         connection = self.of(host).get(peer)
         if connection is not None:
             self._broken(host, connection, reason)

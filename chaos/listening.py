@@ -1,4 +1,4 @@
-"""The dialogue of a simulated coding agent. As the real adapter does, it notes each remark in its history, once."""
+"""The dialogue of a simulated coding agent. Like the real adapter, it adds each remark to its history only once."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from chaos.coding import Lines, Work
 from mesh.protocol.agent_io import RunOutput, RunTask, TellRun, Words
 from mesh.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
 
-HEARD = "heard"  # begins a line of a history: then an id, and the text
+HEARD = "heard"  # the prefix of a remark's line in a history; the remark's id and text follow
 
 
 def heard_in(history: Lines) -> list[tuple[str, str]]:
-    """The id and the text of each remark, and of each prompt in plain text."""
+    """Return the id and the text of each remark, and of each plain-text prompt, in a history."""
     parts = (line.split(" ", 2) for line in history if line.startswith(f"{HEARD} "))
     return [(id_, text) for _, id_, text in parts]
 
 
 def question_of(run: str) -> str:
-    """The id of the question that a run may ask. A cheat can guess it."""
+    """Return the id of the question that a run may ask. It is predictable, so that a cheat can forge an answer."""
     return "q" + run.partition("@")[0][-8:]
 
 
@@ -41,7 +41,7 @@ class Listener:
         self._unheard, self._attended = [*prompt, *self.order.words], self.order.attended
 
     def take(self, order: TellRun, work: Work | None) -> bool:
-        """Take an order. Return True if it closes the open question."""
+        """Handle a `TellRun` order from the node. Return True if it closes the open question."""
         self.told.append(order)
         self._unheard += [order.words] if order.words else []
         self._attended = self._attended if order.attended is None else order.attended
@@ -55,7 +55,7 @@ class Listener:
         return True
 
     def listen(self, work: Work) -> None:
-        """Add the messages that have arrived to the history."""
+        """Add the messages received since the last call to the history."""
         unheard, self._unheard = self._unheard, []
         for words in unheard:
             self._hear(words, work)

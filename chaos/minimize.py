@@ -127,7 +127,7 @@ class Minimizer:
                         self._breaks(actions=tuple(actions))
 
     def _fewer_closed(self) -> None:
-        """Try to make each closed host dialable."""
+        """Try to remove each host from the list of hosts that cannot be dialled."""
         for host in self.best.closed:
             self._breaks(closed=tuple(one for one in self.best.closed if one != host))
 
@@ -151,7 +151,7 @@ def _checker(violation: Violation | None) -> str:
 
 def without(scenario: Scenario, number: int) -> dict[str, object]:
     """Return the changes that remove swarm `number` and renumber the rest. A core without a majority is redrawn."""
-    gone = {f"s{number}{what}" for what in ("", "'", *SPARES)}  # itself, its twin, its backups
+    gone = {f"s{number}{what}" for what in ("", "'", *SPARES)}  # the swarm, its twin and its backups
 
     def renamed(host: str) -> str:
         digits = host.strip(f"s'{SPARES}")

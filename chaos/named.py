@@ -29,7 +29,7 @@ LOAD_PER_S = 20  # writes and removals of all users together
 TASKS_PER_S = 5  # about half of what the agents of ten swarms can do
 _MOST_CUT_OFF = 2
 
-Story = Callable[[Rng, list[str], int], list[AnyAction]]  # randomness, hosts, length in milliseconds
+Story = Callable[[Rng, list[str], int], list[AnyAction]]  # takes a generator, the hosts and the length in ms
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,7 @@ class Named:
     least: int = 1
     story: Story | None = None  # None: drawn by the seed
     per_s: int = 2
-    tasks_per_s: float = 0.5  # that users give to the agents of all swarms
+    tasks_per_s: float = 0.5  # in total over all users
     hostile: int = 0  # how many of the last hosts are hostile
 
 
@@ -72,7 +72,7 @@ def named(
 
 
 def again(scenario: Scenario) -> str:
-    """The command that makes and runs a named scenario again."""
+    """Return the command line that runs a named scenario again."""
     planted = f" --canary {shlex.quote(scenario.canary)}" if scenario.canary else ""
     return (
         f"zenmesh chaos run {shlex.quote(scenario.name)} --swarms {scenario.swarms} --seed {scenario.seed}"
@@ -110,7 +110,7 @@ def _happy_path(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 def _partition(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """A minority of at most two is cut off for the middle half."""
+    """Cut off a minority of at most two hosts for the middle half of the run."""
     size = min(_MOST_CUT_OFF, max(1, (len(hosts) - 1) // 2))
     away = set(rng.sample(hosts, size))
     one, other = (tuple(host for host in hosts if (host in away) is cut_off) for cut_off in (True, False))
@@ -118,7 +118,7 @@ def _partition(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 def _byzantine(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """The last swarm corrupts messages throughout, ignores some peers for a while, and finally gets a twin."""
+    """Make the last swarm corrupt messages throughout, ignore some peers for a while, and finally get a twin."""
     liar, others = hosts[-1], hosts[:-1]
     deaf = tuple(rng.sample(others, 1 + len(others) // 3))
     return [
@@ -129,13 +129,13 @@ def _byzantine(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 def _high_load(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """All links are slow and lossy."""
+    """Make all links slow and lossy."""
     everyone = tuple(hosts)
     return [Link(at_ms=0, sources=everyone, targets=everyone, for_ms=length, delay_ms=20, jitter_ms=30, loss=0.005)]
 
 
 def _recovery(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """Twice all processes end at one instant, by SIGKILL, a power cut or torn writes, and start one after another."""
+    """Crash all processes at once, twice, by SIGKILL, a power cut or torn writes. Restart them one after another."""
     actions: list[AnyAction] = []
     for at in (length // 3, 2 * length // 3):
         for number, host in enumerate(rng.shuffled(hosts)):

@@ -19,11 +19,11 @@ Result = TypeVar("Result")
 
 
 class _Planted(partial[Any]):
-    """A bug, bound to its object. It can be pickled with it."""
+    """A replacement method, bound to its object. It can be pickled with the object."""
 
 
 def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Arguments], Result]) -> None:
-    """From now on the object of `method` calls `bug` instead, with itself as the first argument."""
+    """Replace the bound `method` with `bug` on its object. `bug` gets the object as its first argument."""
     assert isinstance(method, MethodType), "a method takes one bug"
     setattr(method.__self__, method.__name__, _Planted(bug, method.__self__))
 

@@ -126,13 +126,13 @@ class Process:
         self.inbox: deque[InEvent] = deque()
         self.paused = False
         self.in_doubt = False  # its disk may have lost what it signed, and the last shutdown was not clean
-        self.fuse: int | None = None  # effects that are still released before a crash
+        self.fuse: int | None = None  # the number of effects to release before a planned crash
         self._wake_at: int | None = None
-        self._deadline: int | None = None  # of the node, after its last step, on its own clock
+        self._deadline: int | None = None  # the node's next deadline, on its own clock
 
     @classmethod
     def boot(cls, world: Environment, host: Host) -> Process:
-        """Start on what is on the disk. Raises Crash, or StoreError when the disk cannot be used."""
+        """Start a node from the host's disk. Raises Crash, or StoreError if the disk cannot be used."""
         host.boots += 1
         store, read = Store.open(STATE, host.disk, expected=True)
         found = world.rules.opened(read)
@@ -204,7 +204,7 @@ class Process:
 
     @property
     def alive(self) -> bool:
-        """Not crashed, halted or stopped."""
+        """True if the process has not crashed, halted or stopped."""
         return self.host.process is self
 
     def tick(self) -> None:
@@ -259,7 +259,7 @@ class Process:
                 self._wake_by(deadline)
 
     def _tell_wall(self) -> None:
-        """Send the node its wall clock if that differs from the node's estimate."""
+        """Send the node its host's wall clock time if that differs from the node's estimate. Repeat every second."""
         if self.alive:
             clocks, now = self.host.clocks, self.world.now
             if not self.node.context.wall.holds(clocks.wall_ms(now), clocks.monotonic(now)):

@@ -22,14 +22,14 @@ from mesh.protocol.work.review_commands import AcceptReview, RejectReview, SendR
 from wire.rng import Rng
 
 MOST_STEPS = 6
-CHANGES = 0.6  # of the steps go to an owner
-AMENDED = 0.2  # of those
-BEFORE_FAULT_MS = 600  # at most; git needs 500 ms
-_LOOK_MS, _PATIENCE_MS = 200, 5_000  # while an owner waits for a change
+CHANGES = 0.6  # the share of steps that change an owner's project
+AMENDED = 0.2  # the share of those changing steps that the user amends
+BEFORE_FAULT_MS = 600  # the longest time by which a verdict precedes a fault; git needs 500 ms
+_LOOK_MS, _PATIENCE_MS = 200, 5_000  # the poll interval and timeout of an owner who waits for a change
 
 
 def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequence[int], end: int) -> list[AnyAction]:
-    """Draw one user's steps, and the verdicts of owners. Half of those come just before one of the `faults`."""
+    """Draw one user's steps, and the owners' verdicts. About half of the verdicts come just before a fault."""
     host, at = rng.choice(hosts), rng.randbelow(end // 3 + 1)
     actions: list[AnyAction] = []
     names: list[str] = []
@@ -51,7 +51,7 @@ def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequenc
 
 
 def reviews_of(host: Host) -> list[Review]:
-    """The reviews that a host's node has now."""
+    """Return the reviews of a host's node, or [] if the node is down."""
     return [] if host.process is None else list(host.process.node.services.find(Reviews)._reviews.values())
 
 

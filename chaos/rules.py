@@ -20,7 +20,7 @@ from wire.rng import Rng
 
 _REPLAYS = 64  # messages that a Byzantine host keeps for replay
 _MOST_COUNTED = 1 << 16  # the most messages whose repetitions are counted
-_BOMB = b"\x82\x04" + b"\x5a\x00\x40\x00\x00"  # a BATCH that claims four mebibytes and ends
+_BOMB = b"\x82\x04" + b"\x5a\x00\x40\x00\x00"  # a truncated BATCH whose header claims 4 MiB
 
 
 class Speaker(Protocol):
@@ -57,7 +57,7 @@ class Rules:
     def __init__(self, rng: Rng) -> None:
         self._chances = Chances(rng)
         self._kept: dict[str, deque[bytes]] = {}  # per host, the messages that it may replay
-        self.lies: dict[str, float] = {}  # per host, the rate at which it lies
+        self.lies: dict[str, float] = {}  # per host, the share of its messages that are corrupted
         self.deceivers: dict[str, ByzantineQueen] = {}  # the Byzantine queens, by host
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:

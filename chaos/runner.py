@@ -62,7 +62,7 @@ def run(
     keep: bool = False,
     progress: Callable[[int], None] = lambda now: None,
 ) -> Report:
-    """Run `scenario` to its end or to the first violation; `progress` is told the virtual time now and then.
+    """Run `scenario` to its end or to the first violation; `progress` is called regularly with the virtual time.
 
     `rules` defaults to those of the scenario's canary. Raises UsageError for an unknown canary.
     """

@@ -48,7 +48,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     policy: Policy = Policy.APPROVE
     votes_to_all: Annotated[int, Meta(ge=0)] = 6  # up to this many voters, votes go to all; above, to the leader
     late: tuple[str, ...] = ()  # swarms that start only once the queens have admitted them
-    backups: tuple[str, ...] = ()  # with `govern`: queens with a backup (`spares_of`); listed twice for two
+    backups: tuple[str, ...] = ()  # with `govern`: queens with a backup (`spares_of`); listed twice: two backups
     # hosts, and the seconds until their certificates expire
     expire_s: tuple[tuple[str, Annotated[int, Meta(ge=0)]], ...] = ()
     checkpoint_every: Annotated[int, Meta(ge=1)] = 100  # in blocks; a node 1.25 times as far behind uses state sync
@@ -61,7 +61,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     memo: bool = True  # verify each signature once per run; if False, every node verifies it
     canary: str | None = None  # a planted fault that the world injects
     note: str = ""  # why this scenario is kept
-    digest: str | None = None  # of the trace of the run that wrote this file
+    digest: str | None = None  # the trace digest of the run that wrote this file
     format: Literal[1] = 1
 
     def __post_init__(self) -> None:
@@ -105,12 +105,12 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:
-    """The hosts of the backups of each queen, in the order of their ranks: `s1b`, and `s1c` where there are two."""
+    """Return the names of each queen's backup hosts, by rank. For `s1` they are `s1b`, and `s1c` if it has two."""
     return {host: tuple(f"{host}{letter}" for letter in SPARES[: backups.count(host)]) for host in backups}
 
 
 def hosts_of(action: AnyAction) -> tuple[str, ...]:
-    """Every host that an action names."""
+    """Return every host that an action names."""
     fields = msgspec.structs.asdict(action)
     single = [fields[name] for name in ("host", "other") if fields.get(name) is not None]
     groups = [fields[name] for name in ("sources", "targets", "towards") if name in fields]
@@ -118,15 +118,15 @@ def hosts_of(action: AnyAction) -> tuple[str, ...]:
 
 
 def dump(scenario: Scenario) -> bytes:
-    """The JSON text of a scenario, for people to read and edit."""
+    """Encode a scenario as indented JSON, for people to read and edit."""
     return msgspec.json.format(msgspec.json.encode(scenario), indent=2) + b"\n"
 
 
 def load(text: bytes) -> Scenario:
-    """The scenario that a JSON text describes.
+    """Decode a scenario from JSON.
 
     Raises:
-        UsageError: names the field and the rule.
+        UsageError: the text is no valid scenario; the message names the field and the rule.
     """
     try:
         return msgspec.json.decode(text, type=Scenario)

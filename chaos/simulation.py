@@ -34,7 +34,7 @@ class Simulation:
         self._numbers = 0
 
     def host_of(self, peer: PeerId) -> Host | None:
-        """The first host of a peer."""
+        """Return the first host with this peer id (not its twin), or None."""
         return self._peers.get(peer)
 
     def at_address(self, address: str) -> Host | None:

@@ -17,7 +17,7 @@ import msgspec
 from wire.frame import code_of
 from wire.types import MessageType
 
-RING = 4096  # records kept when not all are
+RING = 4096  # the number of latest records that are kept without `keep`
 _TYPE_NAMES: dict[int, str] = {kind.value: kind.name for kind in MessageType}
 _BLOCK, _TOGETHER = 1 << 16, 1 << 10  # bytes, and records, that are hashed together
 _ENCODER = msgspec.json.Encoder()
@@ -67,7 +67,7 @@ class Record(NamedTuple):
 
 
 class Trace:
-    """The record of one run. With `keep` every record stays, for the timeline page."""
+    """The trace of one run. With `keep` it holds every record, for the timeline page."""
 
     def __init__(self, keep: bool = False) -> None:
         self._records: deque[_Raw] = deque(maxlen=None if keep else RING)

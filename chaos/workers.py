@@ -6,8 +6,8 @@ Scenarios draw these from their seed, and tests set them.
 A run that moves takes two files along: its progress, and a checksum of it. If the two come from different
 checkpoints, its answer is wrong.
 
-The run of a coding agent (`RunTask.saves`) also has work (`chaos.coding`). It saves the work after each step, reports
-it however the run ends, and reports it again when its node starts. It reads its borrower's messages before each step
+The run of a coding agent (`RunTask.saves`) also has files (`chaos.coding`). It saves them after each step, reports
+them however the run ends, and again when its node starts. It reads its borrower's messages before each step
 (`chaos.listening`).
 """
 
@@ -61,14 +61,14 @@ from wire.time import SECOND
 POOL = Pool(type="coder", command=("simulated",), count=2, mode=Mode.LINES)
 ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # the share of runs that crash
-_BATCH = b'{"do":"batch"'  # begins the input of a task of a batch
-_QUICK = 0.98  # the share of those runs that are short; the others delay the queued tasks
+_BATCH = b'{"do":"batch"'  # the prefix of the input of every task in a batch
+_QUICK = 0.98  # the share of batch tasks that are short; the others delay the queued tasks
 _RESTART = SECOND
 _DISK = 2_000  # the duration of a disk operation
 _COPY = SECOND // 50
-_GIT = SECOND // 4  # before a branch exists, and again before the node hears of it
-_STEP = SECOND  # of a coding agent
-_RECOVERY = SECOND // 2  # the time to recover its work after a start
+_GIT = SECOND // 4  # the time to create a branch, and again the time until the node is told
+_STEP = SECOND  # the duration of one step of a coding agent
+_RECOVERY = SECOND // 2  # the time to recover a coding agent's work after a start
 
 
 @dataclass(slots=True)
@@ -78,8 +78,8 @@ class Run:
     host: str
     order: RunTask
     takes: int = 0
-    effects: Sequence[str] = ()  # keys that it has yet to ask for, when half of the work is done
-    breaks: bool = False  # its process ends at that point instead
+    effects: Sequence[str] = ()  # the keys of the effects that it still has to request, at half of its work
+    breaks: bool = False  # its process crashes at half of its work
     done: int = 0  # the work done at the time `began`
     began: int = 0
     ended: int | None = None
@@ -94,7 +94,7 @@ class Run:
     listener: Listener | None = None  # of a coding agent
 
     def done_at(self, now: int) -> int:
-        """How much of its work is done."""
+        """Return how many microseconds of the run's work are done at `now`."""
         done = self.done + (now - self.began if self.works else 0)
         return min(done, self.takes // 2 if self.effects else self.takes)
 
@@ -117,20 +117,20 @@ class Behaviour(Protocol):
         """Set `takes`, `effects` and `breaks` of a new run. A checkpoint overrides the first two."""
 
     def last_step(self) -> int:
-        """The time that an agent needs to stop for a move."""
+        """Return the time that an agent needs to stop for a move."""
 
     def outcome(self, run: Run) -> RunEnded:
-        """The report of a run that has done all its work."""
+        """Return the final report of a run that has done all its work."""
 
 
 def answer_to(task: str) -> bytes:
-    """The only right result of a task in a scenario, as JSON."""
+    """Return the only correct result of a task in a scenario, as JSON."""
     return b'"%s"' % sha256(task.encode()).hex()[:16].encode()
 
 
 @dataclass(slots=True)
 class Seeded:
-    """Agents of scenarios: each run has one effect, and a few break. A coding agent answers with its history."""
+    """The `Behaviour` of scenarios: a run has one effect, and a few crash. A coding agent returns its history."""
 
     rng: Rng
     load: int = SECOND // 5
@@ -138,7 +138,7 @@ class Seeded:
     def plan(self, run: Run) -> None:
         if run.order.checkpoint is not None:
             return
-        if run.order.saves:  # the input is plain words if the node has made the turn
+        if run.order.saves:  # the input is plain text if the node itself created the turn
             turn = Turn(at_ms=0, host="") if run.order.raw else msgspec.json.decode(run.order.input, type=Turn)
             run.takes, run.asks = 2 + 1000 * turn.takes_ms, turn.asks
             run.breaks = self.rng.random() < _BREAKS
@@ -158,7 +158,7 @@ class Seeded:
 
 
 class Site(NamedTuple):
-    """The process that has the agents. `later` and `tell` do nothing once it has ended."""
+    """What the agents need from their node's process. `later` and `tell` do nothing once that process has ended."""
 
     host: str
     disk: SimulatedDisk
@@ -176,11 +176,11 @@ class Workers:
         self._pools = pools
         self._behaviour = behaviour
         self._runs: dict[str, Run] = {}  # by agent
-        self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
+        self._epochs: dict[str, int] = {}  # by agent: the highest epoch in its orders
 
     @cached_property
     def shelf(self) -> SimulatedChunks:
-        """The directories of this host; most scenarios have none."""
+        """The chunk store of this host. It is created on first use, because most scenarios need none."""
         return SimulatedChunks(self._site.disk)
 
     def take(self, order: msgspec.Struct) -> None:
@@ -245,14 +245,14 @@ class Workers:
                 site.later(_DISK, lambda: self._carry_out(order))
 
     def at_work(self, name: str) -> bool:
-        """Whether a process of an agent is on this run, or about to be."""
+        """Return True if an agent's process works on this run, or is about to."""
         return any(not run.frozen for run in self._of(name))
 
     def busy(self, agent: str) -> bool:
         return agent in self._runs
 
     def asking(self) -> list[str]:
-        """The runs that cannot end without an answer of their borrower."""
+        """Return the runs that cannot end until their borrower answers a request for an effect."""
         return [run.order.run for run in self._runs.values() if run.effects]
 
     def _of(self, name: str) -> list[Run]:
@@ -356,7 +356,7 @@ class Workers:
                 site.tell(RunSaved(run=work.run, files=files, state=state))
 
     def _recover(self, agent: str) -> None:
-        """Report the run that the agent had last. The node may not have written down its end."""
+        """Report the agent's last run again after a restart, because the node may not have persisted its end."""
         workspaces = self._site.workspaces
         work = workspaces.last[agent]
         lost = RunEnded(run=work.run, error="its node ended", lost=True)

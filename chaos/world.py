@@ -49,19 +49,19 @@ class Observer(Protocol):
     """Watches every step and changes nothing."""
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
-        """A node has handled `event`, and its effects have been released."""
+        """Called after a node has handled `event` and released its effects."""
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> None:
-        """A user is about to ask a node."""
+        """Called before a user's request is sent to a node."""
 
     def persisted(self, world: World, process: Running, record: Persist) -> None:
-        """A record is durable."""
+        """Called after `record` has become durable."""
 
     def releasing(self, world: World, process: Running, effect: Effect) -> None:
-        """An effect is about to leave a process."""
+        """Called before a process releases `effect`."""
 
     def fallen(self, world: World, process: Running, invariant: str) -> None:
-        """A node has stopped because one of its own invariants is broken."""
+        """Called after a node has stopped because one of its own invariants is broken."""
 
 
 class World(Simulation):
@@ -138,7 +138,7 @@ class World(Simulation):
         return [host for host in self.hosts.values() if host.peer == peer]
 
     def owner(self, swarm: bytes) -> Host:
-        """The first host of a swarm."""
+        """Return the first host of a swarm (not its twin or backup)."""
         return self._owners[swarm]
 
     def bootstrap(self, host: Host) -> list[Host]:
@@ -196,9 +196,7 @@ class World(Simulation):
         return voters.weight(queens) >= quorum(voters)
 
     def crashed(self, host: Host, why: str, leaves: Left | None = None) -> None:
-        """End the process of `host`. `leaves` decides what its disk keeps. After a power cut, peers are not
-        notified.
-        """
+        """End the process of `host`. `leaves` decides what its disk keeps. A power cut does not notify peers."""
         left, host.leaves = leaves or host.leaves, Left.KILL
         self.trace.note(self.now, host.name, Kind.STATE, "down", why)
         host.process = None

@@ -73,13 +73,13 @@ from wire.rng import Rng
 
 FEWEST = 3  # the smallest federation that can show a bug
 WITH_A_LIAR, WITH_A_FORK = 4, 5  # the sizes that tolerate a hostile swarm
-WITH_MUCH_TO_SAY = 10  # corruption rarely hits a batch's signature, so it needs much traffic
+WITH_MUCH_TO_SAY = 10  # swarms; corruption rarely hits a batch's signature, so that canary needs much traffic
 HOSTILE = (Cheat, Deceive, Lie, Silence, Twin)  # actions whose host must not be in the core
 REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, keeps writing, is replaced, and comes back
     Cut(at_ms=8_000, sources=("s1",), targets=("s2", "s3", "s1b"), for_ms=25_000),
     *(Write(at_ms=8_500 + 500 * number, host="s1", key=f"late{number}") for number in range(4)),
 )
-BOASTED: tuple[AnyAction, ...] = (  # s4 claims too much of every log; s1 restarts, and is then needed
+BOASTED: tuple[AnyAction, ...] = (  # s4 claims longer logs than exist; s1 restarts, then the quorum needs it
     Deceive(at_ms=0, host="s4", lie=ByzantineFault.LONG_LOG, for_ms=60_000),
     Write(at_ms=40_000, host="s1", key="known"),
     Crash(at_ms=50_000, host="s1"),
@@ -121,7 +121,7 @@ OUTLIVED: tuple[AnyAction, ...] = (  # a long turn resumes at s3, and then its f
     Start(at_ms=8_000, host="s3"),
     Start(at_ms=45_000, host="s2"),
 )
-REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back once; its owner is killed while git makes the branch
+REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back once; the owner's node is killed as git branches
     Step(at_ms=4_000, host="s1", name="api", other="s2"),
     Step(at_ms=4_500, host="s1", name="client", other="s2", after=("api",)),
     Judge(at_ms=7_000, host="s2", verdict=Verdict.SEND_BACK),
@@ -141,7 +141,7 @@ class Canary:
     rules: Callable[[Rng], Rules]
     swarms: int = FEWEST
     govern: bool = False
-    plot: tuple[AnyAction, ...] = ()  # actions added to the drawn ones; s1 then has a backup, unless `plain`
+    plot: tuple[AnyAction, ...] = ()  # actions added to the random ones; s1 then has a backup, unless `plain`
     core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
     agents: bool | None = None  # whether swarms lend agents; None: drawn by the seed
     coders: tuple[str, ...] = ()  # the hosts with coding agents; empty: drawn by the seed
@@ -165,7 +165,7 @@ class Canary:
 
 
 def cheating(trick: Trick) -> tuple[AnyAction, ...]:
-    """s4 tries one trick all the time."""
+    """Return the actions in which s4 uses one trick for the whole run."""
     return (Cheat(at_ms=0, host="s4", trick=trick, for_ms=60_000),)
 
 

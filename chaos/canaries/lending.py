@@ -1,4 +1,4 @@
-"""Canaries that break what borrowers and lenders promise each other."""
+"""Canaries that break the guarantees between borrowers and lenders."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from wire.time import Instant
 
 
 class AgentLentTwice(Rules):
-    """A lender forgets that an agent is lent, and lends it to the next one."""
+    """A lender forgets that an agent is lent, and lends it to a second borrower."""
 
     def booted(self, process: Running) -> None:
         lending = process.node.services.find(Lending)
@@ -58,7 +58,7 @@ class WaitsForDeadLender(Rules):
 
 
 class LateCheckpointWins(Rules):
-    """The checkpoint that arrives last wins, even from a lender that was given up."""
+    """The checkpoint that arrives last wins, even if the borrower has already declared its lender lost."""
 
     def booted(self, process: Running) -> None:
         def finish(tasks: Tasks, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:

@@ -21,7 +21,7 @@ from wire.manifest import Entry
 
 
 class HandoffBeforeFsync(VoteBeforeFsync):
-    """HANDOFF leaves before it is written."""
+    """HANDOFF is sent before its record is written to disk."""
 
     kinds = (RecordKind.MOVE,)
 
@@ -73,7 +73,7 @@ class StaleChunk(Rules):
 
 
 class OldEpochAccepted(Rules):
-    """A restart forgets the node's handoffs, and resumes the moved agents without asking anybody."""
+    """After a restart, a node forgets its handoffs, and resumes moved agents without asking who owns them."""
 
     def opened(self, found: Recovered) -> Recovered:
         return replace(found, records=[record for record in found.records if record.kind != RecordKind.MOVE])

@@ -52,7 +52,7 @@ class NoPermit(Rules):
 
 
 class OpenPermit(Rules):
-    """The swarms of `--to` count for the first lender only: the permit does not name them."""
+    """The permit omits the swarms named by `--to`, so a move can take the task to any swarm."""
 
     def booted(self, process: Running) -> None:
         tasks: Any = process.node.services.find(Tasks)

@@ -26,7 +26,7 @@ class ClaimsBindForever(Rules):
 
 
 def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
-    """Assume that an id has only the one proposal that this node has seen."""
+    """Blame a ballot whose proposal hash differs from that of the proposal this node has under the same id."""
     body = decode_tx(tx)
     ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
     known = None if ballot is None else driver._context.chain.standing.open.get(ballot.proposal)

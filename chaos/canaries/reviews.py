@@ -1,4 +1,4 @@
-"""Canaries that break what an owner's review promises."""
+"""Canaries that break the guarantees of reviews."""
 
 from __future__ import annotations
 

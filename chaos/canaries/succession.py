@@ -1,4 +1,4 @@
-"""Canaries in failover: a closed term goes on, or no successor takes over."""
+"""Canaries in failover: a replaced queen's writes are still accepted, or no backup takes over."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ from wire.time import Instant
 
 
 class VoteBeforeFsync(Rules):
-    """Votes leave before they are written; everything else is written first."""
+    """Votes are sent before they are written to disk. All other records are still written first."""
 
     kinds: ClassVar[tuple[RecordKind, ...]] = (RecordKind.VOTE, RecordKind.BALLOT)
 
@@ -119,7 +119,7 @@ def _smaller_quorum(chain: Chain) -> ValidatorSet:
 
 
 class QuorumLessOne(Rules):
-    """One weight less than a quorum decides."""
+    """A block is decided with a weight that is one less than a quorum."""
 
     def booted(self, process: Running) -> None:
         _count_by(process, _smaller_quorum)

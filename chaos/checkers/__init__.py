@@ -7,9 +7,9 @@ and liveness properties (`L`) hold in the end:
     S1   honest nodes decide the same blocks
     S2   a decided block is valid and signed by a quorum
     S3   an honest queen never equivocates, not even after a restart
-    S4   a message leaves after the data that it rests on is durable
+    S4   a message leaves after the data that it depends on is durable
     S5   a COMMIT leaves after its block is durable
-    S6   views, epochs, terms, numbers and stamps only grow
+    S6   views, epochs, terms, sequence numbers and timestamps only grow
     S7   weights are those of the epoch
     S8   one height has one state; outcomes follow from the chain
     S9   no honest node is blamed or convicted

@@ -17,7 +17,7 @@ from crdt.replica import Row
 
 
 class Agreement(Checker):
-    """Records every log head that any node has held."""
+    """Records every log head that any node has held, and reports conflicting hashes or state roots."""
 
     name = "agreement"
 

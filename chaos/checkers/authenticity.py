@@ -24,7 +24,7 @@ class Authentic(Checker):
     name = "authentic"
 
     def __init__(self) -> None:
-        self._verified: dict[bytes, bytes] = {}  # envelope to the root that it signs
+        self._verified: dict[bytes, bytes] = {}  # maps an envelope to the state root that it signs
 
     def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
         for row in rows:

@@ -58,29 +58,29 @@ class Checker:
     words: ClassVar[frozenset[int] | None] = None  # the message types of Send passed to `releasing`; None: all
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        """`process` has handled `event`."""
+        """Called after `process` has handled `event`."""
         return iter(())
 
     def grew(self, world: World, process: Running) -> Iterator[str]:
-        """The chain of `process` has a new head, or is seen for the first time."""
+        """Called when the chain of `process` has a new head, or is seen for the first time."""
         return iter(())
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
-        """A user is about to send a request to `process`."""
+        """Called before a user's request is sent to `process`."""
         return iter(())
 
     def changed(self, world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
-        """The replicated state of `process` has changed. `rows` are the changed rows."""
+        """Called after the replicated state of `process` has changed. `rows` are the changed rows."""
         return iter(())
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
-        """A record is durable."""
+        """Called after `record` has become durable."""
         return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        """An effect of a type listed in `judges` is about to leave `process`."""
+        """Called before `process` releases an effect of a type that `judges` lists."""
         return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
-        """The liveness phase is over: the core has had its time to settle."""
+        """Called at the end of the liveness phase, after the core (the healed hosts) has had time to converge."""
         return iter(())

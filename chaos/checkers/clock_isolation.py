@@ -18,11 +18,11 @@ from mesh.protocol.core.context import FUTURE_MS
 from mesh.protocol.effects import Persist, RecordKind
 from wire.time import hlc_wall_ms
 
-MOST_MS = FUTURE_MS + 1_000  # a node may misjudge the clocks of others by so much
+MOST_MS = FUTURE_MS + 1_000  # the most by which a node may misjudge the clocks of others
 
 
 class ClockIsolation(Checker):
-    """Judges each batch as its owner writes it."""
+    """Checks the timestamp of each batch when its owner writes it."""
 
     name = "punctual"
 

@@ -27,12 +27,12 @@ from wire.ids import PeerId
 
 
 class Continued(Checker):
-    """Reads every record of a turn, and what its checkpoints hold."""
+    """Checks the checkpoints in each persisted record of a turn."""
 
     name = "continued"
 
     def __init__(self) -> None:
-        self._tasks: dict[str, Task] = {}  # as they were last written
+        self._tasks: dict[str, Task] = {}  # by id: the last persisted version
         self._done: dict[str, list[str]] = defaultdict(list)  # by conversation: its acknowledged turns
         self._parties: dict[str, set[PeerId]] = defaultdict(set)  # by conversation
 
@@ -73,13 +73,13 @@ class Continued(Checker):
 
 
 def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:
-    """The lines of each directory that a checkpoint names."""
+    """Return the lines of the checkpoint's edits and history, by directory name."""
     roots = {} if checkpoint is None else {EDITS: checkpoint.changes, HISTORY: checkpoint.state}
     packed = [host.workspaces.packed for host in world.hosts.values()]
     return {part: next((one[root] for one in packed if root in one), ()) for part, root in roots.items() if root}
 
 
 def _is_older(new: dict[str, Lines], old: dict[str, Lines]) -> bool:
-    """Return True if `new` lacks work that `old` has. Only a history may be absent: it can stay at its lender."""
+    """Return True if `new` lacks work that `old` has. A missing history is allowed: it may stay at its lender."""
     new = {EDITS: (), **new}
     return any(new[part][: len(lines)] != lines for part, lines in old.items() if part in new)

@@ -18,7 +18,7 @@ _ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Turn)
 
 
 def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:
-    """Whether `lender` may run a task. The input of a task in a scenario is the action that submitted it."""
+    """Return True if `lender` may run a task. The input of a task in a scenario is the action that submitted it."""
     action = _ACTION.decode(task_input)
     cost = 0 if lender is borrower else world.scenario.cost_of(lender.name)
     named = not action.targets or (lender.home.owner or lender.name) in action.targets
@@ -26,7 +26,7 @@ def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bo
 
 
 class Demands(Checker):
-    """Looks at every run that an honest lender starts for an honest borrower."""
+    """Checks every run that an honest lender starts for an honest borrower."""
 
     name = "demands"
     judges = (Instruct,)

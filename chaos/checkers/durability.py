@@ -29,7 +29,7 @@ from wire.frame import code_of, unpack_message
 from wire.types import REGISTRY, MessageType
 
 _StructT = TypeVar("_StructT", bound=Struct)
-_Claim = Header | Heartbeat | VectorRow  # a log and how far it goes
+_Claim = Header | Heartbeat | VectorRow  # each of these names a log and its length
 
 
 def _opened(raw: bytes, kind: MessageType, struct: type[_StructT]) -> _StructT:
@@ -109,7 +109,7 @@ class DurableFirst(Checker):
 
 
 class Acknowledged(Checker):
-    """Records every acknowledged write, in order."""
+    """Records every acknowledged write, and checks at the end that the core's hosts read the last one of each key."""
 
     name = "acknowledged"
     judges = (Reply,)
@@ -117,7 +117,7 @@ class Acknowledged(Checker):
     def __init__(self) -> None:
         self._asked: PerProcess[dict[int, MemoryPut | MemoryRemove]] = PerProcess(dict)
         self._last: dict[_Place, tuple[int, MemoryPut | MemoryRemove]] = {}  # the last acknowledged write
-        self._written: dict[_Place, tuple[int, int]] = {}  # its (term, batch)
+        self._written: dict[_Place, tuple[int, int]] = {}  # the (term, seq) of the last acknowledged write
         self._unanswered: dict[_Place, dict[int, None]] = {}  # the writes whose outcome nobody knows
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
@@ -144,7 +144,7 @@ class Acknowledged(Checker):
             self._last[place] = request, operation
 
     def _cut_off(self, world: World, owner: Host, key: str) -> bool:
-        """Return True if the write lies beyond the close of its term: the queen was replaced before others had it."""
+        """Return True if the write came after the end of its term's log: the queen was replaced before it spread."""
         term, seq = self._written.get((owner.name, key), (0, 0))
         close = world.ledger.chain.close_of(owner.home.swarm, term)
         return close is not None and seq > close[0]

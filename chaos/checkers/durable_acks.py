@@ -26,7 +26,7 @@ from wire.types import REGISTRY, MessageType
 
 
 class _End(NamedTuple):
-    """How far a log is held."""
+    """The last batch of a log that a host holds."""
 
     seq: int
     hash: bytes
@@ -49,7 +49,7 @@ _WORDS: dict[int, Callable[[bytes], Iterable[HeldRow]]] = {
 
 
 class DurableAcks(Checker):
-    """Remembers how far each host holds each log: found at its start, written as batches, or as a snapshot."""
+    """Tracks how much of each log is durable on each host: read at startup, or written as batches or a snapshot."""
 
     name = "holding"
     judges = (Subscribe, SaveFile, Send)  # Subscribe marks the start of a process

@@ -18,7 +18,7 @@ from crdt.replica import Row
 from mesh.protocol.effects import Effect, Persist, RecordKind, Subscribe
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 
-_NEEDED = (".log", ".snap")  # the files that a node rests on
+_NEEDED = (".log", ".snap")  # the suffixes of the files that a node's state depends on
 
 
 class DurableReads(Checker):
@@ -32,7 +32,7 @@ class DurableReads(Checker):
 
     def __init__(self) -> None:
         self._signed: dict[Author, dict[int, bytes]] = {}  # the hashes seen, by sequence number
-        self._in_doubt: dict[str, list[int]] = {}  # by host, what its process signed in this step
+        self._in_doubt: dict[str, list[int]] = {}  # by host: the batches that it signed in this step
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         context = process.node.context

@@ -49,7 +49,7 @@ class Fenced(Checker):
 
     @staticmethod
     def _beyond(world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
-        """Report rows beyond their term's close, using the ledger's state at the height of `process`."""
+        """Report logs that go beyond the end of their term, using the ledger's state at the height of `process`."""
         height = min(process.node.context.chain.height, world.ledger.height)
         everyone = world.ledger.state(height).membership.everyone
         for row in rows:

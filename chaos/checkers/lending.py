@@ -26,14 +26,14 @@ from wire.ids import PeerId
 
 
 class Lent(Checker):
-    """Follows the runs of every agent, and every grant."""
+    """Checks that each agent has one run at a time, and that each effect is granted only once."""
 
     name = "lent"
     judges = (Instruct,)
 
     def __init__(self) -> None:
         self._busy: PerProcess[dict[str, str]] = PerProcess(dict)  # agent: run
-        self._granted: dict[tuple[str, str], str] = {}  # task and key: run, and where it was
+        self._granted: dict[tuple[str, str], str] = {}  # by (task, effect key): the run and host that got the grant
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if isinstance(event, Notice) and isinstance(event.body, RunEnded):
@@ -87,7 +87,7 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
 
 
 def _waits_for_absent(lender: Host, core: Sequence[Host]) -> bool:
-    """Return True if all its agents wait for borrowers outside the core, as they may until their tasks time out."""
+    """Return True if every agent of `lender` waits for a borrower outside the core. That may last until a timeout."""
     peers, runs = {host.peer for host in core}, lender.process.workers.asking() if lender.process else []
     return sum(run.partition("@")[2] not in peers for run in runs) == POOL.count
 
@@ -105,7 +105,7 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
 
 
 def _awaits_others(store: TaskStore, task: Task) -> bool:
-    """Return True if a task runs after one that has not ended, or whose change waits for its owner."""
+    """Return True if `task` depends on a task that has not ended, or whose change still waits for review."""
     earlier = filter(None, map(store.get, task.after if task.blocked else ()))
     return any(turn.is_open for one in earlier for turn in store.with_next_turns(one))
 
@@ -121,7 +121,7 @@ def _trusted(world: World, task: Task) -> bool:
 
 
 class Finished(Checker):
-    """Remembers every task that a node accepted."""
+    """Records every accepted task, and checks at the end that it has finished with the right result."""
 
     name = "finished"
     judges = (Reply,)

@@ -35,7 +35,7 @@ class Monotone(Checker):
 
     def __init__(self) -> None:
         self._seen: PerProcess[_Seen] = PerProcess(_Seen)
-        self._own: dict[Author, dict[int, int]] = {}  # the timestamps of durable own batches, by number
+        self._own: dict[Author, dict[int, int]] = {}  # the timestamps of each author's durable batches, by seq
 
     def grew(self, world: World, process: Running) -> Iterator[str]:
         height = process.node.context.chain.height
@@ -61,7 +61,7 @@ class Monotone(Checker):
         if author != process.node.context.me.author or not owner.honest or owner.rotten:
             return  # a corrupted batch may be rewritten once all peers confirm that they lack it
         known = self._own.setdefault(author, {})
-        if header.seq in known:  # fetched from others, after damage
+        if header.seq in known:  # fetched back from peers after disk damage
             if known[header.seq] != header.hlc:
                 yield f"its own batch {header.seq} has the stamp {header.hlc}, and had {known[header.seq]}"
             return

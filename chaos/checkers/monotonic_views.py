@@ -27,7 +27,7 @@ class _Place:
 
 
 class MonotonicViews(Checker):
-    """Judges each vote as it becomes durable for the first time."""
+    """Checks the epoch, view and height of each vote when it becomes durable."""
 
     name = "onward"
 

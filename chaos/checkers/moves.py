@@ -31,8 +31,8 @@ class Moved(Checker):
     words = frozenset({MessageType.MOVE_HANDOFF.value})
 
     def __init__(self) -> None:
-        self._written: dict[bytes, Handoff] = {}  # by move
-        self._given: dict[str, Handoff] = {}  # by run: the last one
+        self._written: dict[bytes, Handoff] = {}  # by move id
+        self._given: dict[str, Handoff] = {}  # by run: its last handoff
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.MOVE:
@@ -85,7 +85,7 @@ class Moved(Checker):
 
 
 def moving(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Moves between nodes of the core that have not ended."""
+    """Return each unfinished move between hosts of the core, as a host and a description."""
     peers = {host.peer for host in core}
     return [
         (host, what)

@@ -22,7 +22,7 @@ from wire.types import MessageType
 
 @lru_cache(maxsize=256)
 def ballot_in(message: bytes) -> BallotBody | None:
-    """The ballot that a submitted transaction casts."""
+    """Return the ballot in a TX_SUBMIT message, or None for any other transaction."""
     tx = decode_tx(unpack_message(message)[1])
     return peek_ballot(tx.ballot) if isinstance(tx, BallotTx) else None
 

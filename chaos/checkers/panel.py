@@ -21,7 +21,7 @@ OWN_INVARIANTS = "own-invariants"  # the checker name for violations that a node
 
 
 class Broken(Exception):
-    """An invariant broke; the run is over."""
+    """Raised when an invariant is violated. It ends the run."""
 
     def __init__(self, violation: Violation) -> None:
         super().__init__(str(violation))
@@ -47,7 +47,7 @@ class _LastSeen:
 
 
 class Panel:
-    """An observer of a world that raises `Broken`."""
+    """The observer that calls all checkers of a world. It raises `Broken` at the first violation."""
 
     def __init__(self, checkers: Sequence[Checker]) -> None:
         self.checkers = tuple(checkers)

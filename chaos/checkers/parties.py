@@ -1,4 +1,4 @@
-"""A7: only the parties of a task give its result, get its effects, use its lease, or move it.
+"""A7: only the parties of a task can report its result, get its effects granted, use its lease, or move it.
 
 A node is a party once the borrower or another party has sent it the task. A hostile party may pass the task to
 anybody. For such a task, the only check is that a forged result is attributed to its author.

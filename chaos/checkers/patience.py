@@ -36,7 +36,7 @@ class Patience:
             self._failed[name] = self._failed.get(name, 0) + 1
 
     def failed(self, host: Host) -> int:
-        """Views that failed since `host` saw a decision."""
+        """Return the number of views that failed since `host` last saw a decision."""
         return self._failed.get(host.name, 0)
 
     def longest(self, world: World, core: Sequence[Host]) -> int:
@@ -47,7 +47,7 @@ class Patience:
         return _views(core, failed, sum(voter.swarm not in able for voter in voters))
 
     def more(self, world: World, core: Sequence[Host], gone: int) -> int:
-        """Return how much `longest` exceeds the time needed if `gone` voters are down and nothing else is wrong."""
+        """Return the extra time that `longest` allows over a run whose only fault is `gone` stopped voters."""
         return max(0, self.longest(world, core) - _views(core, 0, gone))
 
 

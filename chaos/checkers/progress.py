@@ -42,7 +42,7 @@ def _awaited_by(host: Host) -> list[str]:
 
 
 class Progress(Checker):
-    """Counts the views that failed, and remembers when somebody in the core last waited for a decision."""
+    """Counts failed views, and records the last time that a host in the core waited for a decision."""
 
     name = "prompt"
     councils = True

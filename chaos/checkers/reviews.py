@@ -1,5 +1,5 @@
-"""A11: a step starts only after what it needs, and has one result. A12: only the owner decides on a change, the
-borrower learns it, and each accepted change has one branch.
+"""A11: a step starts only after its dependencies, and has one result. A12: only the owner decides on a change, the
+borrower learns the decision, and each accepted change has one branch.
 
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """
@@ -26,7 +26,7 @@ from mesh.protocol.work.review_commands import AcceptReview, RejectReview, SendR
 from wire import cbor
 from wire.ids import PeerId
 
-_TURNS = 100  # of one conversation, at most
+_TURNS = 100  # the most turns of one conversation that are searched
 _COMMANDS = {
     ReviewState.ACCEPTING: AcceptReview,
     ReviewState.ACCEPTED: AcceptReview,
@@ -36,12 +36,12 @@ _COMMANDS = {
 
 
 class Reviewed(Checker):
-    """Compares the records of owners and borrowers with what the owners have asked for, and with their branches."""
+    """Compares the review records of owners and borrowers with the owners' commands, and with their branches."""
 
     name = "reviewed"
 
     def __init__(self) -> None:
-        self._asked: dict[tuple[str, type], bytes | None] = {}  # by review and command: the files that she saw
+        self._asked: dict[tuple[str, type], bytes | None] = {}  # by (review, command): the files the owner saw
         self._reviews: dict[tuple[PeerId, str], Review] = {}  # by owner and task, as last written
         self._ended: dict[str, Task] = {}
 
@@ -121,7 +121,7 @@ class Reviewed(Checker):
 
 
 def undecided(world: World, core: Sequence[Host]) -> list[str]:
-    """Describe the decisions in the core that have not got their branch, or not reached their borrower."""
+    """Describe the core's reviews that still lack their branch, or whose decision has not reached the borrower."""
     hosts = {host.peer: host for host in core if world.scenario.owners and host.process and honest(host)}
     banned, found = forked(core) if hosts else set(), []
     for owner in hosts.values():

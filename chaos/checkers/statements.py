@@ -27,7 +27,7 @@ VOTES = (MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT)
 _KINDS = {kind.value: kind for kind in (*VOTES, MessageType.VIEW_CHANGE, MessageType.NEW_VIEW)}
 STATEMENTS = frozenset(_KINDS)
 _LIMIT = 4 * 1024 * 1024
-_KEPT = 512  # statements
+_KEPT = 512  # the size of the cache of parsed statements
 
 
 class Statement(NamedTuple):
@@ -54,7 +54,7 @@ class Statement(NamedTuple):
 
 
 def said_in(effect: Effect) -> Statement | None:
-    """The statement that a message carries; None for any other effect."""
+    """Return the statement that an effect sends, or None if it sends none."""
     if not isinstance(effect, Send):
         return None
     kind = _KINDS.get(code_of(effect.message))
@@ -62,7 +62,7 @@ def said_in(effect: Effect) -> Statement | None:
 
 
 def kept_in(record: Persist) -> tuple[Record, Statement] | None:
-    """(record of the vote journal, its statement); None for records of other kinds."""
+    """Return the vote journal's record and its statement, or None for a record of another kind."""
     if record.kind is not RecordKind.VOTE:
         return None
     found = cbor.decode_as(record.body, Record, MAX_RECORD)
@@ -71,7 +71,7 @@ def kept_in(record: Persist) -> tuple[Record, Statement] | None:
 
 @lru_cache(maxsize=_KEPT)
 def read(kind: MessageType, body: bytes) -> Statement:
-    """The statement in the body of a message of that kind."""
+    """Parse the body of a consensus message into a `Statement`."""
     match kind:
         case MessageType.PRE_PREPARE:
             return _vote(kind, body, cbor.decode_as(body, PrePrepare, _LIMIT).core, None)

@@ -1,4 +1,4 @@
-"""A10: acknowledged words and answers reach the model once, and only the borrower's do.
+"""A10: acknowledged steering messages and answers reach the model exactly once, and only from the borrower.
 
 A turn that is done has each of its remarks in its history, or in its next turn. Nothing is promised of the remarks of
 a turn that failed or was cancelled.

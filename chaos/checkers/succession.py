@@ -33,7 +33,7 @@ class Within(NamedTuple):
     active: int
 
 
-# In the slow profile a silent queen is suspected after 90 to 120 s, and the guard of her successor takes 95 s.
+# In the SPEC profile a silent queen is suspected after 90 to 120 s, and her successor then waits 95 s.
 WITHIN: dict[ProfileName, Within] = {
     ProfileName.LAN: Within(12 * SECOND, 20 * SECOND),
     ProfileName.WAN: Within(60 * SECOND, 130 * SECOND),

@@ -34,7 +34,7 @@ class _Open:
     ballots: dict[bytes, Choice] = field(default_factory=dict)
 
     def tally(self, voters: ValidatorSet) -> tuple[Status, Tally]:
-        """Return the status that the ballots so far give, and their weights."""
+        """Return the proposal's status according to the ballots so far, and the tally of their weights."""
         target = cbor.decode(self.body.details) if self.body.action == "expel" else {}
         without = bytes.fromhex(target["swarm"]) if isinstance(target, dict) and "swarm" in target else None
         weights = {voter.swarm: voter.weight for voter in voters.validators if voter.swarm != without}
@@ -51,7 +51,7 @@ class _Open:
 
 
 class Tallied(Checker):
-    """Counts each block once, and compares each process with the count."""
+    """Tallies the ballots of each block once, and compares each process's outcomes with that tally."""
 
     name = "tallied"
 
@@ -96,7 +96,7 @@ class Tallied(Checker):
                     self._open[ballot.proposal].ballots.setdefault(ballot.voter, ballot.choice)
         for proposal, entry in list(self._open.items()):
             status, counted = entry.tally(voters)
-            if status is Status.APPROVED and entry.body.action in _WAITS:  # whether it waits is not worked out here
+            if status is Status.APPROVED and entry.body.action in _WAITS:  # take the delay from the node's outcome
                 outcome = outcomes.get(proposal)
                 status = status if outcome is not None and outcome.height == block.height else Status.OPEN
             if status is not Status.OPEN:

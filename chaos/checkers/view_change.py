@@ -86,7 +86,7 @@ class ViewChangeSafety(Checker):
         if kept is None or not process.host.honest or not promised(world):
             return
         said = kept[1]
-        if said.kind is MessageType.NEW_VIEW:  # its own: a vote in the same step may depend on it
+        if said.kind is MessageType.NEW_VIEW:  # the node's own NEW_VIEW: a vote in this step may depend on it
             self._shown(world, process, said)
         opening = process.node.services.find(ReplicaDriver).replica.opening
         if opening is not None:

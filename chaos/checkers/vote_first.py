@@ -45,7 +45,7 @@ class _Kept:
 
 
 class VoteFirst(Checker):
-    """Remembers what each process found at its start, and what it wrote."""
+    """Records what each process read at startup and persisted since, and checks its messages against that."""
 
     name = "vote-first"
     judges = (Subscribe, Send)  # Subscribe marks the start of a process

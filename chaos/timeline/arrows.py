@@ -12,7 +12,7 @@ from enum import IntEnum
 
 from chaos.trace import Kind, Record
 
-Arrow = tuple[int, int, int, int, int, int, int]  # two times, source and target lanes, fate, two records (or -1)
+Arrow = tuple[int, int, int, int, int, int, int]  # start, end, source and target lane, fate, two record indexes
 
 
 class Fate(IntEnum):
@@ -25,7 +25,7 @@ class Fate(IntEnum):
 
 
 def arrows(records: Sequence[Record], places: Mapping[str, int]) -> list[Arrow]:
-    """Every arrow, in order of departure."""
+    """Return every arrow, in order of departure."""
     found: list[Arrow] = []
     sent: dict[object, int] = {}  # message: the record of its departure
     had: dict[tuple[object, str], int] = {}  # (published message, host): the record of its first receipt

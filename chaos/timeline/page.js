@@ -1,6 +1,6 @@
 "use strict";
-/* Draws what the data block holds. Everything is sorted by time, so that a frame looks at what is in view alone:
- * a search by halves finds its beginning. Texts are shown as texts, whatever they say. */
+/* Draws the timeline from the page's data block. All data is sorted by time, so a binary search finds the part that
+ * is in view, and a frame reads only that part. Texts from the trace are never interpreted as HTML. */
 (() => {
   const data = JSON.parse(document.getElementById("data").textContent);
   const by = (id) => document.getElementById(id);
@@ -24,7 +24,7 @@
     return made;
   }
 
-  /* The first place from which on `test` holds; it must never cease to hold again. */
+  /* Binary search: return the first index at which `test` is true. It must also be true at all later ones. */
   function firstPlace(length, test) {
     let low = 0, high = length;
     while (low < high) {
@@ -34,20 +34,20 @@
     return low;
   }
 
-  // what is drawn, made once
+  // arrows, marks and colours, computed once
 
   const arrows = data.arrows.map(([from, to, source, target, fate, sent, arrived]) => {
     const start = sent < 0 ? null : records[sent];
     return { from, to, source, target, fate, sent, arrived, type: (start && valueOf(start, "type")) || "unknown" };
   });
-  const ways = new Map(); // from where, to where, of which type, and its fate: a number for each such way
+  const ways = new Map(); // numbers each combination of source, target, type and fate
   for (const arrow of arrows) {
     const way = `${arrow.source}/${arrow.target}/${arrow.type}/${arrow.fate}`;
     if (!ways.has(way)) ways.set(way, ways.size);
     arrow.way = ways.get(way);
   }
   const columns = new Float64Array(ways.size);
-  const latestEnd = new Float64Array(arrows.length); // of all arrows so far: where a search by halves can begin
+  const latestEnd = new Float64Array(arrows.length); // the latest end up to each arrow, for binary search
   arrows.forEach((arrow, place) => { latestEnd[place] = Math.max(arrow.to, place ? latestEnd[place - 1] : 0); });
 
   const MARKED = new Set(["fault", "state", "node", "disk", "command", "violation"]);
@@ -72,7 +72,7 @@
     .forEach(([type], place) => colourOf.set(type, PALETTE[place % PALETTE.length]));
   const off = { types: new Set(HIDDEN_TYPES), kinds: new Set(HIDDEN_KINDS) };
 
-  // Faults that last lie in rows above the lanes, each in the first row that is free when it begins.
+  // Faults with a duration are drawn in rows above the lanes, each in the first row that is free at its start.
   const rowEnds = [];
   for (const span of spans) {
     let row = rowEnds.findIndex((until) => until <= span.from);
@@ -80,7 +80,7 @@
     rowEnds[row] = Math.max(rowEnds[row] || 0, span.until);
     span.row = row;
   }
-  const TOP = AXIS + (rowEnds.length + 1) * ROW + 10; // one row more for faults of a moment
+  const TOP = AXIS + (rowEnds.length + 1) * ROW + 10; // one more row for faults without a duration
 
   // the view
 
@@ -125,7 +125,7 @@
     for (const name of ["back", "ink", "dim", "edge", "band", "bad", "good", "warm", "lost", "focus", "panel"])
       colours[name] = style.getPropertyValue(`--${name}`).trim();
     scroll(0);
-    draw(); // at once: a canvas that is measured anew is blank
+    draw(); // redraw at once: resizing clears the canvas
   }
   function ask() {
     if (!asked) { asked = true; requestAnimationFrame(() => { asked = false; draw(); }); }
@@ -212,7 +212,7 @@
     });
   }
 
-  /* A time in which a process did nothing: hatched, so that it is told apart without colours too. */
+  /* Draw an interval in which a process was down or paused. It is hatched, so it is visible without colours too. */
   function drawGap(state, left, y, width) {
     const half = Math.min(12, view.lane / 4);
     pen.save();
@@ -238,7 +238,7 @@
     return words.length <= most ? words : most < 4 ? "" : `${words.slice(0, most - 1)}…`;
   }
 
-  /* The two sides of a fault that lasts, as strips at the lanes' edges: one side's above, the other's below. */
+  /* Shade the lanes on the two sides of a fault. One side gets a strip at the top edge, the other at the bottom. */
   function drawSides() {
     for (const span of spans) {
       if (span.until < view.from || span.from > view.until) continue;
@@ -288,7 +288,7 @@
       const arrow = arrows[place];
       if (!seen(arrow) || (arrow.fate < FATE.lost && place % view.share)) continue;
       const line = lineOf(arrow), column = Math.round(line[0]);
-      if (columns[arrow.way] === column) continue; // one stands in this column of pixels already
+      if (columns[arrow.way] === column) continue; // an equal arrow is already in this column of pixels
       columns[arrow.way] = column;
       if (Math.max(line[1], line[3]) < TOP - 9 || Math.min(line[1], line[3]) > view.height) continue;
       const style = arrow.fate >= FATE.lost ? "lost" : arrow.fate === FATE.gossip ? `~${arrow.type}` : arrow.type;
@@ -314,14 +314,14 @@
     return drawn;
   }
 
-  /* Where an arrow runs. A lost one ends on half its way. */
+  /* Return an arrow's end points as [x1, y1, x2, y2]. The arrow of a lost message stops before its target. */
   function lineOf({ from, to, source, target, fate }) {
     const x1 = xOf(from), y1 = yOf(source), y2 = target < 0 ? y1 + view.lane / 2 : yOf(target);
     if (fate < FATE.lost) return [x1, y1, xOf(to), y2];
     return [x1, y1, x1 + 8, y1 + Math.sign(y2 - y1) * Math.min(Math.abs(y2 - y1), view.lane) * 0.4];
   }
 
-  /* The ends of all arrows of one style, as one path. */
+  /* Draw the heads of all arrows of one style, as one path. */
   function drawHeads(style, group) {
     pen.beginPath();
     for (const [[x1, y1, x2, y2], fate] of group) {
@@ -447,7 +447,7 @@
     });
   }
 
-  // pointing and reading
+  // pointer, keyboard and tooltips
 
   function distance(hit, x, y) {
     if (hit.kind === "mark") return Math.hypot(hit.x - x, hit.y - y) - 4;
@@ -547,7 +547,7 @@
   const BUTTONS = { in: () => zoom(0.6), out: () => zoom(1 / 0.6), all: () => show(-END * 0.02, END * 1.02), earlier: () => move(-0.4), later: () => move(0.4) };
   for (const [id, act] of Object.entries(BUTTONS)) by(id).addEventListener("click", act);
 
-  // what stands around the picture
+  // the filters, event list, legend and header
 
   function choices(id, counts, hidden, swatch) {
     for (const [name, count] of counts) {

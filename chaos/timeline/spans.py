@@ -50,7 +50,7 @@ def lanes(records: Sequence[Record], hosts: Sequence[str]) -> list[list[Stretch]
 
 
 def _lifecycle(detail: str) -> str:
-    """The state that a lifecycle record names."""
+    """Return the state that a lifecycle record names."""
     return next((word[6:] for word in detail.split() if word.startswith("state=")), "running")
 
 

@@ -27,12 +27,12 @@ from wire.ids import Digest, SwarmId
 from wire.time import Instant
 from wire.types import MessageType
 
-_MOST_BYTES = 1 << 20  # of blocks in one letter
+_MOST_BYTES = 1 << 20  # the size limit for the blocks in one `Blocks` message
 
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """A message of the protocol."""
+    """A consensus message."""
 
     kind: MessageType
     body: bytes
@@ -61,17 +61,17 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """Time has passed."""
+    """An input that tells a replica that time has passed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Meet:
-    """All links are reconnected."""
+    """An input that tells a replica that all its links are up again."""
 
 
 Content = Word | Ask | Blocks | Submit | Tick | Meet
-Letter = tuple[int, int, int]  # from which process, to which, content by number
-Input = tuple[int, int]  # from which process, content by number
+Letter = tuple[int, int, int]  # a message in flight: sender, recipient, and the number of its content
+Input = tuple[int, int]  # the sender, and the number of the content
 
 
 @dataclass(frozen=True, slots=True)

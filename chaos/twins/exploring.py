@@ -27,16 +27,16 @@ from chaos.twins.queens import PROCESSES, TwinQueens
 from wire.rng import Rng
 from wire.time import MILLISECOND, seconds
 
-_EXCHANGES = 3  # of a view, and one more after a change
+_EXCHANGES = 3  # per view; a view that follows a view change has one more
 _MOST_EXCHANGES = 16  # enough for all replicas to fall silent
-_MOST_VIEWS = 8  # the most views that may fail in the end, before a decision
+_MOST_VIEWS = 8  # the most views that may fail in the final liveness check
 _A_VIEW = seconds(100)  # longer than any view's timeout
 
 State = tuple[tuple[int, ...], tuple[Letter, ...]]  # each process's state, and the messages in flight
 
 
 class Step(NamedTuple):
-    """A number of exchanges under one of `ways`. If `up`, all timers expire first."""
+    """A number of message exchanges under one of the patterns in `ways`. If `up`, all timers expire first."""
 
     up: bool
     exchanges: int
@@ -45,7 +45,7 @@ class Step(NamedTuple):
 
 class Grain(StrEnum):
     """How long a delivery pattern lasts: a view, a phase, or one exchange. With PHASE, a cut lasts through PREPARE,
-    and any pattern follows.
+    and the COMMIT exchange may then have any pattern.
     """
 
     VIEW = "view"
@@ -99,7 +99,7 @@ class Found:
 
 @dataclass(slots=True)
 class _Trail:
-    """The number of schedules that reach a state. One of them comes from `parent` by `pattern`."""
+    """How a state is reached: `count` schedules lead to it, and the first came from `parent` under `pattern`."""
 
     count: int
     parent: State | None
@@ -240,7 +240,7 @@ class _Exploration:
 
 
 class _BrokenAt(Exception):
-    """An invariant broke in the step from this state."""
+    """Raised when an invariant is violated in the step from `state` under `pattern`."""
 
     def __init__(self, broken: Broken, state: State, pattern: DeliveryPattern) -> None:
         super().__init__(str(broken))

@@ -6,7 +6,7 @@
 | `one-vote` | no honest process signs two different messages for one slot |
 | `certified` | each commit and prepare certificate is signed by more than two thirds of the queens |
 | `honour` | no honest process blames or convicts another |
-| `prompt` | once everyone hears everyone, something is decided |
+| `prompt` | once the network is fully connected, a block is decided |
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Judge:
         self._certified(process, certificate, Phase.COMMIT)
 
     def noted(self, process: int, effect: Effect) -> None:
-        """Check that no other effect blames an honest process."""
+        """Check that an effect of an honest process does not blame or convict another honest process."""
         if self._queens.honest(process) and isinstance(effect, Blame | Convict):
             accused = self._queens.processes_of(effect.swarm)
             if len(accused) == 1:

@@ -17,7 +17,7 @@ _ALL = (1 << PROCESSES) - 1
 
 
 def _cuts() -> list[DeliveryPattern]:
-    """Process 0 is on the first side."""
+    """Return the pattern of every split into two groups. Process 0 is always in the first, to avoid duplicates."""
     sides = [(0, *rest) for rest in product((0, 1), repeat=PROCESSES - 1)]
     return [tuple(sum(1 << two for two in range(PROCESSES) if side[two] == one) for one in side) for side in sides]
 

@@ -29,11 +29,11 @@ from wire.rng import Rng
 from wire.time import Instant, seconds
 
 QUEENS = 4
-TWIN = QUEENS  # the number of the second instance
+TWIN = QUEENS  # the process number of the twin
 PROCESSES = QUEENS + 1
 _DAY_MS = 24 * 3600 * 1000
 _NEVER = seconds(10**9)
-_VERIFIED = 1 << 20  # signatures
+_VERIFIED = 1 << 20  # the size of the signature cache
 
 
 class TwinQueens:
@@ -76,7 +76,7 @@ class TwinQueens:
     # initial state
 
     def replica(self, process: int) -> tuple[Replica, Chain]:
-        """A replica that has just started, and its chain."""
+        """Return a newly started replica for a process, and its chain."""
         home = self.homes[process]
         chain = self.founded.copy(self.verify)
         rules = SafetyRules(home.queen, self.federation, home.swarm)
@@ -111,7 +111,7 @@ class TwinQueens:
         return encode_tx(ProposalTx(seal_proposal(body, first.queen)))
 
     def wall_ms(self, now: Instant) -> int:
-        """Everyone's wall clock."""
+        """Return the wall clock time, which is the same for all processes."""
         return self._start_ms + now // 1_000
 
     @staticmethod
