@@ -20,13 +20,13 @@ from msgspec import Meta
 from mesh.protocol.spending import Quota, Usage
 from mesh.protocol.task_events import Name
 
-WAITS = "it waits for"  # begins the reason of an `AgentGone` that is no failure
+WAITS = "it waits for"  # an `AgentGone` whose reason begins with this text is not a failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
 USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
-KEEP_MIB = 20 * 1024  # that each borrower may leave in a pool between its tasks
-WARM_S = 300  # that a coding agent waits for the next turn
+KEEP_MIB = 20 * 1024  # disk space that each borrower may use in a pool between its tasks
+WARM_S = 300  # how long a coding agent waits for the next turn
 REVIEW_DAYS = 7
-HISTORY_SHARE = 4  # histories get 1/4 of that space, and workspaces the rest
+HISTORY_SHARE = 4  # histories get 1/4 of `keep_mib`, and workspaces the rest
 _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters: the end of what a check has printed
 MAX_CHECK_ROUNDS = 20
@@ -64,7 +64,7 @@ class Pool:
     max_duration_s: int = 2 * 3600  # of one task
     memory_mib: int = 0  # for each agent with all that it starts; 0: no limit
     standby: int = 0  # processes beyond `count` that wait loaded (mode `lines`)
-    lend_to: tuple[str, ...] = ("*",)  # names of swarms; "*" is every member, () keeps the pool at home
+    lend_to: tuple[str, ...] = ("*",)  # names of swarms; "*" is every member, () is no other swarm
     runs_code: bool = False  # it executes what the borrower sends
     environment: tuple[str, ...] = ()  # names of variables of the node's environment that it gets
     readable: tuple[str, ...] = ()  # paths that its sandbox shows
@@ -72,8 +72,8 @@ class Pool:
     closed: bool = False  # its sandbox shows nothing of the lender's, and has no network
     knows: str = ""  # a project of the lender; the agent gets a read-only copy
     move_to: tuple[str, ...] | None = None  # swarms that its work may move to; None: any, but none with `knows`
-    key_file: str = ""  # has the key that the gateway adds
-    key_env: str = ""  # or this variable of the node has it
+    key_file: str = ""  # the file with the API key that the gateway adds
+    key_env: str = ""  # the node's environment variable with that key, instead of a file
     model_url: str = ""
     model_api: str = ""
     models: tuple[str, ...] = ()  # that the gateway allows
@@ -96,17 +96,17 @@ class Pool:
     prices: tuple[str, ...] = ()  # "MODEL=INPUT,OUTPUT", in dollars for a million tokens
     premium_tiers: bool = False  # a request may choose a faster and more expensive tier
     keep_mib: int = KEEP_MIB  # for the workspaces and histories of each borrower
-    warm_s: int = WARM_S  # that a coding agent's process waits, paused, for the next turn; 0: it ends with its turn
+    warm_s: int = WARM_S  # how long a coding agent's process waits, paused, for the next turn; 0: no waiting
     efforts: tuple[str, ...] = ()  # that a task may choose, the default first. Empty: all of its preset
     about: str = ""  # what its agents are for; borrowers read it
     works_on: str = ""  # a repository of the lender. Its agents change a copy, and each change waits for a review
     base: str = ""  # the branch that they start from
-    review_days: int = REVIEW_DAYS  # that a change waits
+    review_days: int = REVIEW_DAYS  # how long a change waits for its review
     notify: tuple[str, ...] = ()  # a program that gets each new review on its input
 
     @property
     def confined(self) -> bool:
-        """Return True if it must run in the closed sandbox."""
+        """Return True if the pool's agents must run in the closed sandbox."""
         return self.closed or self.runs_code or self.mode is Mode.ACP
 
     @property
@@ -148,7 +148,7 @@ _EFFORTS: Mapping[str, tuple[str, ...]] = {
 
 
 def abilities_of(pool: Pool) -> tuple[Ability, ...]:
-    """The abilities of a pool. An agent without a preset has all, and fails a task that asks for what it lacks."""
+    """Return a pool's abilities. An agent without a preset claims all; a task that needs one that it lacks fails."""
     return tuple(one for one in Ability if pool.coding_agent and one not in _LACKS.get(pool.preset, ()))
 
 
@@ -172,7 +172,7 @@ class Project(msgspec.Struct, frozen=True, array_like=True):
 
 
 MAX_AFTER = 1000  # earlier tasks of one task
-MAX_CONFLICTS = 100  # that are named
+MAX_CONFLICTS = 100  # the most conflicts that `After` lists
 MAX_TEXTS = 256 * 1024  # bytes of all their answers and diffs
 
 _Name = Annotated[str, msgspec.Meta(max_length=128)]
@@ -218,7 +218,7 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
 
 
 def check_shown(command: str, check: Check | None) -> dict[str, object]:
-    """A check as the API shows it."""
+    """Return a check's result in the format of the API."""
     return {
         "command": command,
         "status": "not_run" if check is None else "failed" if check.exit_status else "passed",
@@ -229,14 +229,14 @@ def check_shown(command: str, check: Check | None) -> dict[str, object]:
 
 
 MAX_DIFF = 128 * 1024  # bytes of a change's diff that its borrower gets
-MAX_TESTS = 20  # that a change names
+MAX_TESTS = 20  # the most test files that a `Change` lists
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
     """An agent's changes to the lender's project since its conversation began."""
 
     files: int  # how many differ from the base
-    diff: str = ""  # its beginning
+    diff: str = ""  # the beginning of the diff
     cut: bool = False
     added: int = 0  # lines
     removed: int = 0
@@ -246,7 +246,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Words(msgspec.Struct, frozen=True, array_like=True):
-    """The borrower's words to a coding agent that works. The agent takes each `id` once, in any attempt."""
+    """A message from the borrower to a running coding agent. The agent takes each `id` once, over all attempts."""
 
     id: Name
     text: str
@@ -282,17 +282,17 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     want_files: bool = False  # the borrower wants the files back that the agent made
     epoch: int = 1  # of the agent's ownership
     duration_s: int = 2 * 3600  # after this it is ended
-    checkpoint: bytes | None = None  # root of what the agent left elsewhere: it goes on from there
+    checkpoint: bytes | None = None  # root of the checkpoint from another lender that the agent resumes from
     borrower: str = ""  # the id of the borrower's swarm, in hex
     raw: bool = False  # the input is exact bytes
     input_files: bytes | None = None  # root of a directory whose file `input` replaces `input`; also after a move
     repo: bool = False  # `files` is a repository
     conversation: str = ""  # if set, `RunEnded.state` is wanted
     state: bytes | None = None  # root of the state directory that the last turn left
-    max_tokens: int | None = None  # that it may spend here; `LimitRun` changes it
+    max_tokens: int | None = None  # the most tokens that the run may spend here; `LimitRun` changes it
     exact_output: bool = False  # the borrower reads `output` and `output_files`
     calls: bool = False  # it gets a task socket
-    max_micro_usd: int | None = None  # that it may spend here
+    max_micro_usd: int | None = None  # the most that the run may spend here
     quota: Quota | None = None  # of its borrower, if its pool has a model
     saves: bool = False  # `RunEnded` has its changes and its state, whatever ends it; also after a restart
     saves_meanwhile: bool = False  # it reports `RunSaved` now and then
@@ -305,7 +305,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     attended: bool = False  # somebody can answer a question, or judge a plan
     words: tuple[Words, ...] = ()  # all that was said to this task so far, also in earlier attempts
     after: After | None = None  # the outcomes of earlier tasks. Its changes are in `changes`
-    works_on: bool = False  # on its pool's repository. `files` is the base of its conversation, or None at first
+    works_on: bool = False  # the agent changes its pool's repository. `files` is the conversation's base, if any
 
 
 class TellRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -319,7 +319,7 @@ class TellRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AllowWarm(msgspec.Struct, frozen=True, kw_only=True):
-    """Let the processes of coding agents wait for their next turns, as they do at first; or end those that wait."""
+    """Allow coding agents to stay warm between turns (the default), or forbid it and end the warm processes."""
 
     allowed: bool
 
@@ -363,7 +363,7 @@ class DropRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
-    """Grants or refuses the once-only effect `key`. `before`: its outcome in an earlier attempt, done or unknown."""
+    """Grant or refuse the once-only effect `key`. `before` is its outcome in an earlier attempt: done or unknown."""
 
     run: str
     key: str
@@ -382,7 +382,7 @@ class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):
-    """Find out which of these the agents of a type lack here. Ends with `DependenciesChecked`."""
+    """Find out which `dependencies` the agents of a type lack here. Ends with `DependenciesChecked`."""
 
     check: bytes
     type: str
@@ -393,7 +393,7 @@ class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
-    """All pools from now on. It comes before `AgentReady` of new agents. Removed agents finish their runs."""
+    """The new list of pools. It comes before `AgentReady` of new agents. Removed agents finish their runs."""
 
     pools: tuple[Pool, ...]
 
@@ -412,7 +412,7 @@ class DependenciesChecked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent is free, and would begin at once."""
+    """The agent is free, and can start a run at once."""
 
     agent: str
     type: str
@@ -450,7 +450,7 @@ class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
-    """The work of a run so far, while it goes on: the roots of its changes and of its state."""
+    """A checkpoint of a run that is still working: the roots of its changes and of its state."""
 
     run: str
     files: bytes | None
@@ -514,7 +514,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     value: bytes | None = None
     error: str = ""
-    lost: bool = False  # the agent died, or its machine stopped it: another attempt may do better
+    lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed
     files: bytes | None = None  # root of what it made, in the chunk store
     log: str = ""  # the end of its output, without protocol messages
     exit_status: int | None = None  # of a plain program; negative: the signal that ended it
@@ -522,7 +522,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     output_files: bytes | None = None  # root of a directory with the single file `output`, for larger output
     retry_after_s: float = 0  # the next attempt should wait so long
     trouble: bool = False  # an upstream error at the lender: a 429, a bad key, a model server that is down
-    out_of_tokens: bool = False  # a limit of its spending ended it; the node knows whose limit that was
+    out_of_tokens: bool = False  # a spending limit ended the run; the node knows whose limit that was
     state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there
     warning: str = ""  # for the borrower
     state_size: int = 0  # bytes

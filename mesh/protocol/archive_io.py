@@ -59,7 +59,7 @@ class Search(Struct, frozen=True, kw_only=True):
     swarm: str | None = None
     parent: str | None = None
     conversation: str | None = None
-    before: int | None = None  # a lower number
+    before: int | None = None  # only tasks with a lower number
     ended_by_ms: int | None = None
     retention: Retention | None = None
     origin: str | None = None  # only for reads
@@ -112,9 +112,9 @@ class TaskArchive(Protocol):
     def effect(self, task_key: str, key: str) -> bytes | None: ...
 
     def roots(self, since_ms: int) -> list[bytes]:
-        """The directories of the tasks that ended since then."""
+        """Return the roots of the directories of the tasks that ended since `since_ms`."""
         ...
 
     def totals(self) -> Totals:
-        """Counts and sizes, in constant time."""
+        """Return the counts and sizes of the archived tasks, in constant time."""
         ...

@@ -22,7 +22,7 @@ class ExecuteCall(Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForTask(ServiceOperation):
-    """Execute `operation` if the task of `run` may. It has no path in the control API."""
+    """Execute `operation` if the task of `run` is allowed to. This wrapper has no path in the control API."""
 
     run: str
     operation: Operation

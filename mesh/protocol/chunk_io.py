@@ -55,7 +55,7 @@ class ReadChunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
-    """The chunk; None when it is not here, or of another directory."""
+    """The answer to `ReadChunk`. `data` is None if the chunk is missing or belongs to another directory."""
 
     peer: PeerId
     root: bytes
@@ -79,7 +79,7 @@ class EarlierFiles(msgspec.Struct, frozen=True):
 
 
 class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
-    """Make the diff of each result, and merge those of the repository `files`. Ends with `ResultsCombined`."""
+    """Diff each result, and merge the results that change the repository `files`. Ends with `ResultsCombined`."""
 
     task: str
     files: bytes | None
@@ -88,7 +88,7 @@ class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
-    """The beginning of each diff by task, and the merge; or the error."""
+    """The answer to `CombineResults`: the beginning of each task's diff and the merged changes, or an error."""
 
     task: str
     diffs: dict[str, bytes] = {}

@@ -65,14 +65,14 @@ class FailureKind(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Success:
-    """Done. `result` is JSON-able."""
+    """The outcome of an operation that succeeded. `result` can be encoded as JSON."""
 
     result: Mapping[str, object] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
-    """Not done. `message` says what happened, why, and what to do."""
+    """The outcome of an operation that failed. `message` says what happened, why, and what to do."""
 
     kind: FailureKind
     message: str
@@ -104,7 +104,7 @@ SERVICE_OPERATIONS: dict[str, type[ServiceOperation]] = {}
 
 
 def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
-    """Serve the decorated class at `/v1/` and `path`."""
+    """Return a class decorator that serves an operation at `/v1/<path>`."""
 
     def register(kind: ServiceOperationT) -> ServiceOperationT:
         assert path not in SERVICE_OPERATIONS, f"two operations are called {path}"
@@ -131,7 +131,7 @@ class GetPeers(ServiceOperation):
 class MemoryPut(ServiceOperation):
     """Write `value` (UTF-8 JSON text) under `key` in this swarm's namespace.
 
-    Answered once durable here, or with `replicated` once held by weak-quorum weight.
+    The reply comes once the write is durable here or, with `replicated`, once a weak quorum holds it.
     """
 
     key: str
@@ -151,7 +151,7 @@ class MemoryGet(ServiceOperation):
 @operation("memory/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryList(ServiceOperation):
-    """Keys that start with `prefix`, of every swarm or of one. With `limit`: one page, from behind `after`."""
+    """List the keys that start with `prefix`, of every swarm or of one. With `limit`: one page, after `after`."""
 
     prefix: str = ""
     swarm: str | None = None
@@ -213,7 +213,7 @@ class Propose(ServiceOperation):
 @operation("vote")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vote(ServiceOperation):
-    """This queen's answer to an open proposal, which is named by the beginning of its id."""
+    """Cast this queen's vote on an open proposal. `proposal` is a prefix of its id."""
 
     proposal: Annotated[str, _PROPOSAL]
     choice: Annotated[str, one_of("approve", "reject", "abstain")]

@@ -37,11 +37,11 @@ class Profile:
     contact_window: int  # members silent for longer do not count as reachable
     redial_cap: int  # longest pause between two dials of one member
     sync_round: int  # periodic anti-entropy with a few random members
-    fence: int  # a queen with backups stops after so long without a quorum: it may have been replaced
+    fence: int  # a queen with backups stops after this time without a quorum: it may have been replaced
     rank_delay: int  # a backup waits this long for each backup ranked before it
 
     def period_of(self, links: int) -> int:
-        """Return the ping interval of one link, given the number of links. Every other ping is ours."""
+        """Return the ping interval of one link, given the number of links. The two ends take turns to ping."""
         return max(self.probe, links * SECOND // (2 * self.pings_per_second))
 
     def fence_of(self, members: int) -> int:
@@ -124,12 +124,12 @@ class NodeConfig:
     capabilities: Capabilities = field(default_factory=Capabilities)
     agents: tuple[Pool, ...] = ()  # the pools on this machine
 
-    flush_interval: int = seconds(0.01)  # own writes closer together than this share a batch,
-    flush_longest: int = seconds(0.1)  # or up to this while others write, too
+    flush_interval: int = seconds(0.01)  # own writes within this interval share a batch
+    flush_longest: int = seconds(0.1)  # the upper limit of that interval while other swarms write too
     flush_ops: int = 256
     flush_bytes: int = 240 * 1024
 
-    direct_members: int = 16  # up to so many members, batches also go straight to each
+    direct_members: int = 16  # with at most this many members, batches also go directly to each
     seek_pause: int = seconds(1)  # between two SEEK messages to new links
     gossip_interval: int = seconds(0.5)  # two gossip messages a second per owner: gossip is expensive
     gossip_batch_limit: int = 200 * 1024  # bytes; larger batches go to all links instead
@@ -137,14 +137,14 @@ class NodeConfig:
     dial_base: int = seconds(0.25)
     refused_cap: int = seconds(10)  # the longest pause between two dials of a peer that refuses us
     dial_yield: int = seconds(0.3)  # the higher peer id lets the lower one dial first
-    direct_again: int = seconds(60)  # between two dials of a member whose link is carried
+    direct_again: int = seconds(60)  # between two direct dials of a member whose link is relayed
     stranger_deadline: int = seconds(10)
     max_strangers: int = 16
     max_links: int = 256
-    full_mesh: int = 128  # up to so many others, each is a neighbour
-    neighbours: int = 64  # beyond that: so many, on average
-    probed_links: int = 8  # with more, most links rest (`mesh.protocol.failover.watchlist`)
-    few_links: int = 4  # with fewer, a node that misses neighbours dials any member
+    full_mesh: int = 128  # with at most this many other members, all are neighbours
+    neighbours: int = 64  # the average number of neighbours in a larger federation
+    probed_links: int = 8  # with more links than this, most links rest (`mesh.protocol.failover.watchlist`)
+    few_links: int = 4  # with fewer links than this, a node that lacks neighbours dials any member
     max_book: int = 1024  # peers with addresses
     max_addresses: int = 16  # per peer
     book_interval: int = seconds(5)
@@ -160,15 +160,15 @@ class NodeConfig:
     promote_retry: int = seconds(2)
     admission_deadline_s: int = 24 * 3600  # how long the members may vote on a stranger
     decision_patience_s: int = 30  # a request waits for a decision this much longer than its deadline
-    roll_call_patience: int = seconds(20)  # with the wait for a decision, less than the 60 s of the control API
+    roll_call_patience: int = seconds(20)  # plus the wait for a decision, this stays below the control API's 60 s
     indirect_probes: int = 3  # how many others are asked to probe a member that does not answer
     accuse_again: int = seconds(30)  # a failed member is accused again, since accusations expire
     suspend_after: int = seconds(60)  # how long a member stays failed before it is suspended
     submit_retry: int = seconds(1)  # a transaction that is not ordered is sent again, to all
     rules: int = RULES  # the newest version of the federation's rules that this node knows
-    govern: bool = True  # this node is ready to govern with the others; else it holds that back
-    govern_patience: int = seconds(60)  # the creator waits so long for the last ones to be ready
-    checkpoint_every: int = 100  # heights; state sync goes to the last checkpoint but one, or the last
+    govern: bool = True  # False: this node does not support the handover from the creator to the queens
+    govern_patience: int = seconds(60)  # how long the creator waits for all members to support the handover
+    checkpoint_every: int = 100  # in blocks; state sync goes to one of the last two checkpoints
     leap_from: int = 256  # up to this many blocks are replayed instead of using state sync
     replica: ReplicaConfig = field(default_factory=ReplicaConfig)
     voting: VotingPolicy = field(default_factory=VotingPolicy)

@@ -146,7 +146,7 @@ class Conclude(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Penalize(msgspec.Struct, frozen=True, kw_only=True):
-    """`peer` committed `offence`: count it. Scores and bans are the node's own business."""
+    """Count an offence of `peer`. The node itself keeps the scores and bans."""
 
     peer: PeerId
     offence: Offence

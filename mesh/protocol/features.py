@@ -12,7 +12,7 @@ from wire.types import MessageType
 
 
 class Feature(StrEnum):
-    """The values travel in HELLO and are never reused."""
+    """A protocol feature that a node may have. The values are sent in HELLO and are never reused."""
 
     PERMITS = "permits"  # checks permits, works on while a borrower sleeps, knows TASK_MOVED
     BYTES = "bytes"  # exact input and output, as files when they are large

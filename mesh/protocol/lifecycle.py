@@ -64,7 +64,7 @@ def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
 
 
 def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
-    """A sentence for `status`."""
+    """Return the sentence for `status` that explains `state`."""
     others = max(seen.members - 1, 0)
     match state:
         case Lifecycle.INIT:

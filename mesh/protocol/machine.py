@@ -32,7 +32,7 @@ class Machine(Protocol):
         ...
 
     def stop(self, now: Instant) -> list[Effect]:
-        """Last effects before a clean shutdown."""
+        """Return the last effects before a clean shutdown."""
         ...
 
     def clean_mark(self) -> bytes:

@@ -52,7 +52,7 @@ class Hello(Struct, frozen=True, array_like=True):
     yours: HeldRow | None
     name: Name
     software: Annotated[str, Meta(max_length=64)]
-    features: Annotated[str, Meta(max_length=768)] = ""  # names with spaces between: old nodes allow few more items
+    features: Annotated[str, Meta(max_length=768)] = ""  # separated by spaces, since old nodes limit the items
 
 
 class Refusal(Struct, frozen=True, array_like=True):
@@ -63,7 +63,7 @@ class Refusal(Struct, frozen=True, array_like=True):
 
 
 class Ping(Struct, frozen=True, array_like=True):
-    """A probe; PONG has the same shape and repeats the nonce. Height and root show a gap without asking."""
+    """A probe. PONG has the same shape and repeats the nonce. Height and root tell a peer whether it is behind."""
 
     nonce: Natural
     wall_ms: Natural
@@ -111,7 +111,7 @@ class Discovery(Struct, frozen=True, array_like=True):
 
 
 class Sought(Struct, frozen=True, array_like=True):
-    """A member that the sender cannot reach, and the `timestamp_ms` of its newest DISCOVERY held; 0 without one."""
+    """A member that the sender cannot reach, and the timestamp of the sender's newest DISCOVERY of it, or 0."""
 
     swarm: Bytes16
     timestamp_ms: Natural
@@ -166,14 +166,14 @@ class BlockRecord(Struct, frozen=True, array_like=True):
 
 
 class ChainBlocks(Struct, frozen=True, array_like=True):
-    """Blocks, lowest first, each the next one, or with the state before it. `height` is the sender's own."""
+    """Blocks in ascending order. A block after a gap has the state before it. `height` is the sender's height."""
 
     height: Natural
     blocks: Annotated[tuple[BlockRecord, ...], Meta(max_length=256)]
 
 
 class JoinForward(Struct, frozen=True, array_like=True):
-    """A member hands a stranger's JOIN_REQUEST to the one that can admit."""
+    """A stranger's JOIN_REQUEST, which a member forwards to the creator."""
 
     correlation: Bytes16
     request: bytes

@@ -19,7 +19,7 @@ from wire.types import Channel, MessageType
 
 
 def pack(kind: MessageType, body: msgspec.Struct | bytes) -> bytes:
-    """A message of type `kind`; `body` is a typed body, or bytes that already are one."""
+    """Encode a message of type `kind`. `body` is a struct, or its encoding."""
     return pack_message(kind, body if isinstance(body, bytes) else cbor.encode_struct(body))
 
 
@@ -44,7 +44,7 @@ class Outbox:
         self.grew |= other.grew
 
     def notify(self, notice: msgspec.Struct) -> None:
-        """Tell the other services of this node, later in this step."""
+        """Queue a notice for the other services of this node. They get it later in this step."""
         self.notices.append(notice)
 
     def reply(self, request_id: int, outcome: Outcome) -> None:
@@ -60,7 +60,7 @@ class Outbox:
         self.effects.append(Disconnect(peer=peer, reason=reason))
 
     def blame(self, peer: PeerId | None, offence: Offence, detail: str) -> None:
-        """Charge `peer` for an offence that was handled. One that cannot be handled is raised as a RemoteError."""
+        """Charge `peer` with an offence, and go on. A handler that cannot go on raises RemoteError instead."""
         self.blamed.append((peer, offence, detail))
 
     def trace(self, kind: TraceKind, **fields: str | int | bool | None) -> None:

@@ -20,12 +20,12 @@ MicroUsd = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
 class Usage(Struct, frozen=True, array_like=True):
     """Tokens of a model, and their estimated cost. Sums and differences stay between 0 and MAX_TOKENS."""
 
-    input_tokens: Tokens = 0  # with those of the cache
+    input_tokens: Tokens = 0  # includes the cached tokens
     output_tokens: Tokens = 0
     cache_read_tokens: Tokens = 0
     cache_write_tokens: Tokens = 0
     priced_tokens: Tokens = 0  # the input and output of models with a known price
-    micro_usd: MicroUsd = 0  # what those cost
+    micro_usd: MicroUsd = 0  # the cost of `priced_tokens`
 
     EARLIER_FIELDS = 2  # see `core.sendable`
 
@@ -97,5 +97,5 @@ def micro_usd(usd: float) -> int:
 
 
 def dollars(micro: int) -> str:
-    """An amount for people: "$1,200.50", and "$0.0042" below a cent."""
+    """Format millionths of a dollar: "$1,200.50", or "$0.0042" below a cent."""
     return f"${max(micro, 100) / USD:.4f}" if 0 < micro < USD // 100 else f"${micro / USD:,.2f}"

@@ -63,7 +63,7 @@ class ToolEnd:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Diff:
-    """A tool call has changed a file. `text` is the beginning of the hunks; the counts are of all."""
+    """A tool call has changed a file. `text` is the beginning of the hunks; the counts cover the whole diff."""
 
     call: Call
     path: str
@@ -155,7 +155,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A plan in Markdown waits for approval, until `Answered`. If it is cut, the lines before it have all of it."""
+    """A plan in Markdown that waits for approval, until `Answered`. If cut, the lines before it have it in full."""
 
     id: Name
     text: str
@@ -172,7 +172,7 @@ class Answered:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reviewed:
-    """The task's change to the lender's project waits for its owner, or she has decided. `text` is her comment."""
+    """The review of the task's change is pending, or the lender has decided it. `text` is the lender's comment."""
 
     state: Name
     text: str = ""
@@ -209,7 +209,7 @@ _CUT = "…"
 
 
 def escaped(text: str) -> str:
-    """`text` with its control characters as `\\x1b`, but for tabs and ends of lines."""
+    """Return `text` with control characters escaped like `\\x1b`, except tabs and newlines."""
     return _CONTROL.sub(lambda found: found.group().encode("unicode_escape").decode(), text)
 
 
@@ -230,7 +230,7 @@ def decode(kind: str, text: str | bytes) -> Event | None:
 
 
 def checked(kind: str, text: str) -> Pair | None:
-    """Return a lender's pair as it may be kept. None: a lender has no such kind, or its fields are not valid."""
+    """Return a lender's event, escaped and cut to size; None if it is invalid or not a kind for lenders."""
     if kind not in OF_LENDERS:
         return None
     if kind in LINES:
@@ -250,7 +250,7 @@ def as_line(kind: str, text: str) -> Pair | None:
 
 
 def subject(kind: str, text: str) -> str:
-    """Name the state that an event reports, or nothing. Of the events with one subject, only the newest matters."""
+    """Return the state that an event reports, or "". Of the events with one subject, only the newest matters."""
     match decode(kind, text):
         case ToolOutput(call=call) | ToolEnd(call=call):
             return f"call {call}"

@@ -6,5 +6,5 @@ from wire.ids import FederationId
 
 
 def state_topic(federation: FederationId) -> str:
-    """Batches, fork proofs, heartbeats and announcements of one federation."""
+    """Return the topic for the batches, fork proofs, heartbeats and announcements of one federation."""
     return f"zenmesh/1/{federation.hex()}/state"

@@ -26,13 +26,13 @@ from wire.rng import Rng
 from wire.time import Instant, hlc_of, hlc_wall_ms
 
 FUTURE_MS = 5_000  # how far a timestamp may be ahead of our clock
-_ROUNDING_MS = 1  # by which two readings of one clock may seem to differ
+_ROUNDING_MS = 1  # two readings of one clock may differ by this much through rounding
 
 
 @dataclass(frozen=True, kw_only=True)
 class Identity:
-    """This node's identity. `term` comes from the home's certificate; the chain may not know it yet. Term 0 means a
-    backup that has never been queen. It signs with `queen_key` once it is."""
+    """This node's identity. `term` comes from the home's certificate; the chain may not know it yet. A backup that
+    has never been queen has term 0, and signs with `queen_key` only once it becomes queen."""
 
     swarm: SwarmId
     name: str
@@ -63,7 +63,7 @@ class WallReading:
     at: Instant
 
     def now(self, now: Instant) -> int:
-        """Milliseconds since 1970 at `now`."""
+        """Return the wall time at `now`, in milliseconds since 1970."""
         return self.ms + (now - self.at) // 1_000
 
     def near(self, ms: int, now: Instant) -> bool:
@@ -102,7 +102,7 @@ class Context:
     returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # nodes of new terms, which no block names yet
     lifecycle: Lifecycle = Lifecycle.INIT
     queen: bool = False  # the chain names this node as its swarm's queen, by term and key
-    signing: bool = False  # and it may sign (`mesh.protocol.replication.signing`)
+    signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
     forked_at: int | None = None  # a height at which two blocks are certified
     counters: Counter[str] = field(default_factory=Counter)
@@ -121,8 +121,8 @@ class Context:
         return self.chain.clock(now, self.wall_ms(now))
 
     def latest_stamp(self, now: Instant) -> int:
-        """Return the largest valid timestamp, by the later of our clock and the median of ours and the linked
-        members'. So a slow clock misses nothing, and a fast clock misleads nobody."""
+        """Return the largest valid timestamp. It follows our clock or, if later, the median clock of this node and
+        its linked members. So a node with a slow clock misses no write, and one fast clock misleads nobody."""
         offsets = sorted([0, *self._offsets()])
         return _until(self.wall_ms(now) + max(0, offsets[(len(offsets) - 1) // 2]))
 
@@ -141,16 +141,16 @@ class Context:
         return 2 * near > len(offsets) or self.population() == 1
 
     def _offsets(self) -> list[int]:
-        """How far the clocks of other members are ahead of ours."""
+        """Return how far the clock of each linked member is ahead of ours, in milliseconds."""
         return [offset for link in self.links.members() if (offset := link.clock_offset_ms) is not None]
 
     @property
     def queens_decide(self) -> bool:
-        """This node votes with the others, or is ready to."""
+        """True if the queens govern, or if this node is configured to support the handover to them."""
         return self.config.govern or self.chain.governed
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
-        """The member swarm whose queen or backup `peer` is, by the chain, or whose queen it is about to be."""
+        """Return the member swarm that has `peer` as its queen, backup or future queen; None for a stranger."""
         member = self.chain.member_by_peer(peer) or self.chain.state.membership.by_backup(peer)
         if member is not None:
             return member.swarm
@@ -178,7 +178,6 @@ class Context:
         return self._population
 
     def others(self) -> list[SwarmId]:
-        """Every other member, in the chain's order."""
         return [member.swarm for member in self.chain.members() if member.swarm != self.me.swarm]
 
     def neighbours(self) -> list[SwarmId]:
@@ -197,12 +196,11 @@ class Context:
         return self._backup
 
     def admitted(self) -> bool:
-        """The chain held here reaches the block that admitted this swarm."""
+        """Return True if this node's chain includes the block that admitted this swarm."""
         self._refresh()
         return self._member and self.chain.anchored
 
     def has_left(self) -> bool:
-        """The chain held here says that this swarm has left."""
         return self.chain.member_state(self.me.swarm) is MemberState.LEFT
 
     def _refresh(self) -> None:

@@ -76,7 +76,7 @@ class Direct:
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:
-        """Return True if `peer` is this node, or is linked and named the feature."""
+        """Return True if `peer` is this node, or is linked and listed `feature` in its HELLO."""
         link = self._context.links.get(peer)
         return peer == self._context.me.peer or (link is not None and feature in link.features)
 

@@ -14,7 +14,7 @@ from wire.ids import SwarmId
 
 
 class Linked(Struct, frozen=True):
-    """Both ends of a link said HELLO as members. Services hear it as `Service.linked`."""
+    """Both ends of a link have sent HELLO as members. Services get this notice as `Service.linked`."""
 
     link: Link
 

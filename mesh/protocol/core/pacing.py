@@ -13,7 +13,7 @@ from wire.time import SECOND, Instant
 from wire.types import KIB, Channel, MessageType
 
 GAP = SECOND // 400  # between two messages; the rest of the 500 is for other services
-UNIT = 64 * KIB  # a message counts once more for each of these that it fills
+UNIT = 64 * KIB  # each full `UNIT` of payload counts as one more message
 BURST = 2 * SECOND  # a quiet sender may save up this much time
 MAX_DELAY = 2 * SECOND  # later messages are dropped, as a full lane drops them
 

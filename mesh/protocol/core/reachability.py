@@ -41,7 +41,7 @@ class QuorumState(StrEnum):
 
     @property
     def powers(self) -> tuple[Power, ...]:
-        """The allowed actions, the first to be lost first."""
+        """The actions that this state allows. The action that needs the most weight comes first."""
         return _POWERS[self]
 
 
@@ -62,7 +62,7 @@ _POWERS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach:
-    """Current reachability."""
+    """The voting weight that this node reaches now, and the voters that are missing."""
 
     state: QuorumState
     weight: int
@@ -100,7 +100,7 @@ class Reach:
 
 
 def reach(context: Context, now: Instant) -> Reach:
-    """Weigh the members that answered lately by the epoch's rule."""
+    """Return the weight of the voters in reach, judged by the epoch's quorum rule."""
     voters = context.chain.validators()
     linked = [v.swarm for v in voters.validators if in_reach(context, v.swarm, now)]
     silent = tuple(context.name_of(v.swarm) for v in voters.validators if v.swarm not in linked)
@@ -130,7 +130,7 @@ def common_reach(context: Context, now: Instant) -> Reach:
     others = [swarm for swarm in heard if swarm not in apart]
     if seen.state is not QuorumState.QUORATE or voters.is_quorum(others):
         return seen
-    if any(voters.is_quorum([context.me.swarm, swarm]) for swarm in apart):  # it hears us, and that would be enough
+    if any(voters.is_quorum([context.me.swarm, swarm]) for swarm in apart):  # that swarm and ours would be a quorum
         away = tuple(f"{context.name_of(swarm)} ({MUTE})" for swarm in apart)
         return replace(seen, state=_state(voters, others), weight=voters.weight(others), votes_away=away)
     return replace(seen, state=QuorumState.DEGRADED, apart=tuple(map(context.name_of, apart)), mend=CARRY)
@@ -207,7 +207,7 @@ def _state(voters: ValidatorSet, heard: list[SwarmId]) -> QuorumState:
 
 
 def in_reach(context: Context, swarm: SwarmId, now: Instant) -> bool:
-    """Return True if it answered lately, or if it is presumed to be in reach."""
+    """Return True if `swarm` answered within the contact window, or is presumed to be in reach."""
     link = context.links.of_swarm(swarm)
     if link is not None and (link.resting or now < link.presumed_until):
         return True

@@ -25,7 +25,7 @@ class Unsendable(Exception):
 
 
 def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
-    """Return the body as it may travel, and its encoding. Raises Unsendable."""
+    """Return the body, shortened if necessary, and its encoding. Raises Unsendable."""
     try:
         return body, _checked(kind, body)
     except Unsendable:

@@ -56,12 +56,12 @@ OnNotice = Callable[[Any, Instant, Outbox], None]
 
 
 def at_once(answer: Callable[[Any, Instant, Outbox], Outcome]) -> OnCommand:
-    """The handler of a command that never waits."""
+    """Wrap `answer` as a command handler that replies at once."""
     return lambda request_id, operation, now, out: out.reply(request_id, answer(operation, now, out))
 
 
 class Service:
-    """The base of all services: it answers nothing and keeps nothing."""
+    """The base class of all services. By default a service handles nothing and stores nothing."""
 
     name = ""  # of its snapshot on disk; empty if it keeps nothing
     only_kind: RecordKind | None = None  # all its records are of this kind, and its snapshot does not repeat it
@@ -70,15 +70,15 @@ class Service:
         return {}
 
     def gossip(self) -> Mapping[MessageType, Gossip]:
-        """Its gossip handlers. They also serve links, unless `messages` has that type."""
+        """Return the service's gossip handlers. They also serve links, unless `messages` has the same type."""
         return {}
 
     def commands(self) -> Mapping[type, OnCommand]:
-        """Its handlers for local commands, by the class of the operation."""
+        """Return the service's handlers for local commands, by the class of the operation."""
         return {}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
-        """Its handlers for events, bodies of `Notice` events, and other services' notices."""
+        """Return the service's handlers for events, bodies of `Notice` events, and other services' notices."""
         return {}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
@@ -90,25 +90,25 @@ class Service:
         return ()
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """The node starts; everything from disk was restored."""
+        """Called when the node starts, after all records were restored from disk."""
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """A link to another member is established."""
+        """Called when a link to another member is established."""
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """The link to a member is gone."""
+        """Called when the link to a member is lost."""
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Blocks were decided: members, terms or policies may have changed."""
+        """Called after new blocks, which may have changed members, terms or policies."""
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """An event or a timer was handled. This runs very often: prefer a notice or a timer."""
+        """Called after each event or timer. This runs very often: prefer a notice or a timer."""
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """The node shuts down cleanly."""
+        """Called when the node shuts down cleanly."""
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        """Its fields of `zenmesh status`. Objects of the same name from several services are merged."""
+        """Return the service's fields of `zenmesh status`. Objects with the same name are merged across services."""
         return {}
 
     def warnings(self, now: Instant) -> Iterable[str]:
@@ -116,5 +116,5 @@ class Service:
         return ()
 
     def workload(self) -> Mapping[str, int]:
-        """Its counts of tasks, agents and tokens: for `work` in `status`, for metrics, and for members that ask."""
+        """Return counts of tasks, agents and tokens, for `work` in `status`, for metrics and for member reports."""
         return {}

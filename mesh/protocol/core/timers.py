@@ -1,4 +1,4 @@
-"""Timers of one node: a machine says when it wants to be woken, and one queue knows the next.
+"""The timers of one node. Services schedule calls by key, and one heap gives the next deadline.
 
 timers.set(("lease", lease.id), lease.ends, self._ended)     # a timer of the same key is replaced
 timers.cancel(("lease", lease.id))
@@ -52,7 +52,7 @@ class Timers:
         return None if live is None else live[1]
 
     def alarm(self, notice: msgspec.Struct) -> Callable[[Instant | None], None]:
-        """A function that sets one timer, which sends `notice`. For shared state that is no service itself."""
+        """Return a function that sets a timer to send `notice`. It serves shared state that is not a service."""
 
         def ring(now: Instant, out: Outbox) -> None:
             out.notify(notice)
@@ -68,7 +68,7 @@ class Timers:
         return None
 
     def due(self, now: Instant) -> Iterator[Call]:
-        """Take the timers that are due by `now`, in the order of time, and those that are set meanwhile."""
+        """Remove and yield the calls that are due by `now`, in time order, including those set during the loop."""
         while (at := self.next_deadline()) is not None and at <= now:
             _, _, key = heapq.heappop(self._heap)
             yield self._live.pop(key)[2]

@@ -17,12 +17,12 @@ from mesh.protocol.core.context import Context
 
 
 def outdated(context: Context) -> str:
-    """Why this node cannot go on by what the federation has decided; empty when it can."""
+    """Return why this node is too old for the rules that the federation has decided; empty if it is not."""
     return unknown_rules(context.chain.standing.protocol_version, context.config.rules)
 
 
 def beyond_us(context: Context, body: ProposalBody) -> str:
-    """Why this queen cannot approve of a proposal; empty when it can."""
+    """Return why this queen cannot approve a proposal for a newer rules version; empty if it can."""
     details = read_details(body.subject, body.action, body.details)
     version, known = details.version if isinstance(details, SetProtocolVersion) else 0, context.config.rules
     return f"this node knows rules up to version {known}, not {version}: update it first" if version > known else ""

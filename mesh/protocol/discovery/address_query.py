@@ -33,7 +33,7 @@ TIMER = "address query"
 
 
 class AddressQuery(Service):
-    """Asks others where members are, and answers."""
+    """Asks linked members for the addresses of missing members, and answers their queries."""
 
     def __init__(self, context: Context, announcing: Announcing) -> None:
         self._context = context

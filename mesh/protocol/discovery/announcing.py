@@ -188,7 +188,7 @@ class Announcing(Service):
         return now + round(period * self._context.rng.uniform(0.9, 1.1))
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Tell a new link where we are, and which accusations are void."""
+        """Send our latest DISCOVERY, and our latest refutation of accusations, on a new link."""
         if self._context.links.established == 1:  # nobody heard the earlier announcements
             self._next_announce = now
             self._set_timers()
@@ -202,7 +202,7 @@ class Announcing(Service):
     def on_discovery(self, raw: bytes, now: Instant, out: Outbox) -> None:
         """Record a DISCOVERY and its addresses, if it is newer than what was known.
 
-        One of a swarm that the chain does not name (yet) is held until the chain grows.
+        The DISCOVERY of a swarm that the chain does not name yet is held until the chain grows.
 
         Raises:
             RemoteError: forged, or from the future.
@@ -270,9 +270,7 @@ class Announcing(Service):
         return cose.open_as(raw, content, context.federation, limit=limit, verify=context.verify)
 
     def _by_queen(self, envelope: cose.Envelope, swarm: bytes, term: int) -> bool:
-        """Return True if a member's current queen signed it; False if our chain cannot tell, or has a newer term.
-        Raises BadSignature if another key signed it.
-        """
+        """Return True if the swarm's current queen signed `envelope`; False if our chain has no such current term."""
         member = self._context.chain.member(SwarmId(swarm))
         if member is None or member.term != term:
             return False

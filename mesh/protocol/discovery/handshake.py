@@ -56,7 +56,7 @@ LEAST_ANSWER = 4 * KIB  # bytes that any answer to a CHAIN_REQUEST counts, howev
 
 
 class Handshake(Service):
-    """Brings links up to membership and keeps them probed."""
+    """Exchanges HELLO on new links, fetches and serves blocks, and pings the members."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -225,7 +225,7 @@ class Handshake(Service):
         out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, self.state_sync.request(link.peer))
 
     def _check_head(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
-        """Ask for a block that a heartbeat names, if ours at that height is another."""
+        """Request the block that a heartbeat names if our chain has a different block at that height."""
         beat = received.beat
         link = self._context.links.of_swarm(SwarmId(beat.swarm))
         if link is not None and self._context.chain.contradicted(beat.height, beat.chain_head):
@@ -239,7 +239,7 @@ class Handshake(Service):
         self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Answer at once, or over the rate limit only the last request, later: a few bytes can ask for a MiB."""
+        """Answer a chain request. Over the rate limit, answer only the last one, later: an answer can be a MiB."""
         if self._context.links.get(link.peer) is not link:
             return
         if wait := link.blocks.wait(now):
@@ -262,7 +262,7 @@ class Handshake(Service):
         return sum(len(part) for record in records for part in record if part is not None)
 
     def on_chain_blocks(self, link: Link, message: ChainBlocks, now: Instant, out: Outbox) -> None:
-        """Take blocks. Refuse a stranger that has shown its whole chain and is still no member."""
+        """Append the received blocks. Refuse a stranger that has shown its whole chain and is still no member."""
         if self._append(link, message, out):
             out.grew = True
             self.chain_grew(now, out)  # the blocks may admit their sender
@@ -332,7 +332,7 @@ class Handshake(Service):
                 continue
             out.add(Trust(peer=link.peer, trusted=swarm is not None))
             if swarm is None:
-                context.links.wait_on(link, now)  # leave time for the blocks that tell it so; then it times out
+                context.links.wait_on(link, now)  # the peer gets time to read the blocks that removed it
                 self.send_blocks(link, link.height + 1, out)
             elif was is None:
                 link.greeted_early = link.hello is None
@@ -407,10 +407,10 @@ class Handshake(Service):
         self._context.links.belongs(link, self._context.swarm_of(link.peer), self._queen(link.peer))
 
     def _held_of(self, swarm: SwarmId | None) -> HeldRow | None:
-        """Return how much we hold of the newest term of the peer's log."""
+        """Return the head of our copy of the swarm's log, in the newest term that we hold."""
         member = self._context.chain.member(swarm) if swarm is not None else None
         newest = self._context.replica.row(Author(member.swarm, member.term)) if member is not None else None
-        if newest is None:  # of this term, nothing yet
+        if newest is None:  # we hold nothing of the current term yet
             rows = [row for row in self._context.replica.heads() if row.swarm == swarm]
             newest = max(rows, key=lambda row: row.term, default=None)
         if newest is None:

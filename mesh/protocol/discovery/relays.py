@@ -37,7 +37,7 @@ def relay_list(relays: Iterable[RelayAddress]) -> RelayList:
 
 
 def _replaces(working: RelayAddress, other: RelayState) -> bool:
-    """Return True if this is the relay of `other` with a new token or key."""
+    """Return True if `working` is the same relay as `other`, with a new token or key."""
     return other.error == REFUSED if working.peer == other.relay.peer else working.address == other.relay.address
 
 
@@ -97,7 +97,7 @@ class Relays(Service):
         return [state.relay for state in self._states if state.connected]
 
     def for_ticket(self, ends_s: int) -> list[RelayAddress]:
-        """The relays for a guest, connected ones first. One that is down may be back when the guest comes."""
+        """Return the relays for a ticket, connected ones first. One that is down may be back when the guest joins."""
         usable = tuple(state for state in self._states if state.error != REFUSED)
         own = {state.relay.peer for state in usable if not state.relay.guest}  # a guest token would end too soon
         best = tuple(state for state in usable if not state.relay.guest or state.relay.peer not in own)
@@ -129,7 +129,7 @@ class Relays(Service):
     def _forget(self, relay: RelayAddress, now: Instant, out: Outbox) -> None:
         if self._context.links.established:
             self._keep([one for one in self._learnt if one != relay], out)
-        else:  # this node may be the one that is away
+        else:  # the fault may be this node's: it has no link at all
             self._context.timers.set(_timer(relay), now + FORGET_AFTER, partial(self._forget, relay))
 
     def _shared(self) -> list[RelayAddress]:
@@ -153,7 +153,7 @@ class Relays(Service):
         self._keep([*kept, *news], out)
 
     def _keep(self, relays: list[RelayAddress], out: Outbox) -> None:
-        """Make these the learnt relays. A guest token goes once the relay has accepted a member's."""
+        """Store `relays` as the learnt relays. Drop a guest token once its relay has accepted a member's token."""
         admitted = {relay.peer for relay in self._shared()}
         learnt = [relay for relay in dict.fromkeys(relays) if not (relay.guest and relay.peer in admitted)]
         if learnt[:MAX_RELAYS] != self._learnt:
@@ -162,7 +162,7 @@ class Relays(Service):
         self._use(out)
 
     def _use(self, out: Outbox) -> None:
-        """Tell the runtime of a change. A member is never taken for a relay: it would lose its link."""
+        """Send the runtime the relay list if it changed. Skip members: one used as a relay would lose its link."""
         context = self._context
         known = dict.fromkeys([*self._configured, *self._learnt])
         used = tuple(one for one in known if one.peer != context.me.peer and context.swarm_of(one.peer) is None)

@@ -110,7 +110,7 @@ class Detector(Service):
         self._wake(now)
 
     def _wake(self, now: Instant) -> None:
-        """Look now, since a large federation looks rarely while all voters answer."""
+        """Check the voters now. A large federation checks them rarely while all of them answer."""
         if self._epoch is not None and self._probes.next_look > now + self._context.config.profile.probe // LOOKS:
             self._context.timers.set(TIMER, now, self.look)
 
@@ -343,7 +343,7 @@ class Detector(Service):
             self._collect(swarm, now, out)
 
     def _opened(self, raw: bytes) -> Accusation | None:
-        """The accusation in `raw`; None for one of another epoch, or while nobody votes."""
+        """Verify and return the accusation in `raw`; None if it is of another epoch, or the creator governs."""
         context = self._context
         if not context.chain.governed:
             return None

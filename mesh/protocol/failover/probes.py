@@ -37,7 +37,7 @@ MAX_ASKERS = 64  # the most peers that may wait for one member's answer
 
 
 class Probes(Service):
-    """The silence of others, and the lag of this node itself."""
+    """Tracks how long each voter has been silent, and how much this node's own loop lags."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -147,7 +147,7 @@ class Probes(Service):
             self._silent_since = {swarm: since + late for swarm, since in self._silent_since.items()}
 
     def _since(self, swarm: SwarmId, before: Instant | None, now: Instant) -> Instant | None:
-        """Since when a swarm is silent, as far as its link tells; None when it answers."""
+        """Return since when a swarm is silent, as far as its link shows; None if it answers."""
         link = self._context.links.of_swarm(swarm)
         if link is not None:
             if link.ping_sent is None:

@@ -36,7 +36,7 @@ from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
 
 TIMER = "watchlist"
-PARTITION = 2  # silent links; in any partition each side watches this many of the other, or all
+PARTITION = 2  # this many silent links suggest a partition: each side watches at least so many of the other, or all
 SAMPLE = 8
 SWEEP_PERIODS = 2
 CLOCK_JUMP_MS = 1_000
@@ -45,7 +45,7 @@ ALARM_PERIODS = 30  # between two further alarms
 
 
 class Watchlist(Service):
-    """Lets links rest, and wakes them."""
+    """Chooses which links are probed every period, and which rest."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -94,7 +94,7 @@ class Watchlist(Service):
         if now < link.watched_until or link.swarm == context.me.swarm:
             return True
         if context.links.timeout > context.config.profile.probe and not self._fenced:
-            return False  # the rest can wait while answers are slow
+            return False  # other links are not probed while answers are slow
         if _clock_in_doubt(link):
             return True
         if link.swarm is None or not (self._fenced or link.quorate is False):
@@ -158,7 +158,7 @@ class Watchlist(Service):
 
 
 def _up_to_an_answer(links: Iterable[Link]) -> Iterator[PeerId]:
-    """Yield the peers up to the first that answers."""
+    """Yield the peers of `links`, up to and including the first that has missed no ping."""
     for link in links:
         yield link.peer
         if not link.missed:

@@ -34,7 +34,7 @@ class _Waiter:
 
 
 class DecisionWaiters(Service):
-    """The one place where commands wait for a proposal."""
+    """Answers the commands that list proposals and decisions, or wait for one."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -23,7 +23,7 @@ Place = tuple[bytes, bytes, SwarmId, int]  # proposal, its hash, voter, term
 
 
 class EquivocationDetector:
-    """Records the first ballot in each slot. After a start it reads the chain from the oldest open proposal on."""
+    """Records each voter's first ballot on a proposal. It starts at the block of the oldest open proposal."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -59,7 +59,7 @@ class EquivocationDetector:
         return found
 
     def _saw(self, ballot: bytes) -> Contradiction | None:
-        """Raises RemoteError for a ballot that its voter did not sign."""
+        """Record a ballot, and return a contradiction if it differs from the voter's first. Raises RemoteError."""
         context = self._context
         body, signer = open_ballot(ballot, context.federation, context.verify)
         voter = SwarmId(body.voter)

@@ -71,7 +71,7 @@ class Expiry(Service):
 
 
 def warnings(context: Context, now: Instant) -> list[str]:
-    """Sentences about certificates that end within 30 days or have ended, this swarm's first."""
+    """Return warnings about certificates that end within 30 days or have ended, this swarm's first."""
     wall_ms = context.chain_ms(now)
     mine: list[str] = []
     others: list[str] = []

@@ -73,7 +73,7 @@ def outcome_facts(chain: Chain, outcome: Outcome) -> dict[str, object]:
 
 
 def name_of(chain: Chain, swarm: SwarmId) -> str:
-    """The name that a swarm has, or had when it last belonged."""
+    """Return a swarm's name. For a former member, return its last name."""
     member = chain.state.membership.everyone.get(swarm)
     return swarm.hex() if member is None else member.name
 

@@ -114,12 +114,12 @@ class ReplicaDriver(Service):
 
     @property
     def voting(self) -> bool:
-        """This queen has a vote, and may use it."""
+        """True if this queen has a vote and does not abstain."""
         return self.replica.voting and not self.abstaining
 
     @property
     def abstaining(self) -> bool:
-        """This node does not vote: it may not sign, or its disk may have forgotten what it voted."""
+        """True if this node must not vote: it may not sign, or its disk may have lost its votes."""
         if not self._signing:
             return True
         if not self._own_log.forgetful:
@@ -136,7 +136,7 @@ class ReplicaDriver(Service):
         return self._abstained
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """The safety rules read the votes before the replica was made (`mesh.protocol.node.assembly`)."""
+        """Accept vote records without loading them: `mesh.protocol.node.assembly` has already read them."""
         return kind is RecordKind.VOTE
 
     def records(self) -> list[tuple[RecordKind, bytes]]:
@@ -147,9 +147,8 @@ class ReplicaDriver(Service):
         return len(self._submitted)
 
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
-        """Set whether this node may sign.
-        By the time it may, its peers have reported their heights. A node that may have lost votes then fixes the
-        height from which it may vote again.
+        """By the time it may sign, its peers have reported their heights. A node that may have lost votes then sets
+        the height from which it may vote again.
         """
         self._signing = signing
         if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):
@@ -171,7 +170,7 @@ class ReplicaDriver(Service):
         return not longer or now >= self._asked_at + context.config.claim_patience
 
     def _remember(self, abstaining: bool, out: Outbox) -> None:
-        """Save whether votes may be missing, while they could count. The next start cannot tell otherwise."""
+        """Save to a file whether the disk may have lost votes that still count. The next start needs to know."""
         votes = self._context.queens_decide and self._context.backup() is None  # a backup has cast none
         lost = self._own_log.doubt_after(self._remembered) if votes and abstaining else False
         if lost != self._remembered:
@@ -191,7 +190,7 @@ class ReplicaDriver(Service):
         self._send_and_retry(self._submitted[sha256(tx)], now, out)
 
     def waits(self, tx: bytes) -> bool:
-        """`tx` was submitted here, and is neither ordered yet nor refused."""
+        """Return True if `tx` was submitted here, and is neither ordered yet nor refused."""
         return sha256(tx) in self._submitted
 
     def withdraw(self, tx: bytes) -> None:
@@ -260,14 +259,13 @@ class ReplicaDriver(Service):
             self._send_and_retry(submitted, now, out)
 
     def tell(self, channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
-        """Send something to every other validator that is linked."""
+        """Send a message to every other linked validator."""
         self._send(self._voters(), channel, kind, body, out)
 
     def _voters(self) -> list[SwarmId]:
         return [validator.swarm for validator in self.replica.validators.validators]
 
     def _send(self, swarms: Iterable[SwarmId], channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
-        """Send to those of `swarms` that are linked."""
         for swarm in swarms:
             link = self._context.links.of_swarm(swarm)
             if link is not None and swarm != self._context.me.swarm:
@@ -328,7 +326,7 @@ class ReplicaDriver(Service):
     # effects
 
     def _stepped(self, effects: list[Effect], now: Instant, out: Outbox) -> None:
-        """The replica took a step: carry out its effects, and set its timer."""
+        """Carry out the effects of a step of the replica, and set its timer."""
         self._carry_out(effects, now, out)
         self._context.timers.set("replica", self.replica.next_deadline(now, self._context.wall_ms(now)), self._tick)
 
@@ -359,7 +357,7 @@ class ReplicaDriver(Service):
                     out.trace(TraceKind.CONSENSUS, step=kind_.value, view=view, height=height, detail=detail)
 
     def _decided(self, block: bytes, certificate: bytes, out: Outbox, *, alone: bool = False) -> None:
-        """Make a decision durable, and tell those who do not vote."""
+        """Persist a decided block. The leader sends it to the non-voters; with `alone`, this node sends it to all."""
         chain = self._context.chain
         record = BlockRecord(block=block, certificate=certificate)
         out.persist(RecordKind.BLOCK, cbor.encode_struct(record))

@@ -156,7 +156,7 @@ class Voting(Service):
     def open(
         self, subject: Subject, action: str, details: Mapping[str, object], deadline_s: int, now: Instant, out: Outbox
     ) -> ProposalId:
-        """Propose something.
+        """Submit a new proposal, and return its id.
 
         Raises:
             UsageError: the details do not fit the action.
@@ -335,7 +335,7 @@ class Voting(Service):
         return f"{self._context.me.name} has no vote: it is {state}, and only ACTIVE members vote"
 
     def _consider(self, proposal: Proposal, now: Instant, out: Outbox) -> None:
-        """Vote by policy; else leave it to the operator."""
+        """Vote on a proposal by this queen's policy, or ask the operator if the policy does not decide it."""
         standing = self._context.chain.standing
         if proposal.id in standing.outcomes or not self._votable(proposal, now):
             return

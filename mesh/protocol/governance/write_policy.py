@@ -1,4 +1,4 @@
-"""A proposal that takes `write` away names the end of each log, so that all nodes count the same writes."""
+"""Adds log positions to a proposal that revokes `write`, so that all nodes count the same writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from wire.errors import UsageError
 
 
 def with_positions(context: Context, details: Details) -> Details:
-    """Add the positions that `details` lack: the ends of the logs as held here, or the limits that hold already.
+    """Fill in missing positions in `details`: each swarm's current write limit, or else the end of its log here.
 
     Raises:
         UsageError: a policy for all would name too many swarms.

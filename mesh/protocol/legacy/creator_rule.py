@@ -34,7 +34,7 @@ _MAX_FORWARDED = 64
 
 
 class CreatorRule(Service):
-    """Stands in for `queens` while the creator governs, and passes everything on to them afterwards."""
+    """The `Authority` while the creator governs. After the handover it delegates every call to `queens`."""
 
     def __init__(self, context: Context, queens: Authority, log_confirmed: Callable[[], bool]) -> None:
         self._context = context
@@ -50,7 +50,7 @@ class CreatorRule(Service):
         }
 
     def _governs(self) -> bool:
-        """This node is the creator, and governs alone."""
+        """Return True if this node is the creator and governs alone."""
         chain = self._context.chain
         return not chain.governed and chain.creator.swarm == self._context.me.swarm
 
@@ -74,8 +74,8 @@ class CreatorRule(Service):
         return None
 
     def allows_new_term(self, now: Instant) -> bool:
-        """The creator orders its own new term. So it must know other members, and none of them may have later blocks:
-        they may have taken over."""
+        """Return True if this swarm may start a new term now. The creator orders its own term, so it must know other
+        members, and none of them may have later blocks: they may have taken over."""
         context = self._context
         if not self._governs():
             return self._queens.allows_new_term(now)
@@ -192,7 +192,7 @@ class CreatorRule(Service):
 
 
 def order(context: Context, transaction: bytes, now: Instant, out: Outbox) -> None:
-    """Decide a block with this transaction alone. Raises RemoteError when the chain refuses it."""
+    """Sign and append a block with only this transaction. Raises RemoteError if the chain refuses it."""
     time_ms = context.chain_ms(now)
     context.chain.check_transaction(transaction, time_ms)
     append(context, *context.chain.propose([transaction], time_ms, context.me.queen_key), out)

@@ -87,7 +87,7 @@ class Handover(Service):
         self._hand_over(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Tell a member that we are ready."""
+        """Send this queen's support for the handover on a new link."""
         if self._context.signing and self._ready() and link.queen:
             out.send(link.peer, Channel.MESH, MessageType.SUPPORT, self._own())
 
@@ -121,7 +121,7 @@ class Handover(Service):
         self._hand_over(now, out)
 
     def _hand_over(self, now: Instant, out: Outbox) -> None:
-        """As the creator: hand over, if it is time."""
+        """Order GOVERN if this node is the creator and all members, or after a while a quorum, support it."""
         context = self._context
         chain = context.chain
         if (

@@ -34,7 +34,7 @@ _ANEW = "make a new request (`zenmesh takeover request`), and have nobody sign t
 
 
 class Takeover(Service):
-    """Drafts on demand, and orders what enough root keys have signed."""
+    """Drafts a takeover block, and appends it once enough root keys have signed it."""
 
     def __init__(self, context: Context, handover: Handover, read_only_reason: Callable[[Instant], str]) -> None:
         self._context = context
@@ -84,7 +84,7 @@ class Takeover(Service):
         )
 
     def submit(self, operation: TakeOver, now: Instant, out: Outbox) -> Outcome:
-        """Append the block, if enough have signed it."""
+        """Append the takeover block if a quorum of root keys has signed it."""
         what = "nobody took over"
         if refusal := self._refusal(what):
             return refusal

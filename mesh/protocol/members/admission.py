@@ -112,7 +112,7 @@ class Admission(Service):
         return {"reach": reach.value, "reach_note": note or None}
 
     def _relayed_members(self) -> list[str]:
-        """Two members whose links are carried: the guest may find them at a relay while this node is away."""
+        """Return the addresses of two members with relayed links. A guest can use them while this node is offline."""
         carried = [link for link in self._context.links.members() if link.queen and carrier_of(link.address)]
         return [f"{link.address}/p2p/{link.peer}" for link in carried][:2]
 
@@ -122,7 +122,7 @@ class Admission(Service):
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
     def _guest_note(self) -> str:
-        """Say what a guest of our ticket must wait for, and what helps; empty if it need not wait."""
+        """Return a note on what the holder of our ticket must wait for, and the remedy; empty if there is no wait."""
         chain, me = self._context.chain, self._context.me.swarm
         membership, creator = chain.state.membership, chain.genesis.creator
         if not self._authority.bounds_tickets():
@@ -137,7 +137,7 @@ class Admission(Service):
     # requests
 
     def on_request(self, link: Link, request: JoinRequest, now: Instant, out: Outbox) -> None:
-        """A stranger asks to join, or a member that lost the answer."""
+        """Answer a join request from a stranger, or from a member that missed the earlier answer."""
         context, peer = self._context, link.peer
         link.greeted_early = link.hello is None  # a joiner does not listen to a HELLO yet
         if self._returns(peer, request):

@@ -20,9 +20,9 @@ from wire.time import SECOND, Instant
 
 @dataclass(slots=True, kw_only=True)
 class Applicant:
-    """The node that wants to join. `certify` makes the root-signed certificate for a federation, valid beyond a known
-    time of that federation, or says why it cannot. If the chain lists the swarm with another queen, the certificate
-    is for the next term. A backup has no `certify`: it waits until its queen's certificate names it.
+    """The node that wants to join. `certify` returns a root-signed certificate that is still valid at the given time,
+    or raises. If the chain lists the swarm with another queen, the certificate is for the next term. A backup does
+    not use `certify`: it waits until its queen's certificate names it.
     """
 
     swarm: SwarmId
@@ -33,7 +33,7 @@ class Applicant:
     backup: bool = False
 
     def belongs(self, chain: Chain) -> bool:
-        """The chain names this node's swarm, or the node itself as one of its backups."""
+        """Return True if the chain names this node's swarm or, for a backup, this node itself."""
         if not self.backup:
             return chain.member(self.swarm) is not None
         named = chain.state.membership.by_backup(self.peer) or chain.member_by_peer(self.peer)
@@ -57,12 +57,11 @@ class Target:
 
     @property
     def addresses(self) -> list[str]:
-        """Return its addresses, best first."""
         return self.places.addresses
 
     @property
     def idle(self) -> bool:
-        """Return True if no dial or request to it is in progress."""
+        """Return True if this peer is neither linked nor being dialled."""
         return not (self.linked or self.dialing)
 
 
@@ -126,7 +125,7 @@ def status(
 
 
 def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> str:
-    """Once every address has failed, say what was tried and what to do; else empty."""
+    """Return a message that lists the failed addresses and a remedy; empty until every address has failed."""
     named = [target for target in targets.values() if target.named]
     untried = any(address not in target.tried for target in named for address in target.addresses)
     if not named or untried or any(target.linked for target in targets.values()):

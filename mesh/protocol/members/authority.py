@@ -17,7 +17,7 @@ from wire.time import Instant
 
 
 class Authority(Protocol):
-    """Orders transactions, and decides about strangers."""
+    """The interface for ordering transactions and deciding join requests."""
 
     def refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
         """Say why this transaction of our swarm cannot be ordered now. `what` begins the message."""
@@ -29,13 +29,13 @@ class Authority(Protocol):
         """Submit one of our swarm's transactions for ordering, without retries."""
 
     def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
-        """Another node wants a transaction ordered. Raises RemoteError."""
+        """Handle a transaction that another node submits for ordering. Raises RemoteError."""
 
     def bounds_tickets(self) -> bool:
         """Return True if the limits on invitations apply to this swarm."""
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
-        """Have a stranger's request decided, and answer it. Raises RemoteError."""
+        """Start the decision on a stranger's join request, and answer the stranger. Raises RemoteError."""
 
     def waiting(self) -> list[str]:
         """The swarms whose requests wait for this node's operator."""

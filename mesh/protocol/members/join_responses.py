@@ -11,7 +11,7 @@ from wire.types import Channel, MessageType
 
 
 def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus, str] | None:
-    """The answer to a request that needs no decision. Raises RemoteError for a forged certificate."""
+    """Return the answer if the request needs no decision, else None. Raises RemoteError if it is forged."""
     if request.federation not in (None, context.federation):
         return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"
     if request.certificate is None:
@@ -22,8 +22,8 @@ def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus
 
 
 def too_heavy(context: Context, certificate: MemberCert) -> str:
-    """Say why a certificate claims too much weight; empty if it does not. Under the first rules a certificate states
-    its swarm's weight, and this node submits none that claims more than the others have.
+    """Return why a certificate claims too much weight; empty if it does not. Under version 1 of the rules a
+    certificate states its swarm's weight, so this node submits only certificates with weight 1.
     """
     if context.chain.standing.bounds_invitations or certificate.body.weight == 1:
         return ""
@@ -31,7 +31,7 @@ def too_heavy(context: Context, certificate: MemberCert) -> str:
 
 
 def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResponse:
-    """An answer, with the genesis and the addresses that a joiner needs."""
+    """Build a JOIN_RESPONSE, with the genesis and the members' addresses that a joiner needs."""
     known = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
     for member in context.chain.members():
         peer = PeerId(member.peer)

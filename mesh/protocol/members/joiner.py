@@ -1,4 +1,4 @@
-"""Before membership: a node that asks to be admitted.
+"""The joiner: the state machine of a node that is not a member yet, and asks to be admitted.
 
 The joiner dials the peers that the ticket or the user names, also through the ticket's relays, or the peers that mDNS
 finds. It sends JOIN_REQUEST, and again after each PENDING, until it is accepted or rejected.
@@ -60,7 +60,7 @@ _UNNAMED = "waiting for `zenmesh backup add` with this node's request file, on t
 
 
 class Joiner:
-    """Drives one join; a `Machine` like the node."""
+    """Drives one join. It implements `Machine`, as the node does."""
 
     def __init__(
         self, config: NodeConfig, applicant: Applicant, intent: JoinIntent | None, wall: WallReading, now: Instant
@@ -197,7 +197,7 @@ class Joiner:
         return tuple(through(state.relay.peer) for state in self._relays if state.connected)
 
     def _relays_changed(self, states: tuple[RelayState, ...], out: Outbox) -> None:
-        """Ask a new relay at once: private addresses may take seconds to fail."""
+        """Dial the targets through each newly connected relay at once: private addresses may take seconds to fail."""
         before, self._relays = self._relay_routes(), states
         if self._progress.state != "rejected" and (
             routes := tuple(route for route in self._relay_routes() if route not in before)
@@ -294,7 +294,7 @@ class Joiner:
         self._ask_chain(peer, target.told, out)
 
     def _on_blocks(self, peer: PeerId, message: bytes, out: Outbox) -> None:
-        """Append blocks that may prove our admission. Ignore other messages: they are for the node that follows."""
+        """Append blocks that may prove our admission. Ignore other messages: they are meant for a member's node."""
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.CHAIN_BLOCKS or target is None or target.told is None:
@@ -306,7 +306,7 @@ class Joiner:
         if chain.anchored and chain.whole and self._applicant.belongs(chain):
             if (
                 relays := self._ticket_relays()
-            ):  # the ticket is removed now, and they may be the only route to the others
+            ):  # the ticket is removed now, and its relays may be the only route to the members
                 out.persist(RecordKind.RELAYS, cbor.encode_struct(relay_list(relays)))
             out.add(self._joined(chain))
         elif grew and news.height > chain.height:

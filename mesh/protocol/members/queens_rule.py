@@ -1,7 +1,7 @@
-"""The queens as the `Authority`: transactions go to consensus, and strangers to a vote where they need one.
+"""The queens as the `Authority`: consensus orders transactions, and the members vote on joins that need it.
 
-A join by ticket is a transaction that proves itself. Any other join becomes a proposal. The stranger gets its answer
-once the chain names it.
+A join by ticket is a transaction, and normally needs no vote. Any other join becomes a proposal. The stranger gets
+its answer once the chain names it.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from wire.ids import PeerId, SwarmId
 from wire.time import SECOND, Instant
 
 _MAX_APPLICANTS = 64
-MOST_OPEN = 4  # open admissions that this queen has proposed: this many with a ticket, and as many without
-_LATE = 60 * SECOND  # a proposal is not decided this long after its deadline, even with clock skew
+MOST_OPEN = 4  # the most open admissions that this queen proposes with a ticket, and again without one
+_LATE = 60 * SECOND  # a proposal cannot be decided this long after its deadline, even with clock skew
 _REMEMBERED = 256  # swarms whose admission was decided against
 
 
 @dataclass(frozen=True, slots=True)
 class _Asked:
-    """An admission that this queen has proposed; `ticket` is the id of the one that it came with."""
+    """An admission that this queen has proposed. `ticket` is the id of the applicant's ticket, if it has one."""
 
     proposal: ProposalId
     ticket: bytes | None
@@ -48,7 +48,7 @@ class _Asked:
 
 
 class QueensRule(Service):
-    """Brings transactions and join requests before the queens."""
+    """Submits transactions and join requests to the queens' consensus."""
 
     def __init__(self, context: Context, driver: ReplicaDriver, voting: Voting) -> None:
         self._context = context
@@ -105,7 +105,7 @@ class QueensRule(Service):
         return Success(result={"admitted": swarm, "state": state, "height": context.chain.height})
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
-        """Have the federation decide about a stranger."""
+        """Submit a stranger's join request, or propose its admission if it needs a vote."""
         context = self._context
         assert request.certificate is not None, "a request that needs a decision carries a certificate"
         certificate = parse_member_cert(request.certificate, context.federation, context.verify)
@@ -171,7 +171,7 @@ class QueensRule(Service):
                 self._declined[swarm] = f"the members decided: {outcome.status.value}"
 
     def _await(self, peer: PeerId, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        """Answer once the chain names `swarm`."""
+        """Register `peer` to get its answer once the chain names `swarm`."""
         context = self._context
         if len(self._applicants) < _MAX_APPLICANTS:
             self._applicants[swarm] = peer
@@ -186,7 +186,7 @@ class QueensRule(Service):
         respond(self._context, peer, JoinStatus.PENDING, "the members have not decided yet", out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Tell the applicants that are members now."""
+        """Send ACCEPTED to the applicants that are members now."""
         context = self._context
         for swarm in [swarm for swarm in self._applicants if context.chain.member(swarm) is not None]:
             context.timers.cancel(("applicant", swarm))

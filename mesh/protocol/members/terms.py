@@ -50,8 +50,8 @@ class Terms(Service):
         self._signing = signing
         self._sync = sync
         self._authority = authority
-        self._blocked = False  # a step is due, and this node is not ready for it
-        self._requests: dict[int, bytes | None] = {}  # the certificate that each wants on the chain; None: to leave
+        self._blocked = False  # a transaction is due, and this node is not ready to submit it
+        self._requests: dict[int, bytes | None] = {}  # by request: the certificate to renew, or None to leave
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
@@ -112,7 +112,7 @@ class Terms(Service):
         return None
 
     def _wait(self, request_id: int, certificate: bytes | None, now: Instant) -> None:
-        """Answer once the chain shows the step, or when that takes too long."""
+        """Register a leave or renew request. It is answered once the chain has its transaction, or on timeout."""
         context = self._context
         self._requests[request_id] = certificate
         deadline = now + context.config.decision_patience_s * SECOND
@@ -193,7 +193,7 @@ class Terms(Service):
                 self._answer(request_id, outcome, out)
 
     def _others_know(self) -> bool:
-        """Return True if another member claims to have the block. That is no proof, but nobody gains by lying."""
+        """Return True if another member claims to have our last block. That is no proof, but a lie gains nothing."""
         chain, me = self._context.chain, self._context.me.swarm
         return any(
             link.queen and link.swarm != me and link.height >= chain.height for link in self._context.links.all()

@@ -76,7 +76,7 @@ class Opened(Protocol):
 
 
 def recovered_of(found: Opened) -> Recovered:
-    """Translate what a store found, for the daemon and the simulated world alike."""
+    """Convert the result of opening a store to `Recovered`. The daemon and the simulator both use it."""
     return Recovered(
         records=[(record.kind, record.body) for record in found.records],
         snapshots=found.snapshots,
@@ -177,7 +177,7 @@ def _load_known(chain: Chain, config: NodeConfig, recovered: Recovered) -> int:
 
 
 def _saved(recovered: Recovered, name: str) -> tuple[list[Any], int]:
-    """The rows of a snapshot, and 1 if it cannot be read."""
+    """Return the rows of the snapshot `name`, and a count of errors: 1 if it cannot be read, else 0."""
     try:
         saved = cbor.decode(recovered.snapshots.get(name, b"\x80"), MAX_SAVED, MAX_SAVED)
     except RemoteError:

@@ -49,7 +49,7 @@ class Compaction(Service):
         self._written = self._context.config.compact_bytes
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Account for the records of this step; compact when it is time."""
+        """Count the journal bytes of this step, and compact once they reach the limit."""
         if not out.effects:
             return
         if self._grew:

@@ -25,7 +25,7 @@ _RECEIVED = {kind: f"received_{kind.name.lower()}" for kind in MessageType}  # n
 
 
 class Dispatch:
-    """Checks what arrives, and hands it to its service."""
+    """Checks incoming messages, and passes each to its service."""
 
     def __init__(self, context: Context, services: Services) -> None:
         self._context = context
@@ -58,7 +58,7 @@ class Dispatch:
             self._context.counters["unexpected_messages"] += 1  # a JOIN_RESPONSE that came after another one
 
     def gossip(self, topic: str, message: bytes, now: Instant, out: Outbox) -> None:
-        """One message of a topic. It was checked before it was relayed, and is again where it is used."""
+        """Pass a gossip message to its service. The service verifies it again, as was done before relaying."""
         if topic != state_topic(self._context.federation):
             return
         kind, payload = self._unpack(message, Channel.GOSSIP)
@@ -66,7 +66,7 @@ class Dispatch:
             self._services.gossip[kind].handle(payload, now, out)
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes, now: Instant) -> bool:
-        """Relay only authentic messages. One that cannot be checked is neither relayed nor scored.
+        """Return True if a gossip message is authentic. One that cannot be checked is neither relayed nor scored.
 
         Raises:
             RemoteError: an honest member makes the same checks and would not relay it.

@@ -49,7 +49,7 @@ class GetFederationStatus(ServiceOperation):
 
 @dataclass(slots=True)
 class _Source:
-    """A linked member that was asked."""
+    """The state of this node's report requests to one linked member."""
 
     answer: str = "asking"  # the outcome of the last request
     fresh_until: dict[str, Instant] = field(default_factory=dict)  # by part
@@ -79,7 +79,7 @@ class FederationStatus(Service):
         return {LinkClosed: lambda closed, now, out: self._forget(closed.link.peer, now, out)}
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        self._forget(link.peer, now, out)  # it may have restarted, and would tell of no changes
+        self._forget(link.peer, now, out)  # it may have restarted, and would then send no REPORT_CHANGED
 
     # asking
 

@@ -25,7 +25,7 @@ class LifecycleTracker(Service):
         self._seen: tuple[int, int, bool] | None = None  # the inputs of the last computed state
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Three facts decide the state. Without a link it depends on the known addresses too."""
+        """Recompute the state if the links, the epoch or the sync state changed, and always without a link."""
         context = self._context
         seen = context.links.established, context.chain.epoch, self._sync.in_step()
         if seen == self._seen and context.links.established:

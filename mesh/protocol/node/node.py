@@ -33,7 +33,7 @@ MAX_TIMERS = 4096  # in one tick, so that events get their turn
 
 
 class Node:
-    """One member's view of one federation. `mesh.protocol.node.assembly` makes one from what is on its disk."""
+    """A member's state machine: a loop over its services. `mesh.protocol.node.assembly` builds it from disk."""
 
     def __init__(self, context: Context, services: Iterable[Service]) -> None:
         self.context = context

@@ -39,11 +39,11 @@ class Services:
         return iter(self._all)
 
     def find(self, kind: type[ServiceT]) -> ServiceT:
-        """The service of a class: for metrics, checkers and tests."""
+        """Return the service of class `kind`. Metrics, checkers and tests use this."""
         return cast(ServiceT, self._by_class[kind])
 
     def notice(self, body: msgspec.Struct, now: Instant, out: Outbox) -> None:
-        """Tell all services that listen to it."""
+        """Deliver a notice to every service that handles its type."""
         for handle in self.notices[type(body)]:
             handle(body, now, out)
 
@@ -53,7 +53,7 @@ class Services:
             raise DecodeError(f"a record of kind {kind} belongs to no service")
 
     def _linked(self, linked: Linked, now: Instant, out: Outbox) -> None:
-        for service in self._all if linked.link.established else ():  # a block of this step may have ended that
+        for service in self._all if linked.link.established else ():  # a new block may have removed the member
             service.linked(linked.link, now, out)
 
     def _unlinked(self, closed: LinkClosed, now: Instant, out: Outbox) -> None:

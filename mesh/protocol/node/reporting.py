@@ -56,7 +56,7 @@ _MAX_COUNT = (1 << 63) - 1
 
 @dataclass(slots=True)
 class _Reader:
-    """A member that asked, with its cached parts and their expiry. None stands for a refusal."""
+    """A member that asked for a report: the parts that it caches, with their expiry. None stands for a refusal."""
 
     holds: dict[str, tuple[Struct | None, Instant]] = field(default_factory=dict)
     requests: RateLimit = field(default_factory=lambda: RateLimit(burst=16, rate=4))
@@ -79,7 +79,7 @@ class Reporting(Service):
         return {LinkClosed: self._link_closed}
 
     def report(self, now: Instant) -> dict[str, Any]:
-        """All parts, as this node's own operator sees them."""
+        """Return all parts of this node's report, as its own operator sees them."""
         work = Counter({name: min(count, _MAX_COUNT) for name, count in self._work().items()})
         return {
             "status": self._status(work),
@@ -111,7 +111,7 @@ class Reporting(Service):
         return ReportedAvailability(tuple((offer.type, offer.total, offer.free) for offer in offers))
 
     def _shown_to(self, peer: PeerId, report: dict[str, Any], now: Instant) -> dict[str, Any]:
-        """Return the parts of `report` that `peer` may see; none without `read`."""
+        """Return the parts of `report` that `peer` may see: none if its policy denies `read`."""
         context, swarm = self._context, self._context.swarm_of(peer)
         if swarm is None or not (swarm == context.me.swarm or context.chain.standing.policy_of(swarm).read):
             return {}

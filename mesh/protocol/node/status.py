@@ -39,7 +39,7 @@ class Status(Service):
         }
 
     def work(self) -> dict[str, int]:
-        """How many tasks of this node wait, run and have ended, and what its agents do."""
+        """Return the counts of tasks, agents and tokens of all services."""
         return {name: count for service in self._services for name, count in service.workload().items()}
 
     def _whole(self, now: Instant) -> dict[str, object]:

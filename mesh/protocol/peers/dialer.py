@@ -32,7 +32,7 @@ from wire.time import SECOND, Instant
 BOOK_FILE = "book"
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # in the long run, however many members are away
-_FEW_MISSING = 6  # so many more are dialled at the profile's pace
+_FEW_MISSING = 6  # this many missing members do not slow down the dials
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
 
 
@@ -53,7 +53,6 @@ class Contact:
 
     @property
     def addresses(self) -> list[str]:
-        """Return its addresses, best first."""
         return self.places.addresses
 
 
@@ -126,7 +125,7 @@ class Dialer:
 
     @property
     def missing(self) -> bool:
-        """Some wanted peer is not linked."""
+        """True if a wanted peer has no link."""
         return bool(self._missing)
 
     def lost_track(self) -> list[PeerId]:
@@ -151,11 +150,11 @@ class Dialer:
         self._set_timer()
 
     def know_backups(self, peers: Iterable[PeerId]) -> None:
-        """Backups carry links too: after a failover, the old queen may be the only node with an open port."""
+        """Record the backups as possible carriers. After a failover, only the old queen may have an open port."""
         self._backups = frozenset(peers)
 
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
-        """These relays are connected now. A new one is asked at once for every missing member."""
+        """Set the connected relays, and dial every missing member through each new one at once."""
         routes = tuple(through(relay) for relay in relays if relay not in self._relays)
         self._relays = relays
         for peer in list(self._missing):
@@ -166,11 +165,11 @@ class Dialer:
         self._set_timer()
 
     def name_of_relay(self, peer: PeerId) -> str:
-        """`relay HOST:PORT`; the peer id of any other peer."""
+        """Return `relay HOST:PORT` if `peer` is a connected relay, else its peer id."""
         return f"relay {self._relays[peer]}" if peer in self._relays else str(peer)
 
     def want(self, peers: Iterable[PeerId], now: Instant) -> None:
-        """From now on exactly `peers` are to be linked; those linked already are not dialled."""
+        """Set the peers that this node should be linked to. Those without a link are dialled."""
         wanted = dict.fromkeys(peer for peer in peers if peer != self._me)
         for peer in wanted:
             if peer not in self._wanted:
@@ -194,7 +193,7 @@ class Dialer:
         self._set_timer()
 
     def established(self, peer: PeerId) -> None:
-        """Both sides of a link have said HELLO: the backoff ends."""
+        """Reset the backoff of `peer`, because both ends of its link have sent HELLO."""
         contact = self._contact(peer)
         contact.failures, contact.refusal = 0, ""
 
@@ -262,9 +261,9 @@ class Dialer:
         self._reindex(peer)
 
     def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Return addresses through all relays, and through a few directly linked members: others at each attempt.
+        """Return routes through all relays and through a few linked members, which change with each attempt.
 
-        The last carrier comes last. Each pair has its own order, so that carriers share the load.
+        The previous carrier comes last. Each pair of nodes has its own order, so that carriers share the load.
         """
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]

@@ -40,12 +40,12 @@ from wire.types import MIB
 
 CLOCK_SAMPLES = 8
 _GRACE = 4  # after a pong, wait a period and 1/4 for the peer's ping
-_LONGEST_TURN = 3  # periods between two pings of ours, however often the other side asks
+_LONGEST_TURN = 3  # the most periods between two of our pings, however often the other side pings
 _REPEATED = (0, 1, 3)  # the miss counts at which the ping is sent again; 0 if we were late ourselves
 _PATIENCE = 2  # a link closes after this many times the misses that make a member suspected
 _LATE = 4  # a node that is more than 1/4 period late for a ping was stalled itself
 _SAMPLES = 5  # peers whose last round trips give the timeout: one or two slow ones change nothing
-_ROUND_TRIPS = 4  # in a timeout
+_ROUND_TRIPS = 4  # the timeout is this many round trips
 _LONGEST_TIMEOUT = 10  # periods
 _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node wakes less often
 
@@ -64,11 +64,11 @@ class Link:
     features: tuple[str, ...] = ()  # that its HELLO named
     greeted: bool = False
     greeted_at: Instant = 0
-    greeted_early: bool = False  # as soon as the chain named it, before it said anything
+    greeted_early: bool = False  # we sent HELLO before the peer did, so it may have missed ours
     asked_chain: bool = False
     sent_off: bool = False  # we have refused it, and close it
     refused: bool = False  # the other side has refused us
-    blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # that it asks for
+    blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # bytes of blocks
     sought: Instant | None = None  # when it last sent SEEK
     told: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of its own that it sent here
     early: bool = False  # it sent a batch that our clock says is from the future
@@ -76,11 +76,11 @@ class Link:
     height: int = 0
     quorate: bool | None = None  # whether a quorum answers it, as it says
     ahead_since: Instant = 0  # when it last claimed a longer chain, or sent blocks that we lacked
-    served: RateLimit = field(default_factory=lambda: RateLimit(burst=128 * MIB, rate=8 * MIB))  # in sessions
-    writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # beyond what it sends
+    served: RateLimit = field(default_factory=lambda: RateLimit(burst=128 * MIB, rate=8 * MIB))  # bytes of sync
+    writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # snapshot bytes it causes
     next_ping: Instant = 0
     last_ping: Instant = 0
-    planned: int = 0  # its one valid entry in the heap of pings; 0: none, since it rests or is not established
+    planned: int = 0  # number of its valid entry in the ping heap; 0 if it rests or is not established
     ping_nonce: int = 0
     ping_sent: Instant | None = None
     answered: Instant = 0  # the send time of our last message that it answered: HELLO, then pings
@@ -88,10 +88,10 @@ class Link:
     missed: int = 0
     resting: bool = False  # no ping is planned
     woken: Instant = 0  # when it last stopped resting
-    presumed_until: Instant = 0  # it rested, and counts as in reach while its answer may be on the way
+    presumed_until: Instant = 0  # after resting, it counts as in reach until then, while its answer travels
     watched_until: Instant = 0  # it does not rest before this time
     alarmed: bool = False  # we told all others that it does not answer
-    missed_elsewhere: bool = False  # another's alarm woke it: it has missed one ping more than we saw
+    missed_elsewhere: bool = False  # a PROBE_ALARM woke it: it has missed one ping more than we saw
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
     unanswered: tuple[int, Instant] = (0, 0)  # nonce and time of the first ping since the last answer
@@ -99,7 +99,7 @@ class Link:
 
     @property
     def established(self) -> bool:
-        """Both sides have said HELLO, as members."""
+        """True if the peer is a member and has sent HELLO."""
         return self.hello is not None and self.swarm is not None
 
     @property
@@ -227,11 +227,11 @@ class Links:
         return [link for link in self._waiting.values() if link.swarm is None]
 
     def unestablished(self) -> list[Link]:
-        """Links on which a HELLO of a member is still missing, those that wait longest first."""
+        """Return the links that still lack a member's HELLO, the longest waiting first."""
         return list(self._waiting.values())
 
     def overdue(self, now: Instant) -> list[Link]:
-        """Links on which a HELLO of a member is missing for too long."""
+        """Return the links that have waited too long for a member's HELLO."""
         patience = self.stretched(self._config.stranger_deadline)
         return list(takewhile(lambda link: now >= link.since + patience, self._waiting.values()))
 
@@ -289,7 +289,7 @@ class Links:
         return self._config.profile.period_of(len(self._established) - len(self._resting))
 
     def pinged(self, link: Link, now: Instant) -> None:
-        """Record the peer's ping. The next turn is ours, unless we still await a pong."""
+        """Record the peer's ping, and postpone our next one, unless we still await a pong."""
         if link.ping_sent is None and not link.resting:
             period = self.ping_period()
             turn = min(now + period, link.last_ping + _LONGEST_TURN * period)
@@ -297,7 +297,7 @@ class Links:
             self._set_timer()
 
     def ask(self, peer: PeerId, now: Instant) -> None:
-        """Ping `peer` next, unless we still await its pong."""
+        """Make a ping to `peer` due now, unless we still await its pong."""
         link = self._established.get(peer)
         if link is None or link.ping_sent is not None:
             return
@@ -322,7 +322,7 @@ class Links:
         return list(self._resting.values())
 
     def watch(self, peer: PeerId, until: Instant, now: Instant) -> None:
-        """Probe an established link every period until then."""
+        """Probe the established link to `peer` every period until `until`."""
         link = self._established[peer]
         link.watched_until = until
         if link.resting:
@@ -336,7 +336,7 @@ class Links:
     def pong(self, link: Link, pong: Ping, wall_ms: int, now: Instant) -> bool:
         """Record a PONG. Return False if it answers no outstanding ping.
 
-        A slow peer answers a ping that was repeated meanwhile. That counts, as of the first of them.
+        A slow peer may answer a ping that was repeated meanwhile. That answer counts from the first ping's send time.
         """
         first, first_sent = link.unanswered
         latest = pong.nonce == link.ping_nonce

@@ -1,4 +1,4 @@
-"""The address of a relay, with the token that admits to it.
+"""The address of a relay, with its access token.
 
     /dns4/relay.example.org/tcp/4151/p2p/12D3KooW…/token/SECRET
 
@@ -45,7 +45,7 @@ class RelayAddress:
 
     @property
     def guest(self) -> bool:
-        """The token came in a ticket, and expires."""
+        """True for a guest token: one that came in a ticket, and expires."""
         return _GUEST.fullmatch(self.token) is not None
 
     def for_guest(self, ends_s: int) -> RelayAddress:
@@ -73,7 +73,7 @@ def parse_relays(texts: tuple[str, ...]) -> list[RelayAddress]:
 
 
 def admits(token: str, shown: str, now_s: float) -> bool:
-    """Whether `shown` is a relay's `token`, or a guest token of it that has not expired."""
+    """Return True if `shown` equals the relay's `token`, or is an unexpired guest token made from it."""
     if guest := _GUEST.fullmatch(shown):
         ends_s = int(guest["ends_s"])
         return now_s < ends_s and hmac.compare_digest(shown, _guest_token(token, ends_s))

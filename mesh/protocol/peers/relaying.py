@@ -18,9 +18,9 @@ from collections.abc import Callable
 
 from wire.ids import PeerId
 
-MOST_ASKED = 3  # carriers, in one attempt
+MOST_ASKED = 3  # the most members that one dial asks to be its carrier
 MAX_PIPES = 256  # that one member carries
-PIPES_OF_ONE = 32  # of them, that one member asks for; and as many that lead to one
+PIPES_OF_ONE = 32  # the most pipes from one member, and the most pipes to one member
 NOT_NEAR = "it relays only between members that have a direct link to it"
 _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 

@@ -51,7 +51,7 @@ class Scores:
         self._scores: dict[PeerId, _Score] = {}
 
     def penalize(self, peer: PeerId, offence: Offence, now: Instant) -> bool:
-        """Charge `peer` for `offence`; True when this very charge bans it."""
+        """Charge `peer` for `offence`. Return True if this charge starts a ban."""
         score = self._scores.get(peer)
         if score is None:
             self._make_room()
@@ -64,11 +64,11 @@ class Scores:
         return True
 
     def forgive(self, peer: PeerId) -> None:
-        """End a ban, and forget what led to it."""
+        """End a peer's ban, and reset its score."""
         self._scores.pop(peer, None)
 
     def score(self, peer: PeerId, now: Instant) -> float:
-        """Zero for a peer that did nothing wrong lately; negative otherwise."""
+        """Return a peer's score: zero without recent offences, else negative."""
         score = self._scores.get(peer)
         return 0.0 if score is None else self._decayed(score, now)
 

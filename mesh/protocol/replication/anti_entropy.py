@@ -66,7 +66,7 @@ class _Active:
 
 
 class AntiEntropy(Service):
-    """The sessions of one node, and the fast path beside them."""
+    """Runs this node's sync sessions, and applies the batches that arrive outside them."""
 
     def __init__(self, context: Context, own_log: OwnLogCheck) -> None:
         self._context = context
@@ -109,7 +109,7 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Cut the logs of terms that have ended. A term ends only with an epoch."""
+        """Truncate the logs of ended terms to their closing record. A term ends only when an epoch does."""
         if self._cut_in == self._context.chain.epoch:
             return
         self._cut_in = self._context.chain.epoch
@@ -136,7 +136,7 @@ class AntiEntropy(Service):
     # the fast path
 
     def on_batch(self, source: Link | None, batch: bytes, now: Instant, out: Outbox) -> None:
-        """A batch came outside a session, on a link or (source None) on gossip."""
+        """Apply a batch that arrived outside a session: on the link `source`, or by gossip if that is None."""
         context = self._context
         receipt = context.replica.receive(batch)
         if source is not None:
@@ -177,7 +177,7 @@ class AntiEntropy(Service):
             source.told = max(source.told, place)
 
     def on_fork(self, proof: bytes, now: Instant, out: Outbox) -> None:
-        """A fork proof came on a link or on gossip."""
+        """Apply a fork proof that arrived on a link or by gossip."""
         receipt = self._context.replica.receive_fork(proof)
         if receipt.status is ReceiptStatus.FORKED:
             self._forked(receipt, out)
@@ -201,7 +201,7 @@ class AntiEntropy(Service):
             out.blame(PeerId(member.peer), Offence.FORK, f"two records signed for place {receipt.seq}")
 
     def _acknowledge(self, source: Link, author: Author, out: Outbox) -> None:
-        """Tell an author on its own link how far its log is held here."""
+        """Send HELD with the head of our copy of a log, if `source` is the link to that log's author."""
         head = self._context.replica.head(author)
         if source.swarm == author.swarm and head is not None:
             row = HeldRow(swarm=author.swarm, term=author.term, seq=head.seq, head=head.hash)
@@ -210,7 +210,7 @@ class AntiEntropy(Service):
     # sessions
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Compare with a new link if its state differs, or if it claims something about our log."""
+        """Schedule a session with a new link if its state root differs, or if it claims something about our log."""
         assert link.hello is not None, "an established link has said HELLO"
         assert link.swarm is not None, "an established link is a member's"
         informed = link.queen or link.swarm == self._context.me.swarm
@@ -245,7 +245,7 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def compare_root(self, peer: PeerId, root: bytes, now: Instant) -> None:
-        """A probe showed `peer`'s state root."""
+        """Compare the state root from a peer's probe with ours, and schedule a session if they keep differing."""
         own = self._context.replica.root()
         self.scheduler.probe(peer, root, own, now)
         if root == own:
@@ -261,7 +261,7 @@ class AntiEntropy(Service):
             self._set_timer()
 
     def _receive(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> bool:
-        """Return True if the session ends with this message."""
+        """Pass a message to the peer's session. Return True if the session ends with it."""
         active = self._active.get(link.peer) or self._prepared(link.peer, now)
         active.received += len(payload)
         if code in _DATA:
@@ -330,7 +330,7 @@ class AntiEntropy(Service):
         out.trace(TraceKind.SYNC_FINISHED, peer=link.peer)
 
     def in_step(self) -> bool:
-        """This node is admitted, its own log is confirmed, and it compared its state with a linked member, if any."""
+        """Return True if this node is admitted, its log is confirmed, and it synced with a member or is alone."""
         context = self._context
         compared = any(map(context.links.stands, self._finished)) or context.population() == 1
         return compared and self._own_log.confirmed and context.admitted()
@@ -341,7 +341,7 @@ class AntiEntropy(Service):
         return (received, expected) if self._active or received < expected else (0, 0)
 
     def peer_down(self, peer: PeerId) -> None:
-        """The link is gone, and with it the session."""
+        """End the session with `peer` and forget its state, because its link is gone."""
         self._end(peer)
         self._pause_until.pop(peer, None)
         self.scheduler.forget(peer)
@@ -442,7 +442,7 @@ class AntiEntropy(Service):
         return _Active(session, now, now)
 
     def _pump(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
-        """Send the session's messages within the peer's rate limit; schedule the rest. Return True if any left."""
+        """Send the session's messages within the rate limit, and schedule the rest. Return True if any was sent."""
         said = False
         while not (wait := link.served.wait(now)) and (message := active.session.generate_message()) is not None:
             out.add(Send(peer=link.peer, channel=Channel.SYNC, message=message))

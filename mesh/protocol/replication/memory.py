@@ -63,7 +63,7 @@ class Memory(Service):
 
 
 def parse_json(text: bytes) -> object:
-    """The value of a JSON text; raises ValueError, also for what Python would take but JSON does not have."""
+    """Parse strict JSON. Raises ValueError, also for NaN and Infinity, which Python would accept."""
     try:
         return json.loads(text, parse_constant=_no_constant)
     except RecursionError as error:
@@ -98,7 +98,7 @@ def remove_op(operation: MemoryRemove, context: Context) -> Op | Failure:
 
 
 def get(operation: MemoryGet, context: Context) -> Outcome:
-    """`{swarm: value}` over all namespaces, or the one value asked for."""
+    """Return the value of a key in every namespace as `{swarm: value}`, or in the one that was asked for."""
     if operation.swarm is None:
         values = {}
         for swarm in context.replica.swarms():
@@ -122,7 +122,7 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
 
 
 def list_keys(operation: MemoryList, context: Context) -> Outcome:
-    """`{swarm: [keys]}`, sorted."""
+    """Return the matching keys as `{swarm: [keys]}`, sorted."""
     swarms = context.replica.swarms()
     if operation.swarm is not None:
         swarm = _find_swarm(operation.swarm, context)
@@ -138,7 +138,7 @@ def list_keys(operation: MemoryList, context: Context) -> Outcome:
 
 
 def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, limit: int | None) -> Success:
-    """The first `limit` keys of ascending (key, group) rows, by group. `next` is there if more keys follow."""
+    """Return the first `limit` keys of sorted (key, group) rows, by group, with `next` if more keys follow."""
     keys: dict[str, list[str]] = {group: [] for group in groups}
     last = None
     for count, (key, same) in enumerate(groupby(rows, itemgetter(0))):

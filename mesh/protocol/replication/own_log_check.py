@@ -152,7 +152,7 @@ class OwnLogCheck(Service):
             self.void(closed.link.swarm)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Any step may have brought an answer, a part of our log, or the proof of a fork."""
+        """Continue the check. Any step may have brought an answer, a part of our log, or the proof of a fork."""
         if self._beyond:
             self._append_beyond_gap(out)
         log = self._context.replica.logs.get(self._context.me.author)
@@ -227,7 +227,7 @@ class OwnLogCheck(Service):
 
     @property
     def beyond(self) -> int:
-        """The last own batch that was found on the disk behind a gap, 0 without one."""
+        """The number of the last own batch that was found on disk behind a gap; 0 if there is none."""
         return max(self._beyond, default=0)
 
     def answer(self, swarm: SwarmId, row: HeldRow | None) -> bool:
@@ -339,7 +339,7 @@ class OwnLogCheck(Service):
         return 2 * (answered + 1) > population
 
     def _patience_ends(self) -> Instant | None:
-        """Return the check's next timeout. A node that must fetch its log has none, unless only a few claim so."""
+        """Return the check's next timeout, or None if it must wait for answers or for its own log."""
         if self._lapses is not None and not self._confirmed:
             return self._lapses
         if self._confirmed or self._contested() or self._doubtful() or self._behind():
@@ -378,7 +378,7 @@ class OwnLogCheck(Service):
         return seq if close is None else min(seq, close[0])
 
     def _known_ends(self) -> dict[int, int]:
-        """The last number of our log by term, as others and the marker on the disk know it."""
+        """Return our log's highest sequence number in each term, by the peers' answers and the shutdown marker."""
         if self._ends is None:
             self._ends = {}
             for row in (*self._answers.values(), self._disk.clean_head):

@@ -102,7 +102,7 @@ class SharedGet(ServiceOperation):
 @operation("shared/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedList(ServiceOperation):
-    """The shared keys that begin with `prefix`, by kind. With `limit`: one page, from behind `after`."""
+    """List the shared keys that begin with `prefix`, by kind. With `limit`: one page, after `after`."""
 
     prefix: str = ""
     limit: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
@@ -110,7 +110,7 @@ class SharedList(ServiceOperation):
 
 
 class SharedMemory(Service):
-    """Answers the operations above."""
+    """Answers the `shared/*` operations."""
 
     name = "shared"
 

@@ -144,7 +144,7 @@ class Signing(Service):
         )
 
     def _term_reason(self) -> str:
-        """Why this node of a member is not its current queen; empty when it is."""
+        """Return why this node is not its swarm's current queen; empty if it is."""
         me = self._context.me
         member = self._context.chain.member(me.swarm)
         if member is None:
@@ -165,7 +165,7 @@ class Signing(Service):
         return ""
 
     def _unconfirmable(self) -> str:
-        """Say why no new term can be confirmed if other voters also start new terms and the rest is no quorum."""
+        """Return why our new term can never be confirmed: too many voters have also lost their terms. Else empty."""
         context, voters = self._context, self._context.chain.validators()
         links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)
         anew = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]

@@ -81,12 +81,12 @@ class SyncScheduler:
             self._asked[peer] = None
 
     def old(self, peer: PeerId, now: Instant) -> bool:
-        """Return True if the doubt about `peer` is old enough to have resolved itself."""
+        """Return True if `peer` showed its differing root so long ago that the difference may be gone."""
         doubt = self._doubted.get(peer)
         return doubt is not None and now >= doubt.old_at
 
     def probe(self, peer: PeerId, root: bytes, own: bytes, now: Instant) -> None:
-        """A probe showed `peer`'s root, and ours is `own`."""
+        """Record the `root` that a probe of `peer` showed, and queue a session if it keeps differing from `own`."""
         self._hold(own, now)
         left = self._left.get(root)
         if root == own or (left is not None and now <= left + self._period):
@@ -144,7 +144,7 @@ class SyncScheduler:
         return settled
 
     def wanted(self) -> list[PeerId]:
-        """All peers to open a session with by now, the certain ones first."""
+        """Return the peers that are due for a session, the certain ones first."""
         return [*self._certain, *self._doubted]
 
     def opens(self, peer: PeerId) -> Instant:
@@ -156,7 +156,7 @@ class SyncScheduler:
         return 0 if self._certain else self._next_turn()
 
     def ripen(self) -> Instant | None:
-        """Return the earliest start of a session that we have left to a peer so far, or None if there is none."""
+        """Return when this node starts the first session that it has left to a peer to start; None without one."""
         first = next(iter(self._patient.values()), None)
         return None if first is None else max(first.old_at, self._next_turn())
 

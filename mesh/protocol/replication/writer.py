@@ -35,7 +35,7 @@ from wire.ids import SwarmId
 from wire.time import SECOND, HlcClock, Instant, hlc_of, seconds
 from wire.types import Channel, MessageType
 
-TIDY_PAUSE = seconds(10)  # once nothing is left to drop from a full log
+TIDY_PAUSE = seconds(10)  # the pause after all obsolete entries of a full log were dropped
 CORRECTION_PAUSE = seconds(1)  # between two attempts at a clock correction
 
 Finish = Callable[[Op | None, int], Op]
@@ -137,7 +137,7 @@ class Writer(Service):
         return len(self._pending)
 
     def flush(self, now: Instant, out: Outbox) -> None:
-        """Write what is due: after a pause at once, under load once per interval or when a batch is full."""
+        """Write the pending writes if `flush_interval` is over or a batch is full. Otherwise set a timer."""
         if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_correction:
             self._correct_clock(now, out)
         if not self._pending:
@@ -159,7 +159,7 @@ class Writer(Service):
         self._pending_bytes = 0
 
     def flush_all(self, now: Instant, out: Outbox) -> None:
-        """Write everything that waits, due or not."""
+        """Write all pending writes now."""
         self._context.timers.cancel("flush")
         while self._pending:
             self._write_batch(self._take_batch(), now, out)
@@ -239,7 +239,7 @@ class Writer(Service):
         self._next_tidy = now + TIDY_PAUSE
 
     def _fall_back(self, writes: list[Write], error: UsageError, now: Instant, out: Outbox) -> None:
-        """One write over a limit must not fail its neighbours: write them one by one, refuse the culprit."""
+        """Retry a refused batch one write at a time, so that only the write that is over a limit fails."""
         if len(writes) > 1:
             for write in writes:
                 self._write_batch([write], now, out)
@@ -293,7 +293,7 @@ class Writer(Service):
             out.reply(waiting.request_id, Success(result=waiting.result))
 
     def acked_by_all(self, author: Author) -> int:
-        """The sequence number of our own log that every active member holds."""
+        """Return the highest sequence number of our log that every other member has acknowledged."""
         others = self._context.others()
         return min((self._acks.get(swarm, {}).get(author, 0) for swarm in others), default=0)
 
