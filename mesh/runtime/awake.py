@@ -13,7 +13,7 @@ from mesh.runtime.clock import PAUSE_S
 
 
 class AwakeClock(trio.abc.Clock):
-    """For `trio.run`: seconds without the pauses."""
+    """A clock for `trio.run` that stands still while the process is suspended."""
 
     def __init__(self) -> None:
         self._paused = 0.0

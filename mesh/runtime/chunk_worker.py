@@ -34,7 +34,7 @@ _RECENT = 8  # directories whose chunks are remembered while they are served
 
 
 class ChunkWorker:
-    """One store, and the threads that read and write it."""
+    """Executes the node's orders on one chunk store, in a few threads."""
 
     def __init__(self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S) -> None:
         self._store = store

@@ -38,7 +38,7 @@ BURST, PER_SECOND = 6, 0.1  # requests of one asker
 
 
 class DialBack:
-    """Asks, and answers the peers that are `near`."""
+    """Asks helpers to dial this node back, and does the same for the peers that `near` accepts."""
 
     def __init__(self, host: Any, near: Callable[[PeerId], bool], stats: Counter[str]) -> None:
         self._host = host
@@ -48,7 +48,7 @@ class DialBack:
         host.set_stream_handler(DIAL_BACK, self._serve)
 
     async def ask(self, helpers: Mapping[PeerId, str], ports: Iterable[int]) -> list[dict[str, object]]:
-        """Ask those of `helpers` (with their addresses) that are farthest away; a row for each that answers."""
+        """Ask the `helpers` with the most public addresses to dial `ports`. Return a row for each that answers."""
         farthest = sorted(helpers, key=lambda peer: -list(Reach).index(reach_of(helpers[peer])))
         wanted = list(dict.fromkeys(ports))[:MAX_PORTS]
         rows: dict[PeerId, dict[str, object]] = {}

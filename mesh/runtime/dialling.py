@@ -44,11 +44,11 @@ _WELL_KNOWN_ADDRESSES = (
 )  # the A records of that name; NAT64 adds its prefix
 _ANSWERING = re.compile(r"remote_peer_id_from_pubkey=(\w+)")  # in the library's words
 
-_turn: ContextVar[trio.Lock | None] = ContextVar("turn", default=None)  # of the attempts that belong together
+_turn: ContextVar[trio.Lock | None] = ContextVar("turn", default=None)  # shared by the attempts of one dial
 
 
 async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: float = STAGGER_S) -> bool:
-    """Begin one attempt after another until one succeeds, which cancels the others. True when one did."""
+    """Start `attempts` at most `pause` apart. The first success cancels the others. Return True if one succeeded."""
     turn = _turn.get() or trio.Lock()
     _turn.set(turn)
     async with trio.open_nursery() as nursery:
@@ -71,7 +71,7 @@ async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: 
 
 
 async def pause_between_dials() -> None:
-    """Wait longer the later this process wakes. Short of CPU, it would begin many handshakes and end none in time."""
+    """Sleep between two dials, longer if the CPU is busy: too many handshakes at once would all time out."""
     due = trio.current_time() + PAUSE_S
     await trio.sleep_until(due)
     late = trio.current_time() - due

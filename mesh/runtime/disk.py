@@ -18,17 +18,17 @@ import trio
 from mesh.storage.store import Record, Store
 
 QUICK_S = 0.005
-WARY, WARIEST = 16, 1024  # writes by a thread after a slow one, at first and at most
+WARY, WARIEST = 16, 1024  # the first and the largest number of writes that use a thread after a slow one
 
 
 class Disk:
-    """One store, written to by one task."""
+    """Writes to one store, inline or in a thread. Only one task may use it."""
 
     def __init__(self, store: Store, clock: Callable[[], float] = time.perf_counter) -> None:
         self._store = store
         self._clock = clock
         self._wary = 0  # the number of writes that still go to a thread
-        self._pause = WARY  # after the next slow one
+        self._pause = WARY  # the value of `_wary` after the next slow write
 
     @property
     def quick(self) -> bool:

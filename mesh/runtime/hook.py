@@ -1,13 +1,13 @@
-"""The hook: a program of the operator's that is asked how this queen votes, where its policy leaves that open.
+"""The voting hook: the operator's program that decides this queen's vote where its policy does not.
 
-It gets one proposal as a JSON object on standard input, and answers with one on standard output, then ends with 0:
+It reads one proposal as a JSON object on standard input, writes one object on standard output, and exits with 0:
 
     {"choice": "approve", "reason": "within the budget"}        or reject, abstain; "ask" leaves it to `zenmesh vote`
 
-Its answer goes into the node as an ordinary `Vote`, and again while no quorum is in reach, until the deadline. The
-node never waits for it. The queue, the number of programs, their time and their output are limited, and exceeding a
-limit is a failure. A failure leaves the proposal to the operator, is counted, and logged without anything that the
-program was given, said, or was called with. Each proposal is asked about once in the life of the process; a program
+Its answer goes to the node as an ordinary `Vote`, which is retried until the deadline while no quorum is in reach.
+The node never waits for the hook. The queue, the number of programs, their time and their output are limited, and
+exceeding a limit is a failure. A failure leaves the proposal to the operator. It is counted, and logged without the
+program's input, output or arguments. The hook is asked about each proposal once in the life of the process. A program
 is ended, without a failure, once its proposal is decided.
 """
 
@@ -91,7 +91,7 @@ class Hook:
             self._asked[proposal].cancel()
 
     async def run(self) -> None:
-        """Ask, until cancelled."""
+        """Run the program on each queued proposal, until cancelled."""
         async with trio.open_nursery() as nursery:
             for _ in range(self._config.at_once):
                 nursery.start_soon(self._work)

@@ -1,7 +1,7 @@
-"""A libp2p host as this mesh needs it: TCP, Noise and Yamux, nothing else offered, hardened, and closed when left.
+"""Creates a hardened libp2p host that offers only TCP, Noise and Yamux, and closes it on exit.
 
-The rest of the runtime sees a `Host` and never the library's defaults: no plaintext, TLS or mplex; nothing that
-dials on its own; connection caps that hold and slots that come back; a peer store that does not evict our own key.
+The rest of the runtime sees a `Host`, never the library's defaults. It has no plaintext, TLS or mplex, and never
+dials on its own. It enforces its connection limits, frees closed slots, and never evicts our key from the peer store.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def make_host(
     tcp: MeshTCP,
     announce: tuple[str, ...] = (),
 ) -> Any:
-    """A hardened libp2p host without gossip, not yet `running`. Raises as `open_host`."""
+    """Create a hardened libp2p host without gossip; `running` starts it. Raises the same errors as `open_host`."""
     harden_yamux()
     logging.getLogger("libp2p").setLevel(logging.CRITICAL)  # it logs every refused dial as an error
     for address in _usable(listen):
@@ -128,7 +128,7 @@ async def running(host: Any, listen: tuple[str, ...]) -> AsyncIterator[None]:
 
 
 async def _close(host: Any) -> None:
-    """Leaving `run` closes neither connections nor listeners; all at once is faster than one by one."""
+    """Close all connections concurrently, then the host. Leaving the library's `run` closes neither."""
     with trio.CancelScope(deadline=trio.current_time() + CLOSE_S, shield=True), contextlib.suppress(Exception):
         async with trio.open_nursery() as nursery:
             for connection in host.get_network().get_connections():
@@ -159,7 +159,7 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _check_free(address: str) -> None:
-    """The library binds with SO_REUSEPORT, so it would share a port silently. Raises as `open_host`."""
+    """Raise as `open_host` does if `address` cannot be bound. The library would silently share a port in use."""
     host, port = address.split("/")[2:5:2]
     kind = _family(address)
     try:

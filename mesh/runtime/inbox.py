@@ -1,9 +1,8 @@
 """The inbox between the network and the node: bounded, fair between sources, in order for each.
 
-A source is a peer, the gossip that a peer hands on, or this node's own network. A reader waits while its source has
-too much here, so a peer that floods slows itself down and nobody else; the node takes one event of each source in
-turn. Events that may be lost are dropped instead of waited for (`offer`); link events, which are few, always go in
-(`post`).
+A source is a peer, the gossip that a peer forwards, or this node's own network. A reader waits while its source's
+queue is full, so a peer that floods slows down only itself. The node takes one event of each source in turn. Events
+that may be lost are dropped when the queue is full (`offer`). Link events, which are few, are always queued (`post`).
 """
 
 from __future__ import annotations
@@ -78,7 +77,7 @@ class Inbox:
         self.post(source, event)
 
     async def get(self) -> NetworkEvent:
-        """The next event, one source after another."""
+        """Wait for the next event and return it. The sources take turns."""
         while not self._turns:
             self._news = trio.Event()
             await self._news.wait()

@@ -118,7 +118,7 @@ class InterfaceWatch:
         return self._changes
 
     def addresses(self) -> tuple[InterfaceAddress, ...]:
-        """Return the same as `interface_addresses`."""
+        """Return `interface_addresses()`, cached until the next change."""
         self.poll()
         self._addresses = self._addresses or interface_addresses()
         return self._addresses

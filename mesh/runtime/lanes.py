@@ -94,7 +94,7 @@ class Lane:
             await self._idle.wait()
 
     async def run(self, open_stream: Callable[[], Awaitable[Any]]) -> None:
-        """Write until cancelled, which must go with closing the connection; raises what the stream raises."""
+        """Write queued messages until cancelled; the caller must then close the connection. Raises stream errors."""
         stream: Any = None
         while True:
             while not self._queue:

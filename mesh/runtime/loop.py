@@ -167,8 +167,8 @@ class NodeLoop:
     async def run(self, first: list[Effect]) -> None:
         """Carry out `first`, then run until cancelled.
 
-        A round that has begun is finished. The machine has taken its steps by then, and `stop` vouches that they are
-        on the disk.
+        A round that has begun is always finished: the machine has already taken its steps, and `stop` marks the store
+        as clean, which promises that they are on disk.
 
         Raises:
             Halted: the machine stopped itself.
@@ -201,7 +201,7 @@ class NodeLoop:
                 await self._drained.wait()
 
     async def _pump_clock(self) -> None:
-        """Tell the wall clock once a second. So a longer time between two rounds is a pause."""
+        """Post the wall clock once a second. A longer gap between two rounds therefore means a pause."""
         while True:
             self.post(WallClock(ms=clock.wall_ms()))
             await trio.sleep(clock.until_next_second())

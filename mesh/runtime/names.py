@@ -1,5 +1,5 @@
-"""Names in multiaddrs: of hosts, which the system resolves, and `/dnsaddr/host`, which stands for the multiaddrs in
-the TXT records of `_dnsaddr.host`.
+"""Resolves the names in multiaddrs. The system resolves host names. `/dnsaddr/host` stands for the multiaddrs in the
+TXT records of `_dnsaddr.host`.
 
 The format of those is libp2p's (dnsaddr specification): each record is `dnsaddr=<multiaddr>`, and may name another
 dnsaddr. The resolver is dnspython, which blocks, so it runs in a thread with a deadline.
@@ -19,8 +19,8 @@ import trio
 
 TIMEOUT_S = 5.0
 MAX_RECORDS = 64
-SEARCH_S = 4.0  # that one dial waits
-HOPE_S = 15.0  # then a new search starts: the network and its name servers may have changed
+SEARCH_S = 4.0  # how long one dial waits for a lookup
+HOPE_S = 15.0  # a lookup is replaced after this: the network and its name servers may have changed
 KEPT_S = 60.0  # how long a result that no dial waited for is kept, from the start of its search
 MAX_SEARCHES = 64
 _PREFIX = b"dnsaddr="

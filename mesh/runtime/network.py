@@ -68,7 +68,7 @@ HEAD_START_S = 2.0  # for the direct addresses, before carriers are tried
 YIELD_S = 1.0  # the higher peer id lets the lower one ask first
 FLUSH_S = 0.5  # for queued messages before a link is closed
 LINGER_S = 0.1  # for what was written to be read
-REPLACE_S = 3.0  # on a second connection: a younger link crossed with this dial, an older one is dead
+REPLACE_S = 3.0  # a second connection replaces a link older than this; on a younger link, two dials crossed
 MOVED_S = 0.5  # the same, if the peer comes from another address than before
 MAX_JOINS = 8  # join conversations at once
 STREAMS_PER_LANE = {**dict.fromkeys(LANES, 4), Channel.JOIN: 1}  # a restart overlaps
@@ -301,7 +301,7 @@ class Libp2pNetwork:
         return link
 
     def _replace(self, peer: PeerId, link: _Link, muxed: Any, reason: str) -> None:
-        """Replace a link that the peer has lost, or that has a better rival. The old link's messages are lost."""
+        """Drop a link that a new connection replaces, and close its connections. Its queued messages are lost."""
         del self._links[peer]
         self._trust.withdraw(peer)
         for scope in link.scopes:
@@ -313,7 +313,7 @@ class Libp2pNetwork:
                 self._nursery.start_soon(_close_quietly, connection)
 
     def _bound_strangers(self) -> None:
-        """Disconnect the oldest stranger. A member identifies itself soon after it connects."""
+        """Disconnect the oldest stranger if there are too many. A member identifies itself soon after it connects."""
         strangers = [peer for peer, link in self._links.items() if peer not in self._trust and not link.leaving]
         if len(strangers) > self._config.max_strangers:
             oldest = strangers[0]
@@ -321,7 +321,7 @@ class Libp2pNetwork:
             self._break(oldest, self._links[oldest], "too many strangers are connected")
 
     def link_down(self, peer: PeerId) -> None:
-        """A connection is gone; when it was the last, so is the link."""
+        """Handle a closed connection. If it was the peer's last one, drop the link and post `PeerDown`."""
         link = self._links.get(peer)
         if link is None or self._host.network.get_connections(ID.from_base58(peer)):
             return
@@ -352,7 +352,7 @@ class Libp2pNetwork:
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Flush only if something was sent to the peer: a rejected stranger keeps sending until the close."""
+        """Flush the link's lanes, then close it. One without lanes closes at once: a stranger would keep sending."""
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
                 for channel in (Channel.PRIORITY, Channel.JOIN, Channel.MESH):
@@ -377,7 +377,7 @@ class Libp2pNetwork:
     # dialling
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Try the direct addresses in their order until one connects, and after a while carriers beside them."""
+        """Dial the direct addresses in order until one connects. After a head start, also dial through carriers."""
         self._nursery.start_soon(self._dial_in_turn, peer, addresses)
 
     async def _dial_in_turn(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
@@ -426,7 +426,7 @@ class Libp2pNetwork:
         await overlapping([functools.partial(attempt, address) for address in addresses], pause)
 
     async def _connect(self, peer: PeerId, address: str) -> None:
-        """Raises whatever the library does."""
+        """Connect to `peer` at `address`, directly or through a carrier. Raises the library's errors."""
         carrier = carrier_of(address)
         if carrier is not None:
             await self._relay.connect(carrier, peer)
@@ -441,12 +441,12 @@ class Libp2pNetwork:
         return link is None or (link.carried and carrier_of(address) is None)
 
     def _near(self, peer: PeerId) -> bool:
-        """A member that is linked directly."""
+        """Return True if `peer` is a member with a direct link."""
         link = self._links.get(peer)
         return link is not None and not link.carried and peer in self._trust
 
     def _carries(self, peer: PeerId) -> bool:
-        """A member or a relay that may carry links of this node."""
+        """Return True if `peer` is a member or a relay that may carry links of this node."""
         return self._near(peer) or self.relays.admits(peer)
 
     async def check_reach(self) -> list[dict[str, object]]:
@@ -471,7 +471,7 @@ class Libp2pNetwork:
             self._update_addresses()
 
     def set_mapped(self, addresses: tuple[str, ...]) -> None:
-        """A router forwards these outside addresses to this node."""
+        """Set the outside addresses that a router forwards to this node."""
         self._mapped = addresses
         self._update_addresses()
 

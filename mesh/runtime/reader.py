@@ -86,7 +86,7 @@ class Reader:
         self._within_frame = False
 
     async def run(self, stream: Any, bucket: Bucket) -> None:
-        """Read frames until the stream ends, well or badly."""
+        """Read frames until the stream ends or the peer violates the format, then reset the stream."""
         try:
             with trio.fail_after(JOIN_S if self._channel is Channel.JOIN else math.inf):
                 while True:

@@ -42,10 +42,10 @@ CARRIED_BURST = 8 * MIB
 
 
 class Relay:
-    """Asks for pipes, takes them, and carries those of others.
+    """Opens pipes through carriers, accepts pipes to this node, and carries the pipes of others.
 
-    It carries between peers that are `near`: members with a direct link, or the nodes that a relay has admitted. It
-    uses them as carriers too, unless `carriers` names others. Each of `budgets` limits the bytes that it carries.
+    It carries only between peers that are `near`: members with a direct link, or the nodes that a relay has admitted.
+    It uses them as carriers too, unless `carriers` names others. `budgets` limit the bytes it carries.
     """
 
     def __init__(
@@ -71,8 +71,8 @@ class Relay:
         return self._pipes.count
 
     async def connect(self, carrier: PeerId, target: PeerId) -> None:
-        """Make a connection to `target` through `carrier`. Raises ConnectionError when one of them does not want it,
-        and what the library raises when the handshake fails."""
+        """Connect to `target` through `carrier`. Raises ConnectionError if either refuses, and the library's errors
+        if the handshake fails."""
         if not self._carries(carrier):
             raise ConnectionError("there is no direct link to the carrier")
         stream = await self._ask(carrier, target)

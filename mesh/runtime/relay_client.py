@@ -32,7 +32,7 @@ REPEAT_S = 5.0
 ANSWER_S = 15.0
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0  # between two attempts: a tenth of the time that the relay is away
 CLOSE_S = 2.0
-_NO = (REFUSED, FULL, OTHER_PEER)  # each uses up one of the few failures that a relay allows an IP address
+_NO = (REFUSED, FULL, OTHER_PEER)  # each counts against the few failures that a relay allows an IP address
 
 _LOGGER = logging.getLogger("zenmesh.network")
 
@@ -76,7 +76,7 @@ class RelayClient:
         return [state.relay for state in self._states() if state.connected]
 
     def admits(self, peer: PeerId) -> bool:
-        """`peer` is a relay that admits this node now."""
+        """Return True if `peer` is a relay that admits this node now."""
         return any(relay.peer == peer for relay in self.connected())
 
     def use(self, order: UseRelays) -> None:
@@ -95,7 +95,7 @@ class RelayClient:
         self._post(RelaysChanged(states=self._states()))
 
     def retry(self) -> None:
-        """This machine's network has changed: try every relay now."""
+        """Retry every relay now, because this machine's network has changed."""
         for relay in self._relays.values():
             relay.news.set()
 
@@ -131,7 +131,7 @@ class RelayClient:
                     away_since = trio.current_time()
 
     async def _visit(self, peer: PeerId, relay: _Relay, used: RelayAddress) -> bool:
-        """Connect, and stay as long as the relay admits this node. True if it did for a while."""
+        """Connect, and stay connected while the relay admits this node. Return True if it was admitted at all."""
         admitted = False
         try:
             with trio.fail_after(CONNECT_S):
@@ -160,7 +160,7 @@ class RelayClient:
 
 
 async def _show(stream: Any, relay: RelayAddress) -> None:
-    """Show the token. Raises _Refusal, TooSlowError, and what the stream raises."""
+    """Send the token, and read the relay's answer. Raises _Refusal, TooSlowError, or the stream's errors."""
     with trio.fail_after(ANSWER_S):
         await say(stream, relay.token)
         refusal = await hear(stream)

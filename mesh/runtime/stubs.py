@@ -95,7 +95,7 @@ class _HollowModule(ModuleType):
 
 
 class _StubFinder(MetaPathFinder, Loader):
-    """Answers for the stubbed packages, except for parts of one that is already there for real."""
+    """Supplies hollow modules for the stubbed packages, except for submodules of one that is really imported."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -129,7 +129,7 @@ def third_party_stubs() -> Iterator[None]:
 
 
 def import_libp2p_lean() -> bool:
-    """Import libp2p under the stubs; False if it was imported before, or if the environment says no."""
+    """Import libp2p with the stubs. Return False if it is already imported, or if ZENMESH_NO_STUBS is 1."""
     if os.environ.get(OFF_SWITCH) == "1" or "libp2p" in sys.modules:
         return False
     with third_party_stubs():

@@ -26,7 +26,7 @@ class _Visitor:
 
 
 class Trust:
-    """The trusted peers. `forget(peer)` is called when one ceases to be."""
+    """The set of trusted peers. `forget(peer)` is called when a peer loses that trust."""
 
     def __init__(self, forget: Callable[[PeerId], None]) -> None:
         self._forget = forget
@@ -53,7 +53,7 @@ class Trust:
             self._forget(peer)
 
     async def visit(self, peer: PeerId, read: Callable[[], Awaitable[None]]) -> bool:
-        """Read one gossip stream of `peer` once it is trusted; False when trust ended it, or too many came."""
+        """Read a gossip stream of `peer` once it is trusted. Return False if trust ends or it opened too many."""
         visitor = self._visitors.setdefault(peer, _Visitor())
         if peer in self._trusted:
             visitor.trusted.set()

@@ -12,7 +12,7 @@ BUDGET = 16  # times that a lock is taken before other tasks get a turn: a peer 
 
 
 class EagerLock:
-    """For `async with`. First come, first served; a cancelled task does not get it."""
+    """A first-come, first-served lock for `async with`. A cancelled task does not acquire it."""
 
     __slots__ = ("_held", "_taken", "_waiting")
 

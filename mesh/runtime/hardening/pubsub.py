@@ -50,7 +50,7 @@ _LOGGER = logging.getLogger("zenmesh.gossip")
 
 
 class MeshPubsub(Pubsub):
-    """Pubsub among trusted peers, behind one `except` per message."""
+    """Pubsub that reads only trusted peers, and catches the errors of each message."""
 
     def __init__(self, *args: Any, offences: Counter[str], **settings: Any) -> None:
         super().__init__(*args, **settings)
@@ -184,14 +184,14 @@ class MeshGossipSub(GossipSub):
         self._pending_messages.pop(peer_id, None)
 
     async def send_recent_messages(self, peer_id: ID, topic: str) -> None:
-        """Not sent, for the same reason; a peer that has just come is brought up to date by anti-entropy."""
+        """Send nothing: the library would bypass the peer's queue. Anti-entropy updates a new peer instead."""
 
     async def _do_px(self, px_peers: Any) -> None:
-        """Peer exchange is refused: addresses come from certificates, announcements and mDNS."""
+        """Ignore peer exchange. Addresses come from certificates, announcements and mDNS."""
 
 
 def make_gossip(host: IHost, offences: Counter[str]) -> tuple[MeshGossipSub, MeshPubsub]:
-    """The router and the service, to be run before any connection stands."""
+    """Create the gossip router and service. Both must run before the first connection is made."""
     pubsub.RpcQueue = functools.partial(_RPC_QUEUE, max_size=QUEUE)
     pubsub.SUBSCRIPTION_CHANNEL_SIZE = QUEUE
     gossipsub.env_to_send_in_RPC = lambda host: (b"", False)

@@ -1,13 +1,12 @@
-"""TCP that gives its slots back, notices dead peers, and knows IPv6 addresses.
+"""A TCP transport that frees the slots of closed connections, notices dead peers, and knows IPv6 addresses.
 
 py-libp2p keeps one task and one inbound slot per accepted connection until the process ends; here both end with the
-connection. Connections whose handshake is not done are bounded, so that nobody uses up the file descriptors that
-the store needs; and one place on the network gets at most three quarters of the room. Keep-alive and a user timeout
-end connections to hosts that vanished without a word. Ports are taken exclusively: the library's SO_REUSEPORT would
-let two nodes share one.
+connection. Unfinished handshakes are bounded, so that nobody uses up the file descriptors that the store needs. One
+source (`place_of`) gets at most three quarters of the slots. Keep-alive and a user timeout end connections to hosts
+that vanished silently. Ports are bound exclusively: the library's SO_REUSEPORT would let two nodes share one.
 
-Segments are small enough for tunnels. A path that carries less than the interface says, and drops the messages that
-would tell so, loses large packets alone: a link on it would never come up.
+Segments are small enough for tunnels. A path with a small MTU that also drops the ICMP errors (an MTU black hole)
+loses every large packet, so a link on it would never come up.
 """
 
 from __future__ import annotations
@@ -81,7 +80,7 @@ class _Stream(TrioTCPStream):
 
 
 class MeshTCP(TCP):
-    """The only transport that is offered."""
+    """The hardened TCP transport. The host offers no other transport."""
 
     def __init__(self, max_links: int, offences: Counter[str]) -> None:
         super().__init__()

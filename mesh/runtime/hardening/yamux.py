@@ -45,7 +45,7 @@ WINDOW_S = 60.0
 WINDOW_POLL_S = 0.01
 GO_AWAY_S = 1.0
 SWEEP_S = 30
-RTT_S = 600  # between two pings of Yamux. They only tune its window, and every idle link pays for them
+RTT_S = 600  # between two Yamux pings. They only tune the window, and cost traffic on every idle link
 
 _init = Yamux.__init__
 _close = Yamux.close
@@ -101,7 +101,7 @@ async def _write_part(self: Any, data: bytes, start: int) -> int:
 
 
 async def _window(self: Any) -> None:
-    """Wait until the other side takes more of this stream."""
+    """Wait until the stream's send window opens. Raises MuxedStreamError if it closes or times out."""
     with trio.move_on_after(WINDOW_S):
         while True:
             if self.send_closed or self.closed:
@@ -159,7 +159,7 @@ async def _release_by_halves(self: Any, *, bytes_read: int = 0) -> None:
 
 
 async def _sweep_together(self: Any) -> None:
-    """Forget closed streams at the same moment as all other connections: the node wakes once, not once a link."""
+    """Forget closed streams periodically. All connections sweep at the same moment, so the node wakes only once."""
     while not self.event_shutting_down.is_set():
         with trio.move_on_at((trio.current_time() // SWEEP_S + 1) * SWEEP_S):
             await self.event_shutting_down.wait()
@@ -180,7 +180,7 @@ async def _close_in_time(self: Any, *code: int) -> None:
 
 
 def harden_yamux() -> None:
-    """Replace the methods, once per process."""
+    """Patch the methods and limits of py-libp2p's Yamux, for the whole process."""
     Yamux.__init__ = _init_with_turns
     YamuxStream.write = _write_in_parts
     YamuxStream._auto_tune_and_send_window_update = _release_by_halves

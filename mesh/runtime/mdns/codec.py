@@ -158,7 +158,7 @@ def build_types_response(query: Query | None = None) -> bytes:
 
 
 def _response(query: Query | None, answered: Name) -> Writer:
-    """An answer that has nothing in it yet; a legacy asker gets its id and its questions back."""
+    """Start an empty response. A legacy asker gets its id and its questions back."""
     if query is None:
         return Writer(flags=_RESPONSE | _AUTHORITATIVE)
     writer = Writer(id=query.id, flags=_RESPONSE | _AUTHORITATIVE)

@@ -73,7 +73,7 @@ def parse_dnsaddr(value: str) -> tuple[PeerId, Endpoint] | None:
 
 
 def from_here(endpoint: Endpoint, source: str, local: bool) -> Endpoint | None:
-    """`endpoint` as it looks from this machine when the packet came from `source`; None when it cannot be reached.
+    """Return `endpoint` as this machine must dial it, given the packet's `source`; None if it is unreachable.
 
     Some implementations advertise the wildcard that they listen on; the sender's own address is meant. A loopback
     address means something only when the sender is on this machine (`local`).

@@ -11,7 +11,7 @@ from wire.rng import Rng
 JITTER_S = (0.020, 0.120)
 LONGEST_GAP_S = 3600.0  # §5.2: from one second on, each gap between two questions is twice the last, up to this
 _GAP_JITTER = 0.1  # fraction
-ASK_BACK_S = 1.0  # how long a stranger who asks has to announce itself before we ask
+ASK_BACK_S = 1.0  # how long an unknown host that sent a query has to announce itself before we query it
 ASK_BACK_AGAIN_S = 60.0
 MAX_STRANGERS = 256
 
@@ -31,7 +31,7 @@ class QueryPace:
         self.next_at = now + self._rng.uniform(*JITTER_S)
 
     def asked(self, now: float) -> None:
-        """A question went out."""
+        """Record that a query was sent, and schedule the next one."""
         gap = min(2.0**self._asked, LONGEST_GAP_S)
         self._asked += 1
         self.next_at = now + gap * self._rng.uniform(1 - _GAP_JITTER, 1 + _GAP_JITTER)
@@ -74,7 +74,7 @@ class Strangers:
         self._again: dict[str, float] = {}
 
     def asked_by(self, address: str, now: float) -> None:
-        """A question came from `address`, which has not answered any so far."""
+        """Schedule a query to `address`, which has sent a query but has never answered one."""
         if now < self._again.get(address, now):
             return
         self._again.pop(address, None)
@@ -85,7 +85,7 @@ class Strangers:
             self._due.setdefault(address, now + ASK_BACK_S)
 
     def due(self, now: float) -> list[str]:
-        """The hosts whose time has come; each is named once."""
+        """Remove and return the hosts that are due to be queried."""
         ready = [address for address, at in self._due.items() if at <= now]
         for address in ready:
             del self._due[address]

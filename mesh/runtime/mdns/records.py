@@ -95,7 +95,7 @@ class _Reader:
         return Question(name, kind, record_class)
 
     def record(self) -> Record | None:
-        """The next record; None for one that is of no use here."""
+        """Read the next record. Return None unless it is a PTR or TXT record with a name that may be ours."""
         start = self._at
         self._skip_name()
         kind, record_class, ttl_s, size = _RECORD.unpack_from(self._data, self._at)

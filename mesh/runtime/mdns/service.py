@@ -1,4 +1,4 @@
-"""The mDNS service: tells the LAN about this node, and tells the node about the LAN.
+"""The mDNS service: announces this node on the LAN, and reports the peers that it finds there.
 
 One task per socket reads, one task sends, and one runs the schedule. That task polls the interfaces and our own
 advertisement each second, sends queries (see `pace`) and due answers, and announces at the start and after each
@@ -316,7 +316,7 @@ class Mdns:
         self._wake.set()
 
     async def close(self) -> None:
-        """Say goodbye where we were heard, then free the sockets."""
+        """Send a goodbye on each link on which we announced ourselves, then close the sockets."""
         with trio.CancelScope(deadline=trio.current_time() + GOODBYE_S, shield=True):
             for link in self._multicast_at:
                 if (data := self._response(link, ttl_s=0)) is not None:

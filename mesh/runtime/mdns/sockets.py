@@ -158,7 +158,7 @@ class MulticastSocket:
             await self._socket.sendmsg([data], ancillary, 0, (host, port, 0, link.index))
 
     async def receive(self) -> Datagram:
-        """The next packet; one that was cut for its size comes back longer than MAX_PACKET."""
+        """Receive the next packet. An oversized one is cut to MAX_PACKET + 1 bytes, so that the parser refuses it."""
         data, ancillary, _, sender = await self._socket.recvmsg(MAX_PACKET + 1, _ANCILLARY_ROOM)
         index, multicast = 0, False
         for level, kind, info in ancillary:

@@ -106,7 +106,7 @@ class PeerTable:
         self._entries.pop(instance, None)
 
     def expire(self, now: float) -> None:
-        """Forget what was not heard for its time to live."""
+        """Forget the entries and senders whose time to live is over."""
         for instance in [name for name, entry in self._entries.items() if entry.expires() <= now]:
             del self._entries[instance]
         for address in [address for address, until in self._speakers.items() if until <= now]:

@@ -34,7 +34,7 @@ class _Stranger:
 
 
 class RelayListener(MeshTCP):
-    """TCP on which a connection ends soon unless it is admitted."""
+    """A TCP transport that soon closes each connection that is not admitted."""
 
     def __init__(self, max_nodes: int, stats: Counter[str]) -> None:
         super().__init__(max_nodes, stats)
@@ -48,7 +48,7 @@ class RelayListener(MeshTCP):
         return len(self._waiting)
 
     def admit(self, remote: tuple[str, int]) -> None:
-        """The connection from `remote` has shown the token: lift its limits."""
+        """Lift the limits of the connection from `remote`, which has shown a valid token."""
         if stranger := self._waiting.pop(remote, None):
             stranger.scope.deadline = stranger.stream.allowance = math.inf
             stranger.budget.take(-1, trio.current_time())

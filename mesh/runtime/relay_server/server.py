@@ -77,7 +77,7 @@ async def open_relay(config: RelayConfig, seed: bytes) -> AsyncIterator[RelaySer
 
 
 class RelayServer:
-    """The nodes that are admitted, and what is carried between them."""
+    """Admits nodes by their token, and carries links between them."""
 
     def __init__(
         self, config: RelayConfig, host: Any, listener: RelayListener, stats: Counter[str], nursery: trio.Nursery
@@ -145,7 +145,7 @@ class RelayServer:
         self.stats["admissions"] += 1
         self._listener.admit(stream.get_remote_address())
         self._nodes[peer] = stream
-        await self._hang_up(peer, lambda muxed: muxed is not stream.muxed_conn)  # it has given those up
+        await self._hang_up(peer, lambda muxed: muxed is not stream.muxed_conn)  # the node abandoned those
         return ""
 
     def _leave(self, peer: PeerId, stream: Any) -> None:
