@@ -1,6 +1,6 @@
 """Helpers by which commands reach a home and its node, and print their results.
 
-Reading a home takes no node. Asking the node goes over its control socket; heavy modules are imported only when a
+Reading a home needs no node. Requests to the node use its control socket; heavy modules are imported only when a
 command needs them, so that the command line answers at once.
 """
 
@@ -76,7 +76,7 @@ def client_of(home: Home, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
 
 
 def client_to(option: str | None) -> zenmesh.Client:
-    """Return a client of a home on this host, for an operation that no other host may send. Raises as `home_of`."""
+    """Return a client of a local home, for operations that other hosts may not send. Raises like `home_of`."""
     return zenmesh.Client(_HomeTransport(option), on_warning=warn)
 
 
@@ -85,8 +85,8 @@ def ask(option: str | None, operation: str, fields: Mapping[str, object] | None 
 
     Raises:
         NotRunning: no node serves this home.
-        ConfigError: this is no home.
-        ZenmeshError: the node said no.
+        ConfigError: the directory is not a home.
+        ZenmeshError: the node refused the operation.
     """
     return client_to(option).call(operation, fields)
 

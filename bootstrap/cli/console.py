@@ -30,7 +30,7 @@ def on_terminal() -> bool:
 
 
 def rich_console() -> Console:
-    """Return the rich console. It is imported late, since most commands only print a line."""
+    """Return a console of the library `rich`. The import is late, since most commands only print a line."""
     from rich.console import Console
 
     return Console(highlight=False, markup=False, emoji=False)

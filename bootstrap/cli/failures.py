@@ -2,12 +2,12 @@
 
 | exit | kind | |
 |---|---|---|
-| 1 | failed | it was tried, and did not work |
-| 2 | usage | what was asked for, or a setting or file of the home, is wrong |
+| 1 | failed | the operation ran and failed |
+| 2 | usage | the command line, or a setting or file of the home, is wrong |
 | 3 | not_running | no node serves this home |
 | 4 | not_member | this home belongs to no federation |
 | 5 | no_quorum | too few members are reachable |
-| 6 | rejected | the federation said no |
+| 6 | rejected | the federation refused the operation |
 | 7 | storage | the disk failed, or stored data is damaged |
 | 8 | busy | a temporary obstacle: another process, or a network that is not up yet |
 

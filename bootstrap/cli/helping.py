@@ -8,7 +8,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from bootstrap.cli.values import validated_late
 
-# The sections of `zenmesh --help`, the daily ones first. A command without a place here is listed last.
+# The sections of `zenmesh --help`, the daily ones first. A command that is in no section is listed last.
 SECTIONS = {
     "Get started": ("up", "invite", "chat", "status", "web", "demo"),
     "Get work done": ("task", "conversation", "plan", "agents", "memory", "usage", "request", "release", "leases"),
@@ -22,7 +22,7 @@ _COMMON = frozenset({"--home", "--credentials", "--json", "--help"})  # listed a
 
 
 class Group(TyperGroup):
-    """Commands below one word."""
+    """A group of commands, such as `zenmesh task`, or the top level."""
 
     def get_params(self, ctx: Any) -> list[Any]:
         return validated_late(super().get_params(ctx))

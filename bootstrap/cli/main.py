@@ -29,7 +29,7 @@ INTERRUPTED = 130  # as shells count it: 128 + SIGINT
 
 
 class _Commands(Mapping[str, Callable[..., int | None]]):
-    """Functions by the words that call them; each is imported when it is looked up."""
+    """Maps a command, such as "task submit", to its function. The function is imported on lookup."""
 
     def __init__(self, places: Mapping[str, str]) -> None:
         self._places = places
@@ -176,7 +176,7 @@ GROUPS = {
 
 _HELP = "A federation of AI-agent swarms with no central coordinator."
 _HELP_OPTIONS = {"help_option_names": ["--help", "-h"]}
-_NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # `memory put KEY -5` is no option
+_NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # in `memory put KEY -5`, -5 is a value
 _TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
 
 
@@ -204,7 +204,7 @@ def _no_command() -> None:
 
 
 def _asked(given: Sequence[str]) -> str | None:
-    """Return the command that these words call; None if all commands are needed to parse them, or for help."""
+    """Return the command that the arguments name, or None if the parser needs all commands, as for help."""
     if COMPLETE in os.environ:
         return None
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
@@ -229,7 +229,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(given: list[str]) -> int:
     if given[:1] == ["help"]:
         given = [*given[1:], "--help"]
-    if given[:1] == ["--version"]:  # what people type first
+    if given[:1] == ["--version"]:  # people try this spelling first
         given[0] = "version"
     if given[:1] == ["review"] and _asked(given) is None and {*given}.isdisjoint(_HELP_OPTIONS["help_option_names"]):
         given[1:1] = _short_review(given[1:])
@@ -247,7 +247,7 @@ def _run(given: list[str]) -> int:
 
 
 def _short_review(words: Sequence[str]) -> list[str]:
-    """`review` alone lists, and `review ID` shows."""
+    """Return the implied subcommand: `list` for a bare `review`, and `show` for `review ID`."""
     if not words or words[0].startswith("-"):
         return ["list"]
     return [] if words[0].strip("0123456789abcdef") else ["show"]

@@ -16,7 +16,7 @@ from pathlib import Path
 def start(module: str, *arguments: str) -> int:
     """Load `module` of this package, run its `main`, and return the exit code."""
     handler = signal.getsignal(signal.SIGINT)
-    plain = signal.SIG_IGN if handler is signal.SIG_IGN else signal.SIG_DFL  # a shell's `&` has it ignored
+    plain = signal.SIG_IGN if handler is signal.SIG_IGN else signal.SIG_DFL  # background jobs ignore SIGINT
     signal.signal(signal.SIGINT, plain)
     _find_own_packages()
     run = import_module(f"bootstrap.cli.{module}").main
@@ -27,7 +27,7 @@ def start(module: str, *arguments: str) -> int:
 
 
 def _find_own_packages() -> None:
-    """Import the packages beside this one first, so that those of the same name on $PYTHONPATH cannot shadow them."""
+    """Import zenmesh's packages first, so that packages of the same name on $PYTHONPATH cannot shadow them."""
     sys.path.insert(0, str(Path(__file__).parents[2]))
     for name in ("wire", "crdt", "consensus", "mesh", "chaos"):
         import_module(name)

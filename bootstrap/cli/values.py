@@ -1,4 +1,4 @@
-"""Parses options without Pydantic where there is nothing to validate: a text, or no value.
+"""Skips Pydantic for options that need no validation: plain strings and missing values.
 
 typer hands every value to Pydantic, whose import takes longer than most commands.
 """
@@ -10,7 +10,7 @@ from typing import Any
 
 
 class _Value:
-    """Passes a text through, and hands any other value to typer's own parameter."""
+    """Returns a plain string unchanged, and lets typer convert any other value."""
 
     def __init__(self, usual: Callable[[], Any]) -> None:
         self._usual = usual

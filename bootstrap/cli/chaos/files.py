@@ -1,4 +1,4 @@
-"""Scenario files of the command line: read with an error that says what is wrong, written without overwriting."""
+"""Reads and writes the scenario files of the `chaos` commands. It never overwrites a file."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def read(file: Path) -> Scenario:
 
 
 def write_new(wanted: Path, scenario: Scenario) -> Path:
-    """Write a scenario under a new name, and return the name."""
+    """Write a scenario to `wanted`, or to a numbered variant if that file exists. Return the path used."""
     from chaos.scenario import dump
 
     for path in _names(wanted):
@@ -43,7 +43,7 @@ def write_new(wanted: Path, scenario: Scenario) -> Path:
 
 
 def command(name: str, file: Path) -> str:
-    """Return the command that replays a file."""
+    """Return the command line `zenmesh chaos NAME FILE`, quoted for a shell."""
     return f"zenmesh chaos {name} {shlex.quote(str(file))}"
 
 

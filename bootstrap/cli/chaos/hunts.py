@@ -76,7 +76,7 @@ def fuzz(
 
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
-    """Return the verdicts, sorted by seed."""
+    """Run seeds from `first` on, up to `most` seeds or `limit_s` seconds. Return the verdicts, sorted by seed."""
     from chaos.campaign import campaign
 
     began = time.monotonic()

@@ -4,7 +4,7 @@
 |---|---|
 | 0 | everything held |
 | 1 | something broke; homes, logs and traces are kept, and the directory is named |
-| 2 | there is no such scenario, or not with so many swarms, or not on the network that can be had here |
+| 2 | the scenario does not exist, or cannot run with this number of swarms or on this machine's network |
 """
 
 from __future__ import annotations

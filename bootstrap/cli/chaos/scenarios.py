@@ -3,8 +3,8 @@
 | exit | |
 |---|---|
 | 0 | every invariant held |
-| 1 | one broke; the last line is the command that does the same again |
-| 2 | what was asked for is wrong: no such scenario, no such file, a file that is no scenario |
+| 1 | an invariant broke; the last line is the command that reproduces the failure |
+| 2 | the scenario or the file does not exist, or the file is not a scenario |
 """
 
 from __future__ import annotations

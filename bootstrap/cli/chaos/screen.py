@@ -13,7 +13,7 @@ from bootstrap.cli.console import clean, on_terminal, rich_console, say
 
 Show = Callable[[float, str], None]
 
-_LINES = 10  # plain lines in all, where the total is known
+_LINES = 10  # progress lines in one run without a terminal, if the total is known
 
 
 @contextlib.contextmanager

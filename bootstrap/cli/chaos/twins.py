@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Ways(StrEnum):
-    """A copy of `chaos.twins.Grain`, so that other commands need not import it."""
+    """How often the network may change. It copies `chaos.twins.Grain`, so that other commands need not import it."""
 
     VIEW = "view"
     PHASE = "phase"

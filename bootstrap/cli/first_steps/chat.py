@@ -23,7 +23,7 @@ from zenmesh._submission import several
 if TYPE_CHECKING:
     from bootstrap.chat.wishes import Wishes
 
-PIPE_S = 3.0  # for the first byte of a pipe, if there is a prompt too
+PIPE_S = 3.0  # the wait for piped input, if the command line has a prompt too
 
 
 def chat(
@@ -107,13 +107,13 @@ def chat(
 def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
     from bootstrap.client.offers import takes_only_words
 
-    with suppress(ZenmeshError):  # the chat says what is wrong
+    with suppress(ZenmeshError):  # the chat reports the error later
         return takes_only_words(node_of(home, credentials), type_, to)
     return False
 
 
 def _directory(repo: str | None, *, needed: bool) -> Path:
-    """Return the top of the repository, or the directory that the user named. An old conversation needs none."""
+    """Return `repo` if given, else the top of the current git repository. A resumed conversation needs none."""
     from zenmesh.files import DirectoryError, git
 
     if repo == "":
@@ -141,7 +141,7 @@ def _with_piped(text: str) -> str:
 
 
 def _send(node: Client, wishes: Wishes, id_: str | None, text: str) -> str:
-    """Return the id of the turn to wait for. Without words that is the last turn."""
+    """Send `text` as a turn, and return its task id. If `text` is empty, return the id of the last turn."""
     from bootstrap.client.offers import coding_offers
 
     if id_ is not None:

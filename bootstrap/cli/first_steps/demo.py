@@ -1,4 +1,4 @@
-"""`zenmesh demo`: the whole story on this machine, with real nodes in real processes."""
+"""`zenmesh demo`: shows a federation at work on this machine, with real nodes in real processes."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ def up(
 
 
 def name_from(text: str, fallback: str) -> str:
-    """Make a valid name from that of a user, a host or a directory."""
+    """Turn a user, host or directory name into a valid zenmesh name. Return `fallback` if nothing is left."""
     plain = unicodedata.normalize("NFKD", text.casefold()).encode("ascii", "ignore").decode()
     return "-".join(re.findall(r"[a-z0-9]+", plain))[:_MAX_NAME].rstrip("-") or fallback
 

@@ -16,8 +16,8 @@ from mesh.protocol.commands import FailureKind
 from wire.errors import NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client
 
-GRACE_S = 30.0  # waited after the deadline; a proposal that is still open then has no quorum
-_WAIT_S = 30.0  # of one request: the node answers as soon as the proposal is decided
+GRACE_S = 30.0  # extra wait after the deadline; a proposal that is still open then has no quorum
+_WAIT_S = 30.0  # the timeout of one long poll: the node answers as soon as the proposal is decided
 
 OPEN = "OPEN"
 APPROVED = "APPROVED"
@@ -49,15 +49,15 @@ class Asked:
         return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s)
 
     def opened(self) -> dict[str, Any]:
-        """Return the known fields of the open proposal."""
+        """Return the result to print for a proposal that is not decided yet."""
         return {"proposal": self.proposal, "status": OPEN, "height": self.height}
 
 
 def await_decision(asked: Asked) -> dict[str, Any]:
-    """Return the decision with its proof.
+    """Wait until the proposal is decided, and return the decision with its proof.
 
-    Raises NoQuorum if nobody could close the proposal by the deadline, and NotRunning if the node has gone. The
-    proposal goes on without it.
+    Raises NoQuorum if nobody could close the proposal by the deadline, and NotRunning if the node has stopped. The
+    other members can still decide the proposal then.
     """
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)

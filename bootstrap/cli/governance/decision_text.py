@@ -1,4 +1,4 @@
-"""Proposals and decisions for people: ids in the length that fits, details on one line, swarms by their names."""
+"""Formats proposals and decisions for people, with short ids, one-line details and the names of swarms."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from wire.errors import ZenmeshError
 if TYPE_CHECKING:
     from zenmesh import Client
 
-Names = Mapping[str, str]  # of swarms, by their ids
+Names = Mapping[str, str]  # swarm id to swarm name
 
 _NAMED = ("swarm", "lender", "borrower", "inviter")  # details that name a swarm
-_ID_SHOWN = 8  # digits of an id on a terminal: `vote` and `decisions --id` take the beginning
+_ID_SHOWN = 8  # digits of an id on a terminal: `vote` and `decisions --id` accept a prefix
 _SHOWN = 48  # characters of one detail on a terminal
 
 
@@ -66,7 +66,7 @@ def _named_in(certificate: str) -> str:
 
 
 def names_of_swarms(details: Mapping[str, object]) -> tuple[str, ...]:
-    """Return those of these details that name a swarm."""
+    """Return the keys of `details` whose values may be swarms."""
     return (*_NAMED, "target") if details.get("kind") == "swarm" else _NAMED
 
 

@@ -1,4 +1,4 @@
-"""Commands by which queens decide: `propose`, `proposals`, `vote`, `decisions`; and `verify`, for everyone else."""
+"""Commands for the queens' decisions: `propose`, `proposals`, `vote`, `decisions`, and the offline `verify`."""
 
 from __future__ import annotations
 

@@ -191,7 +191,7 @@ def _install(home: str | None, preset: str | None) -> None:
 
     if preset is None or preset not in PRESETS:
         raise UsageError(f"--install needs --preset {'|'.join(PRESETS)}")
-    home_of(home)  # a mistake here should not cost a download
+    home_of(home)  # report a wrong home before the download starts
     install_agent(PRESETS[preset], warn)
 
 

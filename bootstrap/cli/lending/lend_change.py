@@ -31,11 +31,11 @@ from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.files import DirectoryError
 
-LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # of a new closed pool: room for a build
+LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # new closed pools; enough for a build
 _PROGRAM = ("preset", "command", "mode", "readable", "efforts")
 _KEY = ("key_file", "key_env")
 _MODEL = ("model_api", "model_url", "models", "model_headers", "context_window", "prices")
-_OPTIONS = {  # of the fields whose option has another name
+_OPTIONS = {  # config field to option, where their names differ
     "type": "TYPE",
     "command": "COMMAND",
     "lend_to": "--to",
@@ -55,7 +55,7 @@ _OPTIONS = {  # of the fields whose option has another name
 
 
 class Lent(TypedDict):
-    """The pool as config.toml has it now, null after --stop. `running`: a running node has taken the change."""
+    """The result of `lend`. `pool` is the saved table, null after --stop. `running`: a node applied the change."""
 
     type: str
     pool: dict[str, Any] | None
@@ -93,7 +93,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
             if not os.path.exists(path):
                 raise UsageError(f"--read {path}: there is no such file or directory")
         sandbox = sandbox_of(home, config)
-        pools_of(home, config, sandbox)  # the node will start with it
+        pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         if "tools" in given and pool.engine is Engine.LOCAL:
@@ -133,7 +133,7 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
     if "readable" in given and "preset" not in changed:
         table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))
-    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # their default is everybody
+    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # absent would mean everybody
     if given.get("closed") is False and table.get("runs_code"):
         raise UsageError("--open: an agent that executes what borrowers send is always closed")
     return table
@@ -153,7 +153,7 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 
 
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
-    """Refuse an agent's short model names if the server is the vendor's. Other servers may have such names."""
+    """Refuse a preset's model aliases if the pool uses the vendor's server. Other servers may have such models."""
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:
             if name in PRESETS[pool.preset].aliases or (pool.preset == "opencode" and "/" in name):
@@ -197,7 +197,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
 
 
 def _save(home: Home, file: ConfigFile) -> bool:
-    """Return True if a running node has taken the change."""
+    """Save the file and tell the node to reload it. Return False if no node runs. Undo the save if that fails."""
     file.save()
     try:
         ask(str(home.path), "agents/reload")
@@ -210,7 +210,7 @@ def _save(home: Home, file: ConfigFile) -> bool:
 
 
 def _strangers(home: Home, pool: Pool) -> list[str]:
-    """Warn of names that are no members. A typo would lend to nobody, or to whoever takes that name."""
+    """Return a warning for each named non-member. A typo would lend to nobody, or to whoever takes that name."""
     members = {row["swarm"] for row in ask(str(home.path), "status").get("members", ())}
     unknown = {*pool.lend_to, *(pool.move_to or ())} - {ANY_SWARM, *members}
     return [f"no member of the federation is called {name} yet" for name in sorted(unknown)]

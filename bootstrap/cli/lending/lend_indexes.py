@@ -1,4 +1,4 @@
-"""Notice that a lender allows the host of her own package index, but has not told the sandbox to use it."""
+"""Warns a lender who allows the host of her own package index, but has not told the sandbox to use that index."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")  # without its pas
 
 
 def index_hints(pool: Pool) -> Iterator[str]:
-    """Yield the option for each index of the person's own settings whose host the pool allows."""
+    """Suggest `--index` for each index in the user's pip, npm or Go settings whose host the pool allows."""
     named = {index.partition("=")[0] for index in pool.indexes}
     for kind in (kind for kind in INDEXES if kind not in named):
         found = _URL.match(next(_settings(kind), ""))
@@ -30,7 +30,7 @@ def index_hints(pool: Pool) -> Iterator[str]:
 
 
 def _settings(kind: str) -> Iterator[str]:
-    """Yield the values of the setting, in order of precedence."""
+    """Yield the user's index URLs for `kind`: first from the environment, then from configuration files."""
     variables = (name for variable in INDEXES[kind] for name in (variable, variable.upper()))
     yield from filter(None, map(os.environ.get, variables))
     name, *files = _SETTINGS[kind]

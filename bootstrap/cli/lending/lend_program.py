@@ -33,7 +33,7 @@ print(sys.executable, *venv, sys.base_prefix + "/lib", *site.getsitepackages(), 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A command that works from anywhere, and the paths that it needs beyond the system's."""
+    """A command with absolute paths, and the non-system paths that its sandbox must show."""
 
     command: list[str]
     readable: list[str]
@@ -64,9 +64,9 @@ def _install(preset: Preset) -> str:
 
 
 def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
-    """Find a program. Its script is looked for here and in `scripts`; without that, the borrower sends it.
+    """Resolve a command. Its script is looked for in the current directory and in `scripts`.
 
-    Raises UsageError.
+    If `scripts` is None, the borrower sends the script. Raises UsageError.
     """
     command = list(given)
     if scripts and (place := script_of(command)) is not None:
@@ -97,7 +97,7 @@ def _is_runtime(program: str) -> bool:
 
 
 def _package_of(script: str) -> list[str]:
-    """Return a script and the npm packages that it can import. Its other neighbours may be private."""
+    """Return a script's path and its `node_modules` directories. Other files beside the script may be private."""
     path = Path(script)
     around = [folder for folder in path.parents if folder.name == "node_modules"]
     beside = [folder / "node_modules" for folder in path.parents if path.suffix in (".js", ".mjs", ".cjs", ".ts")]

@@ -21,7 +21,7 @@ from zenmesh.files.own_repository import OwnRepository
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields that follow from those given. The base is written down, so that it never changes unseen."""
+    """Return the pool's derived `base` and `notify` fields. The base is saved, so that it never changes unseen."""
     fields: dict[str, Any] = {}
     if table.get("works_on") and not table.get("base"):
         try:
@@ -36,7 +36,7 @@ def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[s
 
 
 def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
-    """Return what the lender must know. Raises UsageError if no task could begin."""
+    """Return the warnings for a pool with `works_on`. Raises UsageError if its repository cannot be used."""
     warnings: list[str] = []
     try:
         repository = OwnRepository(Path(pool.works_on).expanduser())

@@ -1,4 +1,4 @@
-"""The quota that `zenmesh lend` gives a pool, and what it says about it."""
+"""Sets the default quota of a pool for `zenmesh lend`, and describes quotas and missing prices."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _GIVE_A_MODEL = ("preset", "model_api", "model_url")
 
 
 def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """A pool that gets its first model gets the default quota. A limit that the lender names replaces it."""
+    """Return `table`, with the default quota if the pool gets its first model. A given limit replaces the default."""
     had_model, has_model = (any(map(one.get, _GIVE_A_MODEL)) for one in (before, table))
     has_default = all(before.get(name) == value for name, value in DEFAULT_QUOTA.items())
     if has_default and (not has_model or given.keys() & _NAMED):
@@ -33,7 +33,7 @@ def quota_text(pool: Pool) -> str:
 
 
 def price_warnings(pool: Pool) -> Iterator[str]:
-    """Name the pool's models that have no price. Raises UsageError if the gateway would refuse them."""
+    """Yield a warning for each model that has no price. Raises UsageError if the gateway would refuse the model."""
     if not pool.usd_per_day:
         return
     from mesh.agents.gateway.prices import Prices  # slow to load

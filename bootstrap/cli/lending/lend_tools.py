@@ -27,7 +27,7 @@ _TOKEN_FILES = ("credentials.toml", "credentials", ".npmrc", "etc/npmrc", ".pypi
 
 
 def find_tools(names: Iterable[str]) -> list[str]:
-    """The paths of these programs, and of the interpreters that they look for on the PATH. Raises UsageError."""
+    """Return the paths of these programs, and of the interpreters that their `#!` lines name. Raises UsageError."""
     found: list[str] = []
     for name in names:
         found.append(program := _find(name))
@@ -46,11 +46,11 @@ def _find(name: str) -> str:
         program = Path(ask_program(manager, "which", program.name)[0])
         if not program.is_absolute() or not program.is_file():
             raise UsageError(f"--tool {name}: {manager} does not say where it is. Name its path")
-    return str(program.parent.resolve() / program.name)  # fnm's directory is a link that ends with the shell
+    return str(program.parent.resolve() / program.name)  # fnm's directory link lasts only as long as the shell
 
 
 def _manager(program: Path) -> str:
-    """The version manager that `program` is a shim of. All of them answer to `which NAME`."""
+    """Return the version manager if `program` is its shim, else "". All these managers support `which NAME`."""
     real, rustup = program.resolve(), program.with_name("rustup")
     if program != rustup and rustup.exists() and real.samefile(rustup):
         return str(rustup)
@@ -81,7 +81,7 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
 
 
 def read_warnings(paths: Sequence[str]) -> Iterator[str]:
-    """Yield warnings about `--read` directories that were meant to make a tool work."""
+    """Warn of `--read` directories that hold tokens, or hold shims or a rustup that may fail in the sandbox."""
     for path in map(Path, paths):
         if any(os.path.exists(path / name) for name in ("rustup", "bin/rustup")) and not rustup_home(paths):
             yield f"--read {path}: rustup finds no toolchain in the sandbox. Use --tool cargo"

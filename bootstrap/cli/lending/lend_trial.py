@@ -30,7 +30,7 @@ MISSING = re.compile(
 class Ran:
     """The exit status and the output of a trial."""
 
-    status: int | None  # None: it still ran
+    status: int | None  # None if the program was still running at the timeout
     output: str
     errors: str
 
@@ -42,8 +42,8 @@ class Ran:
 
 
 def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
-    """Return warnings for the lender. Raises UsageError or ConfigError if the agent cannot work."""
-    if not wants_closed(pool):  # it sees what the person sees, and a trial could change their files
+    """Start a closed pool's agent once, and return warnings. Raises UsageError or ConfigError if it cannot work."""
+    if not wants_closed(pool):  # an open agent sees the user's files, and a trial could change them
         return []
     ran = run_in_sandbox(home, config, pool, (), PATIENCE_S[pool.mode])
     if pool.mode is Mode.ACP:
@@ -68,7 +68,7 @@ def _failed(why: str) -> UsageError:
 
 
 def run_in_sandbox(home: Home, config: Config, pool: Pool, instead: tuple[str, ...], patience_s: float) -> Ran:
-    """Run the pool's agent, or another command in its place."""
+    """Run the pool's agent in its sandbox, or the command `instead` if given, for at most `patience_s` seconds."""
     orders = b'{"op": "check"}\n' if pool.mode is Mode.ACP and not instead else b""
     status = None
     with trial(home, config, pool.type, instead) as (command, environment):

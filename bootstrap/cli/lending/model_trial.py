@@ -77,7 +77,7 @@ class Tried:
 
 
 def try_model(home: Home, config: Config, type_: str) -> Tried:
-    """Run the turn. Raises ConfigError."""
+    """Send one tiny prompt to the model of the pool `type_`, and return the outcome. Raises ConfigError."""
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
     if problem := key_problem(pool):

@@ -1,4 +1,4 @@
-"""Reviews, written for the owner. Text of others is indented, so that it cannot pass for the node's own lines."""
+"""Prints reviews for the project's owner. Text from others is indented, so it cannot imitate zenmesh's output."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def show_reviews(result: Result) -> None:
 
 
 def show_review(row: Result) -> None:
-    """Print all of a review but its diff."""
+    """Print a review without its diff."""
     left_s = max(0, row["expires_ms"] / 1000 - time.time()) if row["state"] == "waiting" else None
     facts(
         {
@@ -80,7 +80,6 @@ def last_words(row: Result, is_cut: bool) -> Iterator[str]:
 
 
 def state_text(row: Result) -> str:
-    """Return the state of a review in words."""
     if row["state"] == "replaced" and row["replaced_by"]:
         return f"replaced by {row['replaced_by'][:8]}"
     return str(row["state"]).replace("_", " ")

@@ -106,7 +106,7 @@ def send_back(
 
 
 def _diff_of(node: Client, row: Result) -> tuple[bytes, bool]:
-    """Return the diff, and True if it is cut. The row has only its start, and only as text."""
+    """Return a review's diff, and whether it is truncated. Chunks are preferred: `row` has only a prefix, as text."""
     if not (row["base"] and row["files"]):
         return (row["diff"] or "").encode(), row["diff_cut"]
     from zenmesh.files.proposal import Proposal

@@ -65,7 +65,7 @@ def reissue(
 
 
 def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, str]:
-    """Return the row of this node's swarm, and the federation's id."""
+    """Return this swarm's row from the operation `members`, and the federation's id."""
     node = node_of(home, credentials)
     status, federation = node.call("status"), node.call("members")
     for row in federation["members"]:

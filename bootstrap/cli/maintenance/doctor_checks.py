@@ -1,7 +1,7 @@
 """The checks of `zenmesh doctor`: each is one function that looks at one thing and never changes it.
 
-A check that cannot even be made is a finding, too. Where the node runs, its own status is asked for what only it
-knows (clock offsets to peers, read-only, addresses); where it does not, ports are tried instead.
+A check that raises an error is reported as failed. If the node runs, the checks read its status for what only it
+knows (clock offsets to peers, read-only, addresses); if it does not run, they try to bind its ports.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """One finding: what was looked at, what was found, what to do."""
+    """The result of one check: its name, its state, what it found, and how to fix that."""
 
     name: str
     state: State
@@ -75,7 +75,7 @@ class _Subject:
 
 
 def examine(path: Path, *, models: bool = False) -> list[Check]:
-    """All checks on the home at `path`. With `models`, also those that cost tokens."""
+    """Run all checks on the home at `path`. With `models`, also run those that cost tokens."""
     home = Home(path)
     try:
         home.check_format()
@@ -193,7 +193,7 @@ def _agents(subject: _Subject) -> Iterator[Check]:
     pools = pools_of(subject.home, config, sandbox)
     for pool in pools:
         missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
-        missing = missing or (key_problem(pool) if pool.key_file else "")  # variables are the node's
+        missing = missing or (key_problem(pool) if pool.key_file else "")  # only the node sees key_env
         if missing:
             advice = "fix that, or name another in config.toml"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
@@ -294,7 +294,7 @@ def _ports(subject: _Subject) -> Iterator[Check]:
 
 def _reach(subject: _Subject) -> Iterator[Check]:
     status = subject.status
-    if status is None or "relays" not in status:  # a node of an older version cannot ask
+    if status is None or "relays" not in status:  # an older node has no dial-back test
         return
     yield from (_check_of("relay", one) for one in relay_findings(status))
     answers = client_of(subject.home, timeout_s=30.0).call("reach")["answers"]

@@ -18,7 +18,7 @@ _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 
 
 class Finding(NamedTuple):
-    """One finding. It needs attention if it has advice."""
+    """The result of one check. A finding with `advice` is shown as a warning, unless it is `failed`."""
 
     found: str
     advice: str = ""
@@ -72,7 +72,7 @@ def service_findings(home: Path, config: Config) -> Iterator[Finding]:
     """Return the findings about the service; none if the home has no service."""
     try:
         service = service_class()(home)
-    except ZenmeshError:  # such a path cannot have one
+    except ZenmeshError:  # a home with an unprintable path cannot have a service
         return
     if not service.file.exists():
         return

@@ -21,7 +21,7 @@ _ADVICE = {
 
 
 def relay_findings(status: Row) -> Iterator[Finding]:
-    """One finding for each relay. A relay that is down is a failure only if no other works."""
+    """Yield one finding for each relay. A relay that is down counts as a failure only if all relays are down."""
     relays = status.get("relays", [])
     failed = all(relay["error"] for relay in relays)
     for relay in relays:

@@ -96,7 +96,7 @@ def service_of(home: Path) -> Service:
 
 
 def check_possible(option: str | None) -> None:
-    """Raise UsageError if this home can have no service, before `up` makes it or uses a ticket."""
+    """Raise UsageError if no service is possible. `up` calls this before it makes a home or uses a ticket."""
     service_of(_located(option)).check_manager()
 
 
@@ -125,7 +125,7 @@ def _located(option: str | None) -> Path:
 
 
 def _save(home: Home, settings: Mapping[str, object]) -> bool:
-    """Return True if config.toml has changed."""
+    """Write `settings` into config.toml. Return True if that changed the configuration."""
     from bootstrap.home.config_edit import editing
 
     with editing(home.config_file) as file:
@@ -138,7 +138,7 @@ def _save(home: Home, settings: Mapping[str, object]) -> bool:
 
 
 def _start(service: Service, home: Home) -> None:
-    """A new service that does not start is removed again: it would try for ever."""
+    """Install and start the service. Remove a new service that fails to start, or it would restart for ever."""
     from bootstrap.home.format import holder_of
     from bootstrap.system.service_variables import FILE, named_by_pools, save_variables, saved_names
 
@@ -163,7 +163,7 @@ def _start(service: Service, home: Home) -> None:
 
 
 def _node_status(service: Service, home: Home) -> dict[str, Any]:
-    """Wait for the node's answer, as long as its process lives."""
+    """Poll until the node returns its status. Raises ZenmeshError if the service stops or START_S has passed."""
     deadline = time.monotonic() + START_S
     while True:
         with suppress(NotRunning):

@@ -1,6 +1,6 @@
 """Commands for a federation whose creator is lost before it handed over: `takeover request`, `sign`, `submit`.
 
-The first and the last ask a node; `sign` asks none, so that it can be run where the root key is kept.
+`request` and `submit` need a running node. `sign` needs none, so that it can run where the root key is kept.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
 
 
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
-    """Rows for `facts`: the rule, how much is in reach, and what is not possible now. A creator needs no quorum."""
+    """Return the quorum's state, rule and remedy as rows for `facts`. There are none while the creator governs."""
     if governed_by == "creator":
         return {}
     crashed, hostile = quorum["crash_faults_tolerated"], quorum["byzantine_faults_tolerated"]

@@ -1,4 +1,4 @@
-"""`zenmesh relay`, and how `zenmesh up` is told to use one."""
+"""The command `zenmesh relay`, and the option `--relay` of `zenmesh up`."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def relay(
 
 
 def _announced(hosts: list[str], port: str) -> tuple[str, ...]:
-    """The multiaddrs for --announce, which also takes a bare host. Raises ConfigError."""
+    """Convert the values of --announce to multiaddrs. A value may be a bare host. Raises ConfigError."""
     from bootstrap.home.config import check_field
 
     def spelled(host: str) -> str:
@@ -127,7 +127,7 @@ def _show(result: Result, relays: list[RelayAddress]) -> None:
 
 
 def typed_relays(texts: list[str]) -> list[RelayAddress]:
-    """The relays of --relay options; `-` reads one from standard input. Raises UsageError."""
+    """Parse the values of --relay; `-` reads one from standard input. Raises UsageError."""
     from bootstrap.home.config import check_field
     from mesh.protocol.peers.relay_address import parse_relay
 

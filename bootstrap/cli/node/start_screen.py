@@ -32,14 +32,14 @@ if TYPE_CHECKING:
     from bootstrap.run_options import LogFormat
 
 READY = "OPERATIONAL"
-_STARTING_S = 0.25  # between two looks while the node starts
+_STARTING_S = 0.25  # between two polls while the node starts
 _RUNNING_S = 1.0
 _GOODBYE_S = 1.0
 _FOLLOW_S = 30.0
 
 
 class View(Protocol):
-    """A way to show statuses."""
+    """Displays the statuses that the start screen polls from the node."""
 
     @abstractmethod
     def tell(self, status: Result) -> float | None:
@@ -52,7 +52,7 @@ class View(Protocol):
 
 @dataclass(slots=True)
 class Story:
-    """Turns the changes from one status to the next into lines. Each is reported once."""
+    """Compares each status with the one before, and yields one line for each change."""
 
     _who: bool = False
     _addresses: list[str] = field(default_factory=list)
@@ -145,7 +145,7 @@ def progress_percent(status: Result) -> int:
 
 
 class Lines:
-    """Plain lines, until the node is OPERATIONAL."""
+    """The view for output that is not a terminal. It prints plain lines until the node is OPERATIONAL."""
 
     def __init__(self) -> None:
         self._story = Story()

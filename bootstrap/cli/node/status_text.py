@@ -54,7 +54,7 @@ def activity_of(node: Client) -> Activity:
 
 
 def summary(status: Result, activity: Activity) -> dict[str, object]:
-    """Rows for `facts`."""
+    """Return the first part of `zenmesh status`, as rows for `facts`."""
     role = "" if status["role"] in ("queen", "applicant") else f", {status['role']}"
     federation = f", in the federation {status['federation_name']}" if status["federation_name"] else ""
     member = bool(status["members"])
@@ -71,7 +71,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 
 
 def attention(status: Result, activity: Activity) -> list[str]:
-    """One line for each thing that waits for the user, or is wrong. Those that block work come first."""
+    """Return one line for each problem or pending decision of the user. Those that block work come first."""
     problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
     return [
         *(_question(task) for task in activity.running if task.get("question")),
@@ -93,7 +93,7 @@ def without_vote_text(member: dict[str, str], *, own: bool) -> str:
 
 
 def _members(status: Result) -> list[str]:
-    """The first line names the members that are online. Each offline or inactive member gets a line of its own."""
+    """Return one line with the members that are online, then one line for each offline or inactive member."""
     rows = sorted(status["members"], key=lambda row: (row["swarm_id"] != status["swarm_id"], row["swarm"]))
     online, others = [], []
     for row in rows:

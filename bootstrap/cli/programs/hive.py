@@ -26,7 +26,7 @@ Texts = list[str] | None
 
 
 class Attached(TypedDict):
-    """Printed once, when the bridge starts. `lent` has the roles that an agent of this node executes."""
+    """The result that `hive attach` prints when the bridge starts. `lent` lists the roles that this node lends."""
 
     directory: str
     kind: str

@@ -121,7 +121,7 @@ def _reach(offer: Result) -> tuple[str, str | None]:
 
 
 def _free(offer: Result) -> str:
-    """A node that drains offers none of its agents."""
+    """Describe how many agents of an offer are free. A total of 0 means that the lender drains."""
     return f"{offer['free']} of {offer['total']}" if offer["total"] else "none: it drains"
 
 

@@ -51,7 +51,7 @@ def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> N
 
 
 def lacks_of(pool: Pool | None, setup: str, check: str) -> Iterator[str]:
-    """Yield the options of `lend` that the pool needs for these commands. None stands for the built-in pool."""
+    """Yield the `lend` options that the checker pool lacks for these commands. `pool` None is the built-in pool."""
     from mesh.agents.program import PYTHON
     from mesh.agents.sandbox import is_below
     from mesh.agents.system import SYSTEM

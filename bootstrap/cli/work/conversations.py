@@ -48,7 +48,7 @@ def show(
 
 
 def ago(at_ms: int) -> str:
-    """Return the time since then, in its largest unit."""
+    """Return the time since `at_ms` in its largest unit, such as "3 h ago"."""
     passed = time.time() - at_ms / 1000
     return next((f"{passed // size:.0f} {unit} ago" for unit, size in _UNITS if passed >= size), "just now")
 
@@ -63,7 +63,7 @@ def last_turn_text(row: Result) -> str:
 
 
 def changes_text(row: Result) -> str | None:
-    """Return whether the changes are applied, if there are any."""
+    """Return "applied" or "not applied", or None if the conversation has no changes."""
     return _APPLIED[row["applied"]]
 
 

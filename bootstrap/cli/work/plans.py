@@ -139,7 +139,7 @@ def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
 
 
 def _name_of(given: str) -> str:
-    """People also name the file that they ran."""
+    """Return the name of a plan. `given` is that name, or the path of the plan's file."""
     return PlanFile(Path(given)).name if given.endswith(".toml") and Path(given).is_file() else given
 
 
@@ -236,9 +236,9 @@ def _show_list(result: Result) -> None:
 
 
 def _most_usd(file: PlanFile, plan: Result) -> float | None:
-    """Return the most that this run can spend. None if only the lenders' quotas limit it."""
+    """Return the most dollars that this run can spend, or None if only the lenders' quotas limit it."""
     limits = {step.name: step.fields.get("max_usd") for step in file.steps}
-    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # a merge has a step's limit
+    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # the limit of a merge step
     open_ = [limits.get(step["name"], dearest) for step in plan["steps"] if step["state"] != "DONE"]
     left = None if plan["max_usd"] is None else max(0.0, plan["max_usd"] - plan["usd"])
     steps = None if None in open_ else float(sum(filter(None, open_)))

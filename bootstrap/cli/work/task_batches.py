@@ -1,7 +1,7 @@
 """`task map`: one task for each line of a file.
 
 A batch has a random key, which stays in the user's state directory until the batch has ended. So the same command
-resumes an interrupted batch, but does a finished one anew.
+resumes an interrupted batch, but runs a finished batch again from the start.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
     key, resumed, how = given or os.urandom(6).hex(), False, "the same command"
     try:
         record.parent.mkdir(parents=True, exist_ok=True)
-        record.symlink_to(key)  # a link is written whole or not at all
+        record.symlink_to(key)  # creating a symlink is atomic
     except FileExistsError:
         key, resumed = os.readlink(record), True
     except OSError:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
-    """Check the branch before the work, as `make_branch` does after it. `turn` is a task of the conversation."""
+    """Raise before a task starts if its branch could not be made. `turn` is a task of the conversation, if any."""
     from zenmesh import files
     from zenmesh.files import origins
 
@@ -33,7 +33,7 @@ def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
 def make_branch(
     task: Task, name: str, directory: str | None, source: str | None = None, include: Sequence[str] = ()
 ) -> Result:
-    """Write the branch, and return it as JSON. An error names the task, which the user may not know yet."""
+    """Make the branch, and return it as a JSON row. Errors name the task, whose id the user may not know yet."""
     from zenmesh.files import DirectoryError
 
     try:

@@ -144,7 +144,7 @@ def _undo(task: Task | None, directory: str | None, conflicts: bool) -> list[Res
 
 @contextmanager
 def _explained(task: Task | None) -> Iterator[None]:
-    """An error names the task, which the user may not know yet."""
+    """Turn a DirectoryError into an OperationFailed that names the task, whose id the user may not know yet."""
     from zenmesh.files import Conflict, DirectoryError
 
     try:
@@ -183,7 +183,7 @@ def _rows(changes: Iterable[Change]) -> list[Result]:
 
 
 def show_patch(patch: bytes, *, exact: bool = True) -> None:
-    """Print a patch. A pipe gets the `exact` bytes. A terminal gets colours, and no control characters."""
+    """Print a patch. With `exact`, a pipe gets the raw bytes. A terminal gets colours, and no control characters."""
     if not patch:
         warn("the agent changed nothing")
     elif exact and not on_terminal():

@@ -1,4 +1,4 @@
-"""The attempts of a best-of, side by side."""
+"""Prints the attempts of a best-of-N task as a table."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _VERDICTS = {
 
 
 def show_comparison(task: Result) -> None:
-    """Print the table of a task that compares results, and what it proposes."""
+    """Print one row for each attempt of a best-of-N task or a `task check`, and name the proposed attempt."""
     comparison = task["comparison"]
     candidates, winner = comparison["candidates"], comparison["winner"]
     if not candidates:
@@ -54,7 +54,7 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """Explain a verdict. A flaky test, or one that needs the lender's tools, looks the same as a false claim."""
+    """Explain a verdict without blame: a flaky test, or one that needs the lender's tools, looks like a lie."""
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender said that it passed" * bool(is_refuted), one["why"]]
     if has_logs and one["why"] and one["checks"] and one["verdict"] != "no_result":

@@ -21,8 +21,8 @@ FAILURE_LINES = 12
 DIFF_LINES = 24
 COMMAND_LINES = 6
 WIDTH = 240  # characters of one line of output or of a diff
-RUNNING_CALLS = 4  # that are shown at once
-MAX_OPEN = 100  # calls; a lender may end none
+RUNNING_CALLS = 4  # the most running tool calls that are shown at once
+MAX_OPEN = 100  # open tool calls that are tracked; a lender might never end them
 
 Row = tuple[tuple[str, str], ...]  # pieces of one line: text and style
 
@@ -43,7 +43,7 @@ class _Call:
 class EventView:
     """Takes the events of one task in order, and returns the rows to print.
 
-    `styled` rows are for a terminal. With `live`, a call is printed when it has ended, and is in `running` till then.
+    `styled` rows are for a terminal. With `live`, `running` returns a tool call until it ends; then it is printed.
     """
 
     def __init__(self, *, styled: bool, live: bool = False) -> None:
@@ -61,7 +61,7 @@ class EventView:
         return rows
 
     def close(self) -> list[Row]:
-        """Return what is known of the calls that have not ended."""
+        """Return the final rows for the tool calls that have not ended, and forget those calls."""
         rows: list[Row] = []
         for name, call in self._calls.items():
             if self._live or call.output:
@@ -78,7 +78,7 @@ class EventView:
         return [*rows, *(((f"  {line}", "dim italic"),) for line in self._activity)]
 
     def status(self) -> list[str]:
-        """Describe the lender's current wait and the task's spending."""
+        """Return texts for the status line: what the task waits for, and what it has spent."""
         waits = [f"waiting for {_AWAITED[what]}" for what in self._waits][-1:]
         return [*waits, *self._cost]
 
@@ -113,7 +113,7 @@ class EventView:
                 self._cost += [f"about {usd}"] if (usd := usd_text(event["usd"])) else []
             case "said" | "question" | "plan" | "answered":
                 yield from self._talk(event)
-            case "review" if event["state"] != "waiting":  # the end of the task says that
+            case "review" if event["state"] != "waiting":  # the task's final output reports a wait
                 yield from self._begin(event["seq"])
                 state = " ".join(filter(None, [event["state"].replace("_", " "), event["branch"]]))
                 yield self._remark("review", state)
@@ -211,7 +211,7 @@ class EventView:
 
 
 class LastWords:
-    """The lines of the agent's latest answer. A tool call or a check lies between two answers."""
+    """Collects the lines of the agent's latest answer. Text after a tool call or a check starts a new answer."""
 
     def __init__(self) -> None:
         self.lines: deque[str] = deque(maxlen=1000)
@@ -230,7 +230,7 @@ class LastWords:
 
 
 def is_note(event: TaskEvent) -> bool:
-    """Return True for a line of the lender's node. Files that it left out are named later, with the changes."""
+    """Return True if the lender's node wrote this line. Notes on omitted files are shown later, with the changes."""
     return event["kind"] == "stderr" and event["text"].startswith(_NOTE) and not event["text"].endswith(": left out")
 
 
@@ -265,7 +265,7 @@ def plain_row(row: Row) -> str:
 
 
 def styled_row(row: Row, *, one_line: bool = False) -> Text:
-    """A row for a terminal. Its text is never read as markup or as escape codes."""
+    """Convert a row to styled text for a terminal. Its content is never read as markup or as escape codes."""
     from rich.text import Text
 
     pieces = ((harmless(text), style) for text, style in row)

@@ -189,12 +189,12 @@ def priority_of(text: str) -> Priority:
 
 
 def deadline_of(text: str | None) -> int | None:
-    """Return the seconds in `--deadline`. Raises UsageError."""
+    """Parse `--deadline` into seconds. Raises UsageError."""
     return None if text is None else round(between("--deadline", text, "1s", "30d"))
 
 
 def state_of(text: str | None) -> str | None:
-    """Return `--state` as the node spells it. Raises UsageError."""
+    """Check `--state`, and return it in upper case, as the node expects. Raises UsageError."""
     if text is not None and text.lower() not in STATES:
         raise UsageError(f"--state {text}: there are {', '.join(STATES)}")
     return text and text.upper()

@@ -45,7 +45,7 @@ class Bar:
             self._progress.update(self._progress.task_ids[0], description=clean(text), completed=done, total=total)
 
     def print(self, rows: list[Row]) -> None:
-        """Print rows that stay, on standard error."""
+        """Print permanent rows above the bar, on standard error."""
         if self._progress is None:
             with redirect_stdout(sys.stderr):
                 _print_plain(rows)
@@ -89,10 +89,10 @@ def _start(above: Callable[[], list[Row]]) -> Progress:
 
 
 def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> str:
-    """Wait for the end of a task, and return the agent's last words as they were shown.
+    """Show a task's progress until it ends, and return the agent's last answer as it was shown.
 
     Without a terminal, a task that still waits after `silent_s` says why, each reason once. With `attached`, the
-    agent may ask.
+    user is prompted for the agent's questions.
     """
     began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
     last_words = LastWords()
@@ -158,7 +158,7 @@ def _print_plain(rows: list[Row]) -> None:
 
 
 def has_live_output(task: Task) -> bool:
-    """Return False if the running node is older than this command. Its rows lack `attempts` too."""
+    """Return True if the node can stream task events. Older nodes cannot, and their task rows lack `attempts`."""
     return "attempts" in task.info
 
 

@@ -1,4 +1,4 @@
-"""An agent's question or plan in a terminal: ask right there, or say which command answers it."""
+"""Shows an agent's question or plan in a terminal, and reads the answer or names the command that gives it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LOOK_S = 1.0  # between two checks whether somebody else has answered
 
 
 def question_lines(question: Result) -> Iterator[tuple[str, str]]:
-    """The lines of a question or plan, each with its style. Options have numbers."""
+    """Yield the lines of a question or plan, each with its style. The options are numbered."""
     fields = question.get("fields", ())
     yield from ((line, "") for line in question["text"].splitlines())
     for field in fields:
@@ -53,7 +53,7 @@ def chosen(field: QuestionField, typed: str) -> list[str]:
 
 
 def ask(task: Task) -> None:
-    """Have the person answer the question that is open. Returns when it is closed, by anybody."""
+    """Prompt the user for the task's open question. Return when the user or another client has answered it."""
     if not (question := task.refresh().get("question")):
         return
     try:
@@ -104,7 +104,7 @@ def _read(task: Task, question: TaskEvent, prompt: str) -> str:
 
 
 def has_keyboard() -> bool:
-    """Return True if a person can type here. A job in the background would be stopped when it reads."""
+    """Return True if this is a terminal's foreground job. A background job is stopped when it reads input."""
     try:
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError, AttributeError):

@@ -1,4 +1,4 @@
-"""The review of a task's change, written for the borrower."""
+"""Describes the review of a task's change to the borrower."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from zenmesh import Task, UsageError
 
 
 def size_text(review: Result) -> str:
-    """Return the size of a change."""
+    """Return text such as "2 files, +10 -3"."""
     count = review["files_changed"]
     return f"{count:,} file{'s' * (count != 1)}, +{review['added']:,} -{review['removed']:,}"
 
 
 def review_text(task: Result) -> str | None:
-    """Return what has become of the change of a task, if it has a review."""
+    """Return a sentence on the state of a task's review, or None if it has no review."""
     if not (review := task.get("review")):
         return None
     owner = task["swarm"]
@@ -33,7 +33,7 @@ def review_text(task: Result) -> str | None:
 
 
 def review_lines(task: Result) -> list[str] | None:
-    """Return the state of the review, and the owner's words. Those are marked, so that none passes for a state."""
+    """Return the review's state and the owner's comment. The comment is quoted, so it cannot imitate a state."""
     if (text := review_text(task)) is None:
         return None
     review = task["review"]
@@ -45,7 +45,7 @@ def review_lines(task: Result) -> list[str] | None:
 
 
 def tell_review(task: Result) -> None:
-    """Say on standard error what has become of the change."""
+    """Print the state of a task's review on standard error."""
     if lines := review_lines(task):
         warn(lines[0])
         with redirect_stdout(sys.stderr):

@@ -87,7 +87,7 @@ def _last_turn(node: Client, name: str) -> Task:
 
 
 def _answers(question: TaskEvent | None, given: list[str]) -> dict[str, list[str]]:
-    """The node refuses a name that the question lacks."""
+    """Parse the `--field NAME=ANSWER` options. Unknown names are passed on, and the node refuses them."""
     fields = {field["name"]: field for field in (question.get("fields", ()) if question else ())}
     answers: dict[str, list[str]] = {}
     for one in given:

@@ -1,4 +1,4 @@
-"""Tasks and their results, written for people."""
+"""Prints tasks and their results for people."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BRIEF = 60  # characters in a list
 
 
 def show_result(task: Task) -> None:
-    """Print a text without control characters, and other values as JSON. Warn if that changes the output."""
+    """Print a task's result: text without control characters, or JSON. Warn if it differs from the raw output."""
     value = task.result()
     if isinstance(value, str):
         with redirect_stdout(io.StringIO()) as page:
@@ -38,7 +38,7 @@ def show_result(task: Task) -> None:
 
 
 def _says_the_same(output: bytes, shown: str, value: object) -> bool:
-    """Return True if only a final newline, or the layout of JSON, differs."""
+    """Return True if the shown result equals `output`, except for a final newline or the layout of JSON."""
     literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
     with suppress(ValueError, RecursionError):
         text = output.decode()
@@ -65,13 +65,13 @@ def show_failure(task: Result, with_output: bool) -> None:
 
 
 def show_submitted(task: Result) -> None:
-    """Name a task that nobody waits for."""
+    """Print the id and state of a submitted task, and the command that waits for it."""
     short = task["id"][:8]
     say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
 
 
 def show_task(task: Result) -> None:
-    """Print all that is known of a task."""
+    """Print the details of a task, for `task show`."""
     state = task["state"]
     result = json.dumps(task["result"], ensure_ascii=False) if state == "DONE" else None
     has_progress = state == "RUNNING" and (task["progress"] or task["note"])
@@ -135,7 +135,7 @@ def _output_of(check: Result) -> list[str]:
 
 
 def tokens(task: Result) -> str | None:
-    """Return what a task spent at its model."""
+    """Describe the input, cache and output tokens that a task used. Return None if it used no model."""
     if not (usage := task.get("usage")):
         return None
     cost = task.get("cost") or {}
@@ -169,7 +169,7 @@ def show_tasks(result: Result, filtered: bool) -> None:
 
 
 def _brief(task: Result) -> str | None:
-    """Return the start of the reason why a task waits or failed, of its agent's note, or of its input."""
+    """Return a short note for the task list: why the task waits or failed, its progress note, or its input."""
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
     said = "it waits for your answer" if task.get("question") else said or review_text(task) or _input(task)
     return said if not said or len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"

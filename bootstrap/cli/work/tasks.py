@@ -1,4 +1,4 @@
-"""`task …`: have agents of the federation do work, and bring the results home."""
+"""`task …`: have agents of the federation do work, and fetch the results."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ def wait(
 
 
 def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> int:
-    """Deliver each turn up to the owner's last decision. Programs get only the turn that counts."""
+    """Print each turn until the owner's final decision; return the exit code. --json and --raw print one turn."""
     while not (delivery.as_json or delivery.raw):
         _deliver(turn, delivery, bar, None, hints=False)
         if (review := turn.info.get("review")) and review["state"] == "waiting":
@@ -195,7 +195,7 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
-    """Wait for a turn that got a message, and for the next turn if it came too late. Return the exit code."""
+    """Print the turn that got a message, and the next turn if the message came too late. Return the exit code."""
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
         turn = node.task(later)
@@ -237,7 +237,7 @@ def list_(
     brief = {} if as_json else given(results=False, limit=PAGE if on_terminal() else None)
     try:
         page = node.call("task/list", brief | fields)
-    except UsageError:  # an older node takes no fields; any other cause comes again
+    except UsageError:  # an older node takes no fields; any other error is raised again below
         page = node.call("task/list", fields)
     hand_over(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
 
@@ -400,7 +400,7 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
 
 
 def _on_screen(result: object, last_words: str) -> bool:
-    """Whether standard error has just shown the result, as the last message of a coding agent."""
+    """Return True if standard error has just shown the result as the agent's last message, in the same stream."""
     return (
         streams.share_a_file()
         and isinstance(result, str)
@@ -409,7 +409,7 @@ def _on_screen(result: object, last_words: str) -> bool:
 
 
 def _facts(task: Result) -> list[str]:
-    """Return a task's cost, and whether its check passed."""
+    """Return phrases for the final line: the task's tokens and cost, and "its check passed" if so."""
     spent, cost, check = task_text.tokens(task), cost_text(task.get("cost")), task.get("check")
     facts = [spent and ", ".join(filter(None, [f"tokens: {spent}", cost]))]
     return list(filter(None, [*facts, check and check["status"] == "passed" and "its check passed"]))

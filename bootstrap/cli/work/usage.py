@@ -29,14 +29,14 @@ def usd_text(usd: float | None) -> str | None:
 
 
 def usd_cell(cost: Result | None) -> str | None:
-    """A cost in a table. A plus sign says that some tokens have no price."""
+    """Format a cost for a table. A plus sign says that some tokens have no price."""
     if not cost or cost["usd"] is None:
         return None
     return f"{usd_text(cost['usd'])}{'+' if cost['unpriced_tokens'] else ''}"
 
 
 def cost_text(cost: Result | None) -> str | None:
-    """The estimated cost of a task in words."""
+    """Describe the estimated cost of a task, such as "about $0.12". Return None if it is unknown."""
     if not cost or cost["usd"] is None:
         return None
     more = f", and {cost['unpriced_tokens']:,} tokens without a price" if cost["unpriced_tokens"] else ""
@@ -61,7 +61,7 @@ def _row(who: str, row: Result) -> list[str | None]:
 
 
 def _used(row: Result, cost: Result) -> str | None:
-    """Return the quota with the largest used share."""
+    """Describe the quota that is closest to its limit, such as "40% of $10.00"."""
     quotas = [
         (row["input_tokens"] + row["output_tokens"], row["tokens_per_day"], "{:,}".format),
         (cost.get("usd") or 0, row.get("usd_per_day"), usd_text),
